@@ -132,6 +132,29 @@ class Database:
         """Return the slot of a string. Raises Fault if the key is invalid."""
         return self._string_slot(self._checked(key))
 
+    def exact_slot(self, key: bytes) -> bytes:
+        """Return the slot of a key for an atomic command. Raises Fault if the key is invalid or not exact."""
+        if not self.is_exact:
+            raise Fault("ERR this command needs exact keys, but --prefix puts one of its keys in a plain namespace")
+        return self.string_slot(key)
+
+    def hidden_slot(self, stored: bytes) -> bytes:
+        """Return the slot of a record that clients do not see, such as a page."""
+        return self._string_slot(stored)
+
+    def are_together(self, slot: bytes, other: bytes) -> bool:
+        """Return whether one group of nodes stores both slots."""
+        group_of = self.strings.configuration.group_of
+        return group_of(slot) == group_of(other)
+
+    def check_size(self, size: int) -> None:
+        """Raise Fault if the namespace of the strings takes no value of `size` bytes."""
+        most = self.strings._operations.value_bytes_max
+        if size > most:
+            raise Fault(
+                f"ERR a value of {size} bytes; the namespace {self.strings.namespace_name!r} takes at most {most}"
+            )
+
     def base_slot(self, kind: str, key: bytes) -> bytes:
         """Return the slot of a hash or set itself, without its fields or members.
 

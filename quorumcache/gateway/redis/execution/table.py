@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Final, NamedTuple
 
 from quorumcache.gateway.redis.database import Database
+from quorumcache.gateway.redis.keyspace.keys import Keys
 from quorumcache.gateway.redis.protocol.errors import Fault, wrong_arguments
 from quorumcache.gateway.redis.state.session import Session
 
@@ -22,6 +23,10 @@ class Call(NamedTuple):
     #: Key -> its expiry time in milliseconds since 1970, if an EXPIRE was merged into this write
     #: (set_then_expire.py).
     deadlines: dict[bytes, int] | None = None
+
+
+Atomic = Callable[[Call, Keys], Any]
+FindKeys = Callable[[list[bytes]], list[bytes]]
 
 
 @dataclass(frozen=True)
@@ -43,6 +48,10 @@ class Command:
     kind: str
     #: The first index, last index and step of the fields or members, if the command uses only some fields of one key.
     fields: tuple[int, int, int]
+    #: The function for exact databases, transactions and scripts.
+    atomic: Atomic | None = None
+    #: Returns the keys among the arguments, if their places vary.
+    find_keys: FindKeys | None = None
 
     @property
     def is_write(self) -> bool:
@@ -51,7 +60,7 @@ class Command:
 
     def keys_of(self, arguments: list[bytes]) -> list[bytes]:
         """Return the keys among the command's arguments."""
-        return _some(arguments, self.keys)
+        return _some(arguments, self.keys) if self.find_keys is None else self.find_keys(arguments)
 
     def fields_of(self, arguments: list[bytes]) -> list[bytes]:
         """Return the fields or members among the arguments, or none if the command uses the whole key."""
@@ -103,6 +112,37 @@ def command(
         return run
 
     return put
+
+
+def atomic(
+    name: str, arity: int, flags: str, keys: tuple[int, int, int] | FindKeys = NO_KEYS, *, group: str, summary: str
+) -> Callable[[Atomic], Atomic]:
+    """Add an atomic command to the table: a plain function of the call and the keys (keyspace/keys.py).
+
+    If `keys` is a function, it must not raise an error for invalid arguments.
+    """
+
+    def put(run: Atomic) -> Atomic:
+        places, find_keys = (NO_KEYS, keys) if callable(keys) else (keys, None)
+        row = Command(name, arity, tuple(flags.split()), places, group, summary, _refuse, "at once", NO_KEYS)
+        COMMANDS[name.encode()] = replace(row, atomic=run, find_keys=find_keys)
+        return run
+
+    return put
+
+
+def counted_keys(at: int, *, destination: bool = False) -> FindKeys:
+    """Return the `keys` of a command whose word `at` counts the keys after it. With `destination`, word 1 is a key."""
+
+    def find_keys(words: list[bytes]) -> list[bytes]:
+        count = int(words[at]) if words[at].isdigit() and len(words[at]) < 10 else 0
+        return words[1 : 1 + destination] + words[at + 1 : at + 1 + count]
+
+    return find_keys
+
+
+def _refuse(call: Call) -> None:
+    raise Fault(f"ERR {call.command.name.upper()} needs an exact database")
 
 
 def find(word: bytes) -> Command | None:

@@ -1,0 +1,87 @@
+"""Runs atomic Redis commands on records in a dict, without a cluster: `InMemory().run("lpush", "k", 1)`."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from typing import Any, cast
+
+from quorumcache.core.model import VALUE_BYTES_MAX, slot_of, slot_parts
+from quorumcache.gateway.redis import commands
+from quorumcache.gateway.redis.database import Database
+from quorumcache.gateway.redis.execution.table import Call, find
+from quorumcache.gateway.redis.keyspace.keys import Blocked, Keys
+from quorumcache.gateway.redis.keyspace.records import Record
+from quorumcache.gateway.redis.keyspace.view import NotLoaded, Snapshot, View
+from quorumcache.gateway.redis.protocol.errors import Fault, unknown_command
+
+assert commands.LOADED
+
+
+class InMemory:
+    """One database. Each command begins without loaded pages, and runs again until it has all that it needs."""
+
+    def __init__(self, *, resp3: bool = False) -> None:
+        operations = SimpleNamespace(
+            slot=lambda key: slot_of(b"exact", key),
+            type="exact",
+            value_bytes_max=VALUE_BYTES_MAX,
+            expires_at=lambda ttl: 0,
+        )
+        client = SimpleNamespace(
+            _operations=operations,
+            namespace_name="exact",
+            time_us=0,
+            check_ttl=lambda ttl: None,
+            configuration=SimpleNamespace(group_of=lambda slot: 0),
+        )
+        self.database = Database(0, cast(Any, client), None, None, shared=True)
+        self.session: Any = SimpleNamespace(resp3=resp3, id=1, gateway=SimpleNamespace(databases={0: self.database}))
+        self.now_ms = 1_800_000_000_000
+        self.roots: dict[bytes, Record] = {}
+        #: Pages of deleted keys stay here, because a gateway frees them in the background.
+        self.pages: dict[bytes, bytes] = {}
+        #: The last command's view, with its events and written pages, and how often that command ran.
+        self.view: View
+        self.runs = 0
+        self._seed = 0
+
+    def run(self, *words: object) -> Any:
+        """Return the reply to a command. A Fault or Blocked is returned too."""
+        arguments = [word if isinstance(word, bytes) else str(word).encode() for word in words]
+        command = find(arguments[0])
+        if command is None or command.atomic is None:
+            return unknown_command(arguments)
+        if fault := command.check(arguments):
+            return fault
+        now_us = self.now_ms * 1000
+        snapshot = Snapshot(lambda slot, value_id: None)
+        snapshot.roots = {slot: root for slot, root in self.roots.items() if not 0 < root.expires_at_us <= now_us}
+        self._seed += 1
+        self.runs = 0
+        while True:
+            self.runs += 1
+            self.view = View(snapshot, now_us)
+            call = Call(command, arguments, self.session, self.database)
+            try:
+                reply = command.atomic(call, Keys(self.view, self.database, 1, self._seed))
+            except NotLoaded:
+                self._load(snapshot)
+                continue
+            except (Fault, Blocked) as error:
+                reply = error
+            self._commit(snapshot)
+            return reply
+
+    def _load(self, snapshot: Snapshot) -> None:
+        snapshot.pages.update({slot: self.pages.get(slot) for slot in self.view.missing_pages})
+        for listing in self.view.missing_listings:
+            stored = [slot_parts(slot)[1] for slot in (self.pages if listing.is_hidden else snapshot.roots)]
+            snapshot.listings[listing] = [key for key in stored if key.startswith(listing.prefix)]
+
+    def _commit(self, snapshot: Snapshot) -> None:
+        self.roots = {slot: root for slot, root in (snapshot.roots | self.view.roots).items() if root.data is not None}
+        for slot, page in self.view.pages.items():
+            if page.content is None:
+                del self.pages[slot]
+            else:
+                self.pages[slot] = page.content
