@@ -8,6 +8,9 @@
 | list, tuple | array |
 | dict | map |
 | set, frozenset | set |
+| `NULL_ARRAY` | null; in RESP2 the null array |
+| `Pairs` | array of pairs; in RESP2 one flat array |
+| `Rows` | map; in RESP2 an array of pairs |
 | `Push` | push message, for subscribers |
 | `Several` | several replies to one request |
 | `Fault` | error |
@@ -18,6 +21,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from quorumcache.gateway.redis.protocol.errors import Fault
+from quorumcache.gateway.redis.protocol.numbers import double_text
 
 
 class Push(list[Any]):
@@ -28,6 +32,15 @@ class Several(list[Any]):
     """The replies to a request that has more than one."""
 
 
+class Pairs(list[tuple[Any, Any]]):
+    """Members with their scores, or fields with their values."""
+
+
+class Rows(list[tuple[Any, Any]]):
+    """Streams with their entries."""
+
+
+NULL_ARRAY: Final = object()
 OK: Final = "OK"
 #: Values of at least this size are not copied into one piece with their header.
 _LARGE_BYTES: Final = 16 << 10
@@ -72,11 +85,16 @@ def encode(out: list[bytes], value: Any, resp3: bool) -> None:
             encode(out, item, resp3)
     elif kind is bool:
         out.append((b"#t\r\n" if value else b"#f\r\n") if resp3 else b":%d\r\n" % value)
+    elif value is NULL_ARRAY:
+        out.append(b"_\r\n" if resp3 else b"*-1\r\n")
+    elif kind is Pairs:
+        encode(out, list(value) if resp3 else [item for pair in value for item in pair], resp3)
+    elif kind is Rows:
+        encode(out, dict(value) if resp3 else list(value), resp3)
     else:
         assert kind is float, f"no reply is a {kind.__name__}"
-        out.append(
-            b",%b\r\n" % repr(value).encode() if resp3 else b"$%d\r\n%b\r\n" % (len(repr(value)), repr(value).encode())
-        )
+        text = double_text(value)
+        out.append(b",%b\r\n" % text if resp3 else b"$%d\r\n%b\r\n" % (len(text), text))
 
 
 def _line(text: str) -> bytes:

@@ -28,6 +28,10 @@ class Fault(Exception):
 WRONG_TYPE: Final = "WRONGTYPE Operation against a key holding the wrong kind of value"
 SYNTAX: Final = "ERR syntax error"
 NOT_AN_INTEGER: Final = "ERR value is not an integer or out of range"
+NOT_A_FLOAT: Final = "ERR value is not a valid float"
+NOT_POSITIVE: Final = "ERR value is out of range, must be positive"
+NO_SUCH_KEY: Final = "ERR no such key"
+DAMAGED: Final = "ERR the stored value is damaged: a writer stored bytes that no gateway makes. Delete the key"
 NO_AUTH: Final = "NOAUTH Authentication required."
 
 # The first row whose class fits an error gives the reply's first word.

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import math
+import re
+from decimal import Decimal
 from typing import Final
 
 from quorumcache.core.model import TIME_US_MAX
-from quorumcache.gateway.redis.protocol.errors import NOT_AN_INTEGER, Fault
+from quorumcache.gateway.redis.protocol.errors import NOT_A_FLOAT, NOT_AN_INTEGER, Fault
 
 #: Commands that set an expiry time: name -> (milliseconds in a unit, whether the time counts since 1970).
 DEADLINES: Final = {
@@ -18,9 +21,10 @@ DEADLINES: Final = {
 OPTIONS: Final = {b"EX": (1000, False), b"PX": (1, False), b"EXAT": (1000, True), b"PXAT": (1, True)}
 _DIGITS_MAX: Final = 20
 _INTEGER_MAX: Final = (1 << 63) - 1
+_DOUBLE: Final = re.compile(rb"[+-]?(?:inf|infinity|(\d++\.?\d*+|\.\d++)(?:e[+-]?\d++)?)", re.IGNORECASE)
 
 
-def integer(word: bytes) -> int:
+def integer(word: bytes, error: str = NOT_AN_INTEGER) -> int:
     """Return a 64-bit integer. As in Redis, blanks, a plus sign and leading zeros are not allowed."""
     digits = word[1:] if word[:1] == b"-" else word
     if (
@@ -29,8 +33,54 @@ def integer(word: bytes) -> int:
         or (digits[:1] == b"0" and word != b"0")
         or not -_INTEGER_MAX - 1 <= int(word) <= _INTEGER_MAX
     ):
-        raise Fault(NOT_AN_INTEGER)
+        raise Fault(error)
     return int(word)
+
+
+def at_least(least: int, word: bytes, error: str) -> int:
+    """Return an integer that is not below `least`. Any other word raises `error`."""
+    number = integer(word, error)
+    if number < least:
+        raise Fault(error)
+    return number
+
+
+def negatable(word: bytes) -> int:
+    """Return an integer whose negative has 64 bits too."""
+    number = integer(word)
+    if number < -_INTEGER_MAX:
+        raise Fault(f"ERR value is out of range, value must between {-_INTEGER_MAX} and {_INTEGER_MAX}")
+    return number
+
+
+def index_range(first: int, last: int, length: int) -> tuple[int, int]:
+    """Return the start and stop of a slice from `first` to `last` inclusive. Negative indexes count from the end."""
+    start = max(first + length, 0) if first < 0 else first
+    stop = min(last + length if last < 0 else last, length - 1) + 1
+    return (start, stop) if start < stop else (0, 0)
+
+
+def double(word: bytes, error: str = NOT_A_FLOAT) -> float:
+    """Return a decimal number or an infinity. As in Redis, digits that round to infinity or to zero are refused."""
+    match = _DOUBLE.fullmatch(word)
+    if match is None:
+        raise Fault(error)
+    number = float(word)
+    if match[1] and (math.isinf(number) or (number == 0 and match[1].strip(b"0."))):
+        raise Fault(error)
+    return number
+
+
+def double_text(number: float) -> bytes:
+    """Return the shortest text that gives `number` back, with an exponent in the cases in which Redis writes one."""
+    if number.is_integer() and abs(number) <= 1 << 62:
+        return b"%.0f" % number
+    if not math.isfinite(number) or 0.01 <= abs(number) < 1000:
+        return repr(number).encode()
+    exact = Decimal(repr(number)).normalize()
+    last_place = int(exact.as_tuple().exponent)
+    is_plain = -7 < last_place < 8 or abs(exact.adjusted()) < 4
+    return format(exact, "f" if is_plain else "e").encode()
 
 
 def deadline_ms(command: str, word: bytes, now_ms: int) -> int:

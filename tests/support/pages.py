@@ -1,0 +1,40 @@
+"""Pages in a dictionary, for tests of the gateway's data structures."""
+
+from __future__ import annotations
+
+import itertools
+
+
+class MemoryPages:
+    """Counts its use. With `moving`, each written page gets another number."""
+
+    def __init__(self, *, moving: bool = False) -> None:
+        self.stored: dict[int, bytes] = {}
+        self.loaded: set[int] = set()
+        self.round_trips = self.writes = 0
+        self._moving = moving
+        self._numbers = itertools.count(1 << 40)
+
+    def get(self, number: int) -> bytes:
+        self.prefetch([number])
+        return self.stored.get(number, b"")
+
+    def prefetch(self, numbers: list[int]) -> None:
+        self.round_trips += not self.loaded.issuperset(numbers)
+        self.loaded.update(numbers)
+
+    def put(self, number: int, data: bytes) -> int:
+        if number:
+            self.free(number)
+        if self._moving or not number:
+            number = next(self._numbers)
+        self.stored[number] = data
+        self.writes += 1
+        return number
+
+    def free(self, number: int) -> None:
+        del self.stored[number]
+
+    def reset_counts(self) -> None:
+        self.loaded.clear()
+        self.round_trips = self.writes = 0
