@@ -6,13 +6,12 @@ import hmac
 from typing import Any, Final
 
 from quorumcache.gateway.redis.execution.table import Call, command
+from quorumcache.gateway.redis.protocol import REDIS_VERSION
 from quorumcache.gateway.redis.protocol.encoding import OK
 from quorumcache.gateway.redis.protocol.errors import SYNTAX, Fault, shown, unknown_subcommand, wrong_arguments
 from quorumcache.gateway.redis.protocol.numbers import integer
 from quorumcache.gateway.redis.state.session import Session
 
-#: The version of Redis that the gateway imitates.
-REDIS_VERSION: Final = "7.4.0"
 FAILURES_MAX: Final = 10
 _FLAGS: Final = "fast loading stale"
 

@@ -6,8 +6,8 @@ import os
 import time
 from typing import Any, Final
 
-from quorumcache.gateway.redis.commands.connection import REDIS_VERSION
 from quorumcache.gateway.redis.execution.table import COMMANDS, Call, Command, command
+from quorumcache.gateway.redis.protocol import REDIS_VERSION
 from quorumcache.gateway.redis.protocol.errors import Fault, unknown_subcommand, wrong_arguments
 from quorumcache.gateway.redis.protocol.globs import Glob
 from quorumcache.gateway.redis.protocol.parsing import ARGUMENT_BYTES_MAX

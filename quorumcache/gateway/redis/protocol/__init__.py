@@ -1,1 +1,6 @@
 """The Redis protocol: requests, replies, errors, numbers and patterns."""
+
+from typing import Final
+
+#: The version of Redis that the gateway reports. Libraries choose their commands by it.
+REDIS_VERSION: Final = "7.4.0"

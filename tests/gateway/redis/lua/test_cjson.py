@@ -115,8 +115,9 @@ def test_a_thousand_deep_is_good() -> None:
         r"cjson.encode(string.rep('\1', 5e6))",
     ],
 )
+@pytest.mark.usefixtures("small_limits")
 def test_the_bounds_of_a_script_hold_inside(source: str) -> None:
-    with pytest.raises(Fault, match=r"ran for more than|memory"):
+    with pytest.raises(Fault, match="more than"):
         plainly(source)
 
 
