@@ -2,14 +2,17 @@
 
     fields = PagedMap(pages, body)    # b"" is the empty tree
     fields.put(b"name", b"Ada")
-    body = fields.save()              # writes the changed pages, and returns the top node
+    body = fields.save()              # may also write pages
 
-The caller stores the top node, so a small tree has no pages. A branch knows the number of items below each child, so
+The *body* has the top node, so a small tree has no pages. A branch knows the number of items below each child, so
 a position is as quick to find as a key.
 
-Changes stay in memory until `save`, which splits the nodes that have grown too large. Nodes are never merged: a page is
-freed when its last item goes (Johnson and Shasha, "B-trees with inserts and deletes: why free-at-empty is better than
-merge-at-half", 1993).
+Pages are slow to write. So `save` keeps the latest edits of pages in the body, beside the top node, and a page gets
+its edits whenever it is read (like the delta records of the Bw-tree, Levandoski et al. 2013). If there are too many
+edits, `save` writes all edited pages, and splits those that have grown too large.
+
+Nodes are never merged: a page is freed with its last item (Johnson and Shasha, "B-trees with inserts and deletes: why
+free-at-empty is better than merge-at-half", 1993).
 
 Any writer of the cluster may have made the stored bytes, so each node is checked when it is read.
 """
@@ -19,23 +22,19 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator
 from itertools import accumulate
-from os.path import commonprefix
-from typing import Annotated, Final, Protocol, TypeVar
+from typing import Final, Protocol, TypeVar
 
 import msgspec
 
 from quorumcache.gateway.redis.protocol.errors import DAMAGED, Fault
+from quorumcache.gateway.redis.structures.node import ITEMS_MAX, Edit, Node, PageNumber, split
 
-#: A larger node is split, if it has enough items.
-PAGE_BYTES = 4096
-ITEMS_MAX: Final = 1 << 24
+#: The limits for the edits in a body.
+EDITS_MAX = 128
+_EDITS_BYTES_MAX: Final = 4096
 #: A page has at most 1 MiB. It must have room for one item, or for the two keys between three children.
 ITEM_BYTES_MAX: Final = 1023 << 10
 KEY_BYTES_MAX: Final = 511 << 10
-_HEIGHT_MAX: Final = 64
-#: About how much an item or a child adds to the encoded node, besides its key and value.
-_ITEM_BYTES: Final = 4
-_CHILD_BYTES: Final = 14
 _FIRST_SCAN_ITEMS: Final = 16
 
 Item = tuple[bytes, bytes]
@@ -66,57 +65,25 @@ def decoded(decoder: msgspec.msgpack.Decoder[T], data: bytes) -> T:
         raise Fault(DAMAGED) from error
 
 
-class _Node(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
-    """A leaf or a branch, as it is stored."""
-
-    #: 0 for a leaf.
-    height: Annotated[int, msgspec.Meta(ge=0, le=_HEIGHT_MAX)] = 0
-    #: In a leaf, the keys of the items. In a branch, `keys[i]` is above each key of child i, and not above any key of
-    #: child i + 1. All keys of a list are empty.
-    keys: list[bytes] = []
-    #: Only in a leaf.
-    values: list[bytes] = []
-    #: Only in a branch: the page of each child, and the number of items below it.
-    children: list[Annotated[int, msgspec.Meta(ge=1, le=1 << 48)]] = []
-    counts: list[Annotated[int, msgspec.Meta(ge=1)]] = []
-
-    def count(self) -> int:
-        return sum(self.counts) if self.height else len(self.values)
-
-    def fits(self) -> bool:
-        overhead = len(self.values) * _ITEM_BYTES + len(self.children) * _CHILD_BYTES
-        return overhead + len(b"".join(self.keys)) + len(b"".join(self.values)) <= PAGE_BYTES
-
-    def is_well_formed(self) -> bool:
-        if self.height:
-            has_shape = not self.values and len(self.children) == len(self.counts) == len(self.keys) + 1
-        else:
-            has_shape = not self.children and not self.counts and len(self.keys) == len(self.values)
-        return has_shape and self.count() <= ITEMS_MAX and self.keys == sorted(self.keys)
-
-    def spans(self, start: int, stop: int) -> Iterator[tuple[int, int, int]]:
-        """Yield each child that has items from `start` to before `stop`: its index, and the range within it."""
-        ends = list(accumulate(self.counts))
-        for index in range(bisect_right(ends, start), bisect_left(ends, stop) + 1):
-            first = ends[index] - self.counts[index]
-            yield index, max(start - first, 0), min(stop, ends[index]) - first
-
-
-_DECODER: Final = msgspec.msgpack.Decoder(_Node)
+_PAGE: Final = msgspec.msgpack.Decoder(Node)
+_BODY: Final = msgspec.msgpack.Decoder(tuple[Node, dict[PageNumber, list[Edit]]])
+#: Stands for the top node, which is in no page.
+_TOP: Final = 0
 #: The way down to a leaf: each branch, and the index of the child to take.
-_Path = list[tuple[_Node, int]]
+_Path = list[tuple[Node, int]]
 
 
-class _Tree:
+class Tree:
     """The part that maps and lists share: access by position, reading and saving. Positions count from 0."""
 
     def __init__(self, pages: Pages, body: bytes = b"") -> None:
         self._pages = pages
-        self._nodes: dict[int, _Node] = {}
-        self._changed: set[int] = set()
+        self._nodes: dict[int, Node] = {}
         #: The pages that any branch has named. A page with two parents would let a few bytes pose as a huge tree.
         self._named: set[int] = set()
-        self._top = self._decode(body) if body else _Node()
+        #: `_edits` has an entry for each edited page, and for each page above it.
+        self._top, self._edits = decoded(_BODY, body) if body else (Node(), {})
+        self._check(self._top)
         self._count = self._top.count()
 
     def __len__(self) -> int:
@@ -159,38 +126,51 @@ class _Tree:
         if start >= stop:
             return
         self._cover([(start, stop)], height=1)
-        self._delete(self._top, start, stop)
+        self._delete(_TOP, self._top, start, stop)
         self._count -= stop - start
         if not self._count:
-            self._top = _Node()
+            self._top = Node()
+
+    def page_numbers(self) -> list[int]:
+        """Return the numbers of all pages. Reads no leaves."""
+        levels = (self._cover([(0, self._count)], height) for height in range(self._top.height, 0, -1))
+        return [page for level in levels for branch, _, _ in level for page in branch.children]
 
     def save(self) -> bytes:
-        """Write the changed pages. Return the top node for the caller to store, or b"" if the tree is empty."""
+        """Return the body for the caller to store, or b"" if the tree is empty. May write pages."""
         top = self._top
         while len(top.children) == 1 and (only := self._child(top, 0)).fits():
             self._free(top.children[0])
             top = only
-        self._save_children(top)
+        edits = self._edits
+        if edits and (
+            sum(map(len, edits.values())) > EDITS_MAX
+            or len(msgspec.msgpack.encode(edits)) > _EDITS_BYTES_MAX
+            or not top.fits()
+        ):
+            self._prefetch(edits)
+            self._write_edited(top)
         while not top.fits():
-            parent = _Node(top.height + 1, children=[0], counts=[self._count])
+            parent = Node(top.height + 1, children=[0], counts=[self._count])
             self._write(parent, 0, top)
             top = parent
         self._top = top
-        return msgspec.msgpack.encode(top) if self._count else b""
+        return msgspec.msgpack.encode((top, edits)) if self._count else b""
 
-    def _decode(self, data: bytes) -> _Node:
-        node = decoded(_DECODER, data)
+    def _check(self, node: Node) -> None:
         expected = len(self._named) + len(node.children)
         self._named.update(node.children)
         if not node.is_well_formed() or len(self._named) != expected:
             raise Fault(DAMAGED)
-        return node
 
-    def _child(self, branch: _Node, index: int) -> _Node:
+    def _child(self, branch: Node, index: int) -> Node:
         page = branch.children[index]
         node = self._nodes.get(page)
         if node is None:
-            node = self._decode(self._pages.get(page))
+            node = decoded(_PAGE, self._pages.get(page))
+            self._check(node)
+            for edit in self._edits.get(page, ()):
+                node.apply(edit)
             if node.height != branch.height - 1 or node.count() != branch.counts[index]:
                 raise Fault(DAMAGED)
             self._nodes[page] = node
@@ -200,7 +180,7 @@ class _Tree:
         if missing := [page for page in dict.fromkeys(pages) if page not in self._nodes]:
             self._pages.prefetch(missing)
 
-    def _cover(self, ranges: Iterable[tuple[int, int]], height: int = 0) -> list[tuple[_Node, int, int]]:
+    def _cover(self, ranges: Iterable[tuple[int, int]], height: int = 0) -> list[tuple[Node, int, int]]:
         """Return the nodes of `height` that hold `ranges`, each with its part of a range. Loads a level at a time."""
         clamped = ((max(start, 0), min(stop, self._count)) for start, stop in ranges)
         level = [(self._top, start, stop) for start, stop in clamped if start < stop]
@@ -210,74 +190,56 @@ class _Tree:
             level = [(self._child(node, index), start, stop) for node, index, start, stop in spans]
         return level
 
-    def _mark(self, path: _Path, added: int) -> None:
-        """Note that the leaf at the end of `path` changes, and gains `added` items."""
-        if self._count + added > ITEMS_MAX:
-            raise Fault(f"ERR a key holds at most {ITEMS_MAX:,} items. Spread them over several keys")
-        self._count += added
-        for branch, index in path:
-            branch.counts[index] += added
-            self._changed.add(branch.children[index])
+    def _edit(self, page: int, node: Node, edit: Edit) -> None:
+        node.apply(edit)
+        if page != _TOP:
+            self._edits.setdefault(page, []).append(edit)
 
-    def _delete(self, node: _Node, start: int, stop: int) -> None:
+    def _edit_leaf(self, path: _Path, leaf: Node, edit: Edit) -> None:
+        """Change the leaf at the end of `path`, and the counts above it. The leaf must keep an item."""
+        if self._count + edit.added > ITEMS_MAX:
+            raise Fault("ERR the key holds too many items. Spread them over several keys")
+        self._count += edit.added
+        page = _TOP
+        for branch, index in path:
+            self._edit(page, branch, Edit(index, edit.added))
+            page = branch.children[index]
+        self._edit(page, leaf, edit)
+
+    def _delete(self, page: int, node: Node, start: int, stop: int) -> None:
         if not node.height:
-            del node.keys[start:stop], node.values[start:stop]
+            self._edit(page, node, Edit(start, start - stop))
             return
         for index, low, high in reversed(list(node.spans(start, stop))):
-            left = node.counts[index] - (high - low)
-            if left or node.height > 1:
-                self._delete(self._child(node, index), low, high)
-            if left:
-                node.counts[index] = left
-                self._changed.add(node.children[index])
-            else:
-                self._free(node.children.pop(index))
-                del node.counts[index]
-                if node.keys:
-                    del node.keys[max(index - 1, 0)]
+            is_whole = high - low == node.counts[index]
+            if not is_whole or node.height > 1:
+                self._delete(node.children[index], self._child(node, index), low, high)
+            if is_whole:
+                self._free(node.children[index])
+            self._edit(page, node, Edit(index, low - high))
 
     def _free(self, page: int) -> None:
         self._pages.free(page)
         self._nodes.pop(page, None)
-        self._changed.discard(page)
+        self._edits.pop(page, None)
 
-    def _save_children(self, branch: _Node) -> None:
-        for page in sorted(self._changed.intersection(branch.children)):
-            self._changed.remove(page)
-            child = self._nodes.pop(page)
-            self._save_children(child)
-            self._write(branch, branch.children.index(page), child)
+    def _write_edited(self, branch: Node) -> None:
+        for index, page in reversed(list(enumerate(branch.children))):
+            if page in self._edits:
+                child = self._child(branch, index)
+                del self._edits[page], self._nodes[page]
+                self._write_edited(child)
+                self._write(branch, index, child)
 
-    def _write(self, branch: _Node, index: int, child: _Node) -> None:
+    def _write(self, branch: Node, index: int, child: Node) -> None:
         """Store `child` at `index` of `branch`, in as many pages as it needs."""
-        parts, separators = _split(child)
+        parts, separators = split(child)
         old = [branch.children[index]] + [0] * len(separators)
         pages = [self._pages.put(page, msgspec.msgpack.encode(part)) for page, part in zip(old, parts, strict=True)]
         self._nodes.update(zip(pages, parts, strict=True))
         branch.children[index : index + 1] = pages
         branch.counts[index : index + 1] = [part.count() for part in parts]
         branch.keys[index:index] = separators
-
-
-def _split(node: _Node) -> tuple[list[_Node], list[bytes]]:
-    """Halve `node` until each part fits a page or is too short to halve. Return the parts and the keys between them."""
-    if (len(node.values) < 2 and len(node.children) < 4) or node.fits():
-        return [node], []
-    keys = node.keys
-    if node.height:
-        at = len(node.children) // 2
-        left = _Node(node.height, keys[: at - 1], [], node.children[:at], node.counts[:at])
-        right = _Node(node.height, keys[at:], [], node.children[at:], node.counts[at:])
-        separator = keys[at - 1]
-    else:
-        ends = list(
-            accumulate(len(key) + len(value) + _ITEM_BYTES for key, value in zip(keys, node.values, strict=True))
-        )
-        at = max(bisect_right(ends, ends[-1] // 2), 1)
-        left, right = _Node(0, keys[:at], node.values[:at]), _Node(0, keys[at:], node.values[at:])
-        separator = keys[at][: len(commonprefix([keys[at - 1], keys[at]])) + 1]  # noqa: RUF071
-    (left_parts, left_keys), (right_parts, right_keys) = _split(left), _split(right)
-    return left_parts + right_parts, [*left_keys, separator, *right_keys]
 
 
 def _check_size(key: bytes, value: bytes) -> None:
@@ -287,7 +249,7 @@ def _check_size(key: bytes, value: bytes) -> None:
         raise Fault(f"ERR an item has at most {ITEM_BYTES_MAX >> 10:,} KiB. Split it, or store it elsewhere")
 
 
-class PagedMap(_Tree):
+class PagedMap(Tree):
     """Maps keys to values, in the order of the keys."""
 
     def __contains__(self, key: bytes) -> bool:
@@ -309,21 +271,15 @@ class PagedMap(_Tree):
         """Set the value of `key`. Return its previous value, or None."""
         _check_size(key, value)
         path, leaf, at, old = self._find(key)
-        if old is None:
-            self._mark(path, 1)
-            leaf.keys.insert(at, key)
-            leaf.values.insert(at, value)
-        elif old != value:
-            self._mark(path, 0)
-            leaf.values[at] = value
+        if old != value:
+            self._edit_leaf(path, leaf, Edit(at, int(old is None), [key], [value]))
         return old
 
     def pop(self, key: bytes) -> bytes | None:
         """Delete `key`. Return its value, or None."""
         path, leaf, at, old = self._find(key)
         if old is not None and len(leaf.keys) > 1:
-            self._mark(path, -1)
-            del leaf.keys[at], leaf.values[at]
+            self._edit_leaf(path, leaf, Edit(at, -1))
         elif old is not None:
             position = self.rank(key)
             self.delete_range(position, position + 1)
@@ -334,7 +290,7 @@ class PagedMap(_Tree):
         path, _, at, _ = self._find(key)
         return at + sum(sum(branch.counts[:index]) for branch, index in path)
 
-    def _find(self, key: bytes) -> tuple[_Path, _Node, int, bytes | None]:
+    def _find(self, key: bytes) -> tuple[_Path, Node, int, bytes | None]:
         """Return the path to the leaf for `key`, the leaf, the key's index there, and its value or None."""
         path, node = [], self._top
         while node.height:
@@ -345,25 +301,22 @@ class PagedMap(_Tree):
         return path, node, at, node.values[at] if at < len(node.keys) and node.keys[at] == key else None
 
 
-class PagedList(_Tree):
+class PagedList(Tree):
     """A sequence of values."""
 
     def insert(self, position: int, values: list[bytes]) -> None:
         """Insert `values` before `position`, which is at most the length of the list."""
         _check_size(b"", max(values, key=len, default=b""))
         path, leaf, at = self._find(position)
-        self._mark(path, len(values))
-        leaf.keys += [b""] * len(values)
-        leaf.values[at:at] = values
+        self._edit_leaf(path, leaf, Edit(at, len(values), [b""] * len(values), values))
 
     def replace(self, position: int, value: bytes) -> None:
         """Set the value at `position`, which has to exist."""
         _check_size(b"", value)
         path, leaf, at = self._find(position)
-        self._mark(path, 0)
-        leaf.values[at] = value
+        self._edit_leaf(path, leaf, Edit(at, 0, [b""], [value]))
 
-    def _find(self, position: int) -> tuple[_Path, _Node, int]:
+    def _find(self, position: int) -> tuple[_Path, Node, int]:
         """Return the path to the leaf for `position`, the leaf, and the index there."""
         path, node = [], self._top
         while node.height:

@@ -10,14 +10,15 @@ import pytest
 from msgspec.msgpack import encode
 
 from quorumcache.gateway.redis.protocol.errors import Fault
-from quorumcache.gateway.redis.structures import tree
+from quorumcache.gateway.redis.structures import node, tree
 from quorumcache.gateway.redis.structures.tree import ITEM_BYTES_MAX, KEY_BYTES_MAX, PagedList, PagedMap
 from tests.support.pages import MemoryPages
 
 
 @pytest.fixture
 def small_pages(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(tree, "PAGE_BYTES", 80)
+    monkeypatch.setattr(node, "PAGE_BYTES", 80)
+    monkeypatch.setattr(tree, "EDITS_MAX", 30)
 
 
 @pytest.mark.parametrize("seed", range(4))
@@ -77,7 +78,7 @@ def test_a_list_behaves_like_a_list_and_leaks_no_page(small_pages: None, seed: i
     assert not pages.stored
 
 
-def test_a_large_list_is_read_a_level_at_a_time_and_a_push_writes_one_path() -> None:
+def test_a_large_list_is_read_a_level_at_a_time_and_few_pushes_write_pages() -> None:
     pages = MemoryPages()
     paged = PagedList(pages)
     paged.insert(0, [b"%20d" % number for number in range(100_000)])
@@ -85,10 +86,13 @@ def test_a_large_list_is_read_a_level_at_a_time_and_a_push_writes_one_path() -> 
     assert len(PagedList(pages, body).values()) == 100_000
     assert pages.round_trips == 2
     pages.reset_counts()
-    paged = PagedList(pages, body)
-    paged.insert(0, [b"first"])
-    paged.save()
-    assert (len(pages.loaded), pages.writes) == (2, 2)
+    for _ in range(200):
+        paged = PagedList(pages, body)
+        paged.insert(0, [b"first"])
+        body = paged.save()
+    assert len(pages.loaded) == 2
+    assert 0 < pages.writes < 10
+    assert sorted(PagedList(pages, body).page_numbers()) == sorted(pages.stored)
 
 
 def test_the_largest_items_fit_pages_of_one_mib_and_larger_ones_are_refused() -> None:
@@ -96,7 +100,7 @@ def test_the_largest_items_fit_pages_of_one_mib_and_larger_ones_are_refused() ->
     paged = PagedMap(pages)
     for last in range(5):
         paged.put(bytes(KEY_BYTES_MAX - 1) + bytes([last]), bytes(ITEM_BYTES_MAX - KEY_BYTES_MAX))
-        assert len(paged.save()) < tree.PAGE_BYTES
+        assert len(paged.save()) < node.PAGE_BYTES
         assert max(map(len, pages.stored.values())) < (1 << 20) - 512
     with pytest.raises(Fault, match="at most 511 KiB"):
         paged.put(bytes(KEY_BYTES_MAX + 1))
@@ -124,4 +128,14 @@ def test_bytes_of_a_lying_writer_give_a_clear_error(top: Any, page: Any) -> None
     pages = MemoryPages()
     pages.stored[1] = encode(page)
     with pytest.raises(Fault, match="damaged"):
-        PagedMap(pages, encode(top)).items()
+        PagedMap(pages, encode((top, {}))).items()
+
+
+@pytest.mark.parametrize("edits", [{1: [[5, 0]]}, {1: [[0, -1]]}, {2: [[0, 0, [], [b"v"]]]}, {2: [[0, -1]]}])
+def test_edits_of_a_lying_writer_give_a_clear_error(edits: Any) -> None:
+    pages = MemoryPages()
+    pages.stored = {1: encode([1, [], [], [2], [1]]), 2: encode(LEAF)}
+    top = [2, [], [], [1], [1]]
+    assert PagedMap(pages, encode((top, {}))).items() == [(b"a", b"1")]
+    with pytest.raises(Fault, match="damaged"):
+        PagedMap(pages, encode((top, edits))).items()
