@@ -44,6 +44,7 @@ if TYPE_CHECKING:
         QueueFull,
         QuorumCacheError,
         StoreFailed,
+        TransactionConflict,
         Unavailable,
     )
 
@@ -79,6 +80,7 @@ __all__ = [
     "SyncReadThrough",
     "SyncWriteBehind",
     "SyncWriteThrough",
+    "TransactionConflict",
     "Unavailable",
     "WriteBehind",
     "WriteThrough",

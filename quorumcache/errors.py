@@ -14,6 +14,7 @@
         DeadlineExceeded       the time ran out
         ConfigurationMismatch  different epochs: load the newer configuration
         QueueFull              too many writes already wait
+        TransactionConflict    another client changed the transaction's keys
       CannotOpen               this client's data keys do not decrypt the value
       OutcomeUnknown           a write may or may not have happened: read, then decide
       StoreFailed              the database behind the cache failed: a write may or may not have happened
@@ -116,6 +117,10 @@ class QueueFull(Unavailable):
 
     The text says what holds up the queue. Try again later, or check the database.
     """
+
+
+class TransactionConflict(Unavailable):
+    """Another client changed a key of the transaction. Nothing was written. Run the transaction again."""
 
 
 class OutcomeUnknown(QuorumCacheError):

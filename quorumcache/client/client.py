@@ -20,6 +20,7 @@ from quorumcache.client.collections.sets import SetHandle
 from quorumcache.client.collections.siblings import SiblingsHandle
 from quorumcache.client.exact import compare_and_set
 from quorumcache.client.exact.locks import Lock
+from quorumcache.client.exact.transaction import WAIT_S, Transaction, transact
 from quorumcache.client.listing import LIMIT, Page, Pages, delete_listed, open_listing
 from quorumcache.client.loaders.cached import CachedFunction, CachedOptions, Decorator
 from quorumcache.client.loaders.function_keys import KeyMaker, Known
@@ -51,6 +52,7 @@ from quorumcache.errors import (
     ConfigurationError,
     KeyFileError,
     Misuse,
+    Unavailable,
 )
 from quorumcache.wire.evidence import make_evidence
 from quorumcache.wire.founding import cluster_file_of, read_cluster_file
@@ -351,7 +353,8 @@ class Client:
                 return default
             if not with_proof:
                 return value
-            assert outcome.entry is not None, "a full read ends with the whole entry"
+            if outcome.entry is None:
+                raise Unavailable("an unfinished transaction holds the key: it has no proof until a writer reads it")
             return value, make_proof(outcome.entry, self._signed_under(outcome.entry))
         operations.check_miss(outcome, strict)
         return default
@@ -675,6 +678,26 @@ class Client:
         If it blocks, the whole client waits. It may be async: then this raises Unavailable after 64 lost races.
         """
         return await compare_and_set.update(self._operations, key, function, ttl)
+
+    def transaction(self) -> Transaction:
+        """Return a transaction: its reads and writes count as one step, at the end of the `with` statement.
+
+            async with client.transaction() as t:
+                t.set("new", await t.get("old"))
+                t.delete("old")
+
+        An exception in the block discards the writes. Raises TransactionConflict if a key changed after the block had
+        read it. Python cannot run a block twice, so use `transact` to try again automatically.
+        """
+        return Transaction(self._operations)
+
+    async def transact(self, function: Callable[[Transaction], Awaitable[T] | T], *, wait: Duration = WAIT_S) -> T:
+        """Call `function(t)` in a transaction `t`, commit, and return the function's result.
+
+        After a conflict, `function` is called again, so it should have no other effects. Raises TransactionConflict if
+        conflicts go on for longer than `wait`.
+        """
+        return await transact(self._operations, function, wait)
 
     def lock(self, key: Key, ttl: Duration, *, wait: Duration | None = None, renew: bool = False) -> Lock:
         """Return a lock on the key: `async with client.lock("job", 30) as lock: ...`.

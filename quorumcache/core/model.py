@@ -267,6 +267,11 @@ def header_is_delete(raw: bytes) -> bool:
     return raw[KIND_AT] == DELETE
 
 
+def header_is_mark(raw: bytes) -> bool:
+    """Return whether an exact header is that of a mark (protocol 18): its nonce is the start of its value's hash."""
+    return raw[43:51] == raw[51:59] != b""
+
+
 def header_metadata(raw: bytes) -> bytes:
     """Return the metadata in a header's canonical bytes. The header must have been parsed before."""
     return raw[_slot_end(raw, _FIXED_BYTES) + 2 :]

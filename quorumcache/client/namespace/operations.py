@@ -228,7 +228,10 @@ class Operations:
 
     def decode(self, read: tuple[bytes, Found]) -> Any | Stale:
         """Return the value for a pair of slot and outcome, or STALE_VALUE if the value has expired."""
-        data = self.bytes_of(*read)
+        return self.value_of(self.decrypt(read[0], read[1].header, read[1].salted))
+
+    def value_of(self, data: bytes) -> Any | Stale:
+        """Do the same as `decode` for stored bytes that are not encrypted."""
         if data[:4] != envelope.MAGIC:
             return self.serializer.loads(data)
         stored = envelope.parse(data)

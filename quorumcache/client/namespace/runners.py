@@ -14,7 +14,19 @@ from quorumcache.client.runtime.backoff import backoff_s
 from quorumcache.client.runtime.bulk import Begin, run_many
 from quorumcache.client.runtime.connection import Connection
 from quorumcache.client.runtime.engine import Engine, Token
-from quorumcache.core.client.outcome import UNAVAILABLE, UNKNOWN, Decided, Failed, Found, Outcome, Unchanged, Written
+from quorumcache.core.client.outcome import (
+    UNAVAILABLE,
+    UNKNOWN,
+    Committed,
+    Conflict,
+    Decided,
+    Failed,
+    Found,
+    Outcome,
+    Unchanged,
+    Versions,
+    Written,
+)
 from quorumcache.errors import DeadlineExceeded
 from quorumcache.net.link import printable
 
@@ -135,6 +147,8 @@ class TracingRunner:
 def _word(outcome: Outcome) -> str:
     if isinstance(outcome, Failed):
         return outcome.kind
-    if isinstance(outcome, Unchanged):
+    if isinstance(outcome, Unchanged | Conflict):
         return "unchanged"
-    return "found" if isinstance(outcome, Found) else "written" if isinstance(outcome, Written | Decided) else "missed"
+    if isinstance(outcome, Found | Versions):
+        return "found"
+    return "written" if isinstance(outcome, Written | Decided | Committed) else "missed"

@@ -280,6 +280,7 @@ class Engine:
     def _flush(self) -> None:
         self._flushing = False
         core = self.core
+        core.flush_transactions(now_us())
         reads, writes, exact = core.ready_counts()
         if reads and not self._reads.holds(reads):
             core.flush_reads(now_us())

@@ -7,7 +7,7 @@ from typing import Any, TypeVar
 
 from quorumcache.client.values.envelope import STALE_VALUE
 from quorumcache.client.values.keys import Key
-from quorumcache.core.client.outcome import MISMATCH, NO_PERMISSION, UNKNOWN, Failed, Outcome, Written
+from quorumcache.core.client.outcome import MISMATCH, NO_PERMISSION, TOO_LARGE, UNKNOWN, Failed, Outcome, Written
 from quorumcache.errors import (
     CannotOpen,
     ConfigurationMismatch,
@@ -26,9 +26,12 @@ S = TypeVar("S")
 def error_of(outcome: Outcome) -> QuorumCacheError:
     """Return the exception for a failed operation."""
     assert isinstance(outcome, Failed)
-    kind = {NO_PERMISSION: PermissionDenied, UNKNOWN: OutcomeUnknown, MISMATCH: ConfigurationMismatch}.get(
-        outcome.kind, Unavailable
-    )
+    kind = {
+        NO_PERMISSION: PermissionDenied,
+        UNKNOWN: OutcomeUnknown,
+        MISMATCH: ConfigurationMismatch,
+        TOO_LARGE: InvalidValue,
+    }.get(outcome.kind, Unavailable)
     return kind(printable(outcome.detail))  # The text may come from a lying node.
 
 

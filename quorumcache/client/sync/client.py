@@ -12,6 +12,7 @@ from types import TracebackType
 from typing import Any, Literal, ParamSpec, Self, TypeVar, Unpack, overload
 
 from quorumcache.client.client import Client
+from quorumcache.client.exact.transaction import WAIT_S
 from quorumcache.client.listing import Pages
 from quorumcache.client.loaders.cached import CachedOptions
 from quorumcache.client.loaders.function_keys import KeyMaker
@@ -25,6 +26,7 @@ from quorumcache.client.sync.loaders import SyncCachedFunction, SyncDecorator, b
 from quorumcache.client.sync.locks import SyncLock
 from quorumcache.client.sync.loop_thread import LoopThread
 from quorumcache.client.sync.near_cache import SyncNearCache
+from quorumcache.client.sync.transaction import SyncTransaction, blocking_transact
 from quorumcache.client.sync.watch import SyncWatch
 from quorumcache.client.sync.wrappers import blocking, documented_as
 from quorumcache.client.values.durations import Duration
@@ -271,6 +273,12 @@ class SyncClient:
     ) -> SyncNearCache:
         near = self._twin.near(staleness=staleness, entries_max=entries_max, bytes_max=bytes_max)
         return SyncNearCache(near, self._run)
+
+    def transaction(self) -> SyncTransaction:
+        return SyncTransaction(self._twin.transaction(), self._run)
+
+    def transact(self, function: Callable[[SyncTransaction], T], *, wait: Duration = WAIT_S) -> T:
+        return blocking_transact(self.transaction(), function, wait)
 
     def lock(self, key: Key, ttl: Duration, *, wait: Duration | None = None, renew: bool = False) -> SyncLock:
         return SyncLock(self._twin.lock(key, ttl, wait=wait, renew=renew), self._run)

@@ -2,7 +2,7 @@
 
 A driver, which owns the sockets and the clock, uses the coordinator like this:
 
-- `read`, `write`, `exact` and `scan` queue operations. Each has a token, which is any object of the driver.
+- `read`, `write`, `exact`, `scan` and `transactions` queue operations. Each has a token: any object of the driver.
 - `flush` starts the queued operations, as one batch for each group.
 - The driver sends the requests in `outbox`, passes replies to `receive`, and calls `wake` at `deadline_us`.
 - The outcomes appear in `done`, with their tokens.
@@ -17,7 +17,7 @@ from typing import Any
 from quorumcache.core import messages as m
 from quorumcache.core.client.context import Context
 from quorumcache.core.client.epoch_watcher import EpochWatcher
-from quorumcache.core.client.exact.draft import Changer
+from quorumcache.core.client.exact.draft import Changer, Swap
 from quorumcache.core.client.exact.queue import ExactQueue
 from quorumcache.core.client.failures import (
     CLOSED,
@@ -27,12 +27,13 @@ from quorumcache.core.client.full_read_fields import FullKeyRead
 from quorumcache.core.client.generations import Generations
 from quorumcache.core.client.listing import ScanPart
 from quorumcache.core.client.operation import Operation
-from quorumcache.core.client.outcome import UNAVAILABLE, Failed, Outcome
+from quorumcache.core.client.outcome import UNAVAILABLE, Failed, Found, Outcome
 from quorumcache.core.client.pending_write import PendingWrite
 from quorumcache.core.client.primary.router import PrimaryRouter
 from quorumcache.core.client.range_read import RangeRead
 from quorumcache.core.client.read import ReadBatch
 from quorumcache.core.client.tally import Unreachable
+from quorumcache.core.client.transaction.runner import Callback, Transactions
 from quorumcache.core.client.watch import Watching
 from quorumcache.core.client.watch_round import ChangesRound
 from quorumcache.core.client.watch_stream import WatchStream
@@ -41,7 +42,7 @@ from quorumcache.core.client.write_queue import Token
 from quorumcache.core.config import Configuration, Group
 from quorumcache.core.config.rights import READ
 from quorumcache.core.config.succession import counting
-from quorumcache.core.model import BATCH_COUNT_MAX, Sign, slot_parts
+from quorumcache.core.model import BATCH_COUNT_MAX, Sign, header_is_mark, header_slot, slot_parts
 from quorumcache.core.proofs.certificate import Verifier
 from quorumcache.core.types.base import base_slot_of, is_base_slot
 from quorumcache.core.types.ranges import WHOLE, range_of
@@ -81,7 +82,10 @@ class Coordinator(Context):
         self._scans: list[tuple[bytes, bytes, m.Position, int, Token]] = []
         self.generations = Generations(self, self._propose_units)
         self._primary = PrimaryRouter(self)
-        self._exact = ExactQueue(self)
+        self.transactions = Transactions(self)
+        self._exact = ExactQueue(self, self._unmark)
+        #: Swaps have their own queue, because other changes of a slot may wait for them.
+        self._swaps = ExactQueue(self, self._unmark)
         self.epoch_watcher = EpochWatcher(self, known, verifier.verify, moved_us)
 
     # --- called by the driver ---
@@ -115,10 +119,12 @@ class Coordinator(Context):
             detail = f"namespace {namespace.decode('ascii', 'replace')} is not exact: it has no compare-and-set"
             self.deny(token, detail)
         elif self._may_read(namespace, name, token):
-            self._exact.add(slot, change, token)
+            (self._swaps if type(change) is Swap else self._exact).add(slot, change, token)
 
     def has_ready(self, *, writes: bool = True, exact: bool = True) -> bool:
-        """Return whether writes or compare-and-sets wait for a flush. Pass False to leave out a kind."""
+        """Return whether transactions, writes or compare-and-sets wait for a flush. Pass False to leave out a kind."""
+        if self.transactions.has_ready():
+            return True
         return (writes and super().has_ready()) or (exact and self._exact.has_ready())
 
     def scan(self, namespace: bytes, prefix: bytes, start: m.Position, count: int, token: Token) -> None:
@@ -141,10 +147,18 @@ class Coordinator(Context):
 
     def flush(self, now_us: int) -> None:
         """Start all queued operations, in as few batches as the size limits allow."""
+        self.flush_transactions(now_us)
         self.flush_reads(now_us)
         self.flush_scans(now_us)
         self.flush_exact(now_us)
         self.flush_writes(now_us)
+
+    def flush_transactions(self, now_us: int) -> None:
+        """Send the next step of each transaction that is ready for it."""
+        if self.transactions.has_ready() or self._swaps.has_ready():
+            self.transactions.advance(now_us)
+            self.flush_reads(now_us)
+            self._swaps.flush(now_us)
 
     def flush_reads(self, now_us: int) -> None:
         """Send the reads that are queued."""
@@ -243,6 +257,7 @@ class Coordinator(Context):
             timers = self._timers
         self._deliver_ranges(now_us)
         self.epoch_watcher.wake(now_us)
+        self.transactions.wake(now_us)
         due: dict[bytes, PendingWrite] = {}
         while self._delayed and self._delayed[0][0] <= now_us:
             write = heapq.heappop(self._delayed)[2]
@@ -257,13 +272,14 @@ class Coordinator(Context):
         """End all operations as if all nodes had gone silent. Every token gets an outcome."""
         late_us = now_us + 2 * self.configuration.op_time_us
         while not self.is_idle:
+            self.transactions.abandon()
             for queue in (self._reads, self._full_reads):
                 for tokens in queue.values():
                     self.finish(tokens, CLOSED)
                 queue.clear()
             self.finish([scan[-1] for scan in self._scans], CLOSED)
             self._scans.clear()
-            self._exact.abandon()
+            self.finish([token for _, _, token in self.unsent_exact()], CLOSED)
             for writes in (self._behind, self._ready):
                 for write in writes.values():
                     self.finish(write.tokens, CLOSED)
@@ -286,14 +302,16 @@ class Coordinator(Context):
         first = timers[0][0] if timers else None
         if self._delayed and (first is None or self._delayed[0][0] < first):
             first = self._delayed[0][0]
-        looking_us = self.epoch_watcher.deadline_us
-        return first if looking_us is None or (first is not None and first < looking_us) else looking_us
+        for other_us in (self.epoch_watcher.deadline_us, self.transactions.deadline_us):
+            if other_us is not None and (first is None or other_us < first):
+                first = other_us
+        return first
 
     @property
     def is_idle(self) -> bool:
         """Return whether nothing is queued or in flight."""
         queued = self._reads or self._full_reads or self._scans or self._ready or self._exact or self.ranges_done
-        return not (self._routes or queued or self._in_flight)
+        return not (self._routes or queued or self._in_flight or self._swaps or self.transactions)
 
     def is_wanted(self, request_id: int) -> bool:
         """Return whether replies to this request still matter."""
@@ -306,7 +324,7 @@ class Coordinator(Context):
     # --- for the change of epochs ---
 
     def successor(self, configuration: Configuration, known: Sequence[Configuration], now_us: int) -> Coordinator:
-        """Return a coordinator of the same client for a later epoch, without any operations."""
+        """Return a coordinator of the same client for a later epoch. It takes over only the transactions."""
         new = Coordinator(
             configuration,
             self.verifier.under(counting(configuration, known)),
@@ -320,6 +338,8 @@ class Coordinator(Context):
             moved_us=now_us,
         )
         new.done, new.counts, new.evidence = self.done, self.counts, self.evidence
+        new.transactions = self.transactions
+        new.transactions.host = new
         return new
 
     def operations(self) -> list[Operation]:
@@ -336,10 +356,28 @@ class Coordinator(Context):
         return [(slot, tokens, full) for queue, full in queues for slot, tokens in queue.items()]
 
     def unsent_exact(self) -> list[tuple[bytes, Changer, Token]]:
-        """Return the compare-and-sets that have not begun, as (slot, change, token)."""
-        return self._exact.unsent()
+        """Remove and return the compare-and-sets that have not begun, as (slot, change, token)."""
+        return self._exact.take_unsent() + self._swaps.take_unsent()
 
     # --- passed to operations that start other operations ---
+
+    def finish(self, tokens: list[Token], outcome: Outcome) -> None:
+        """Give `outcome` to all `tokens`. A driver's read that found a mark goes on until it has the slot's value."""
+        outer = []
+        for token in tokens:
+            if type(token) is Callback:
+                token.take(outcome)
+            else:
+                outer.append(token)
+        if outer and type(outcome) is Found and header_is_mark(outcome.header):
+            slot = header_slot(outcome.header)
+            if self.configuration.is_exact(slot):
+                self.transactions.read_marked(slot, outer, full=outcome.entry is not None)
+                return
+        super().finish(outer, outcome)
+
+    def _unmark(self, slot: bytes, then: Callable[[Outcome], None]) -> None:
+        self.transactions.read([slot], Callback(then))
 
     def settle(
         self,

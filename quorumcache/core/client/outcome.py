@@ -27,9 +27,11 @@ class Missed(msgspec.Struct, frozen=True, gc=False):
     """A read that found no value.
 
     `vouchers` nodes answered that the slot is absent, deleted or expired. Among f+1 of them, one is correct.
+    `header` is that of the tombstone or expired entry, if the read settled one.
     """
 
     vouchers: int
+    header: bytes = b""
 
 
 class Written(msgspec.Struct, frozen=True, gc=False):
@@ -79,11 +81,38 @@ class Unchanged(msgspec.Struct, frozen=True, gc=False):
     salted: bytes
 
 
+class Versioned(msgspec.Struct, frozen=True, gc=False):
+    """The stored bytes of an exact slot, their expiry time (0: never) and version. A miss is (None, 0, b"")."""
+
+    value: bytes | None
+    expires_at_us: int
+    version: bytes
+
+
+class Versions(msgspec.Struct, frozen=True):
+    """A read for a transaction."""
+
+    by_slot: dict[bytes, Versioned]
+
+
+class Committed(msgspec.Struct, frozen=True):
+    """A transaction that took effect, with the new version of each slot that it wrote."""
+
+    versions: dict[bytes, bytes]
+
+
+class Conflict(msgspec.Struct, frozen=True):
+    """A transaction that had no effect because of another client. `current` has the slots known to differ, if any."""
+
+    current: dict[bytes, Versioned]
+
+
 #: Kinds of `Failed`.
 UNAVAILABLE = "unavailable"
 NO_PERMISSION = "denied"
 UNKNOWN = "unknown"
 MISMATCH = "mismatch"
+TOO_LARGE = "too large"
 
 
 class Failed(msgspec.Struct, frozen=True):
@@ -95,7 +124,7 @@ class Failed(msgspec.Struct, frozen=True):
     is_out_of_reach: bool = False
 
 
-Outcome = Found | Missed | Written | Listed | Heard | Decided | Unchanged | Failed
+Outcome = Found | Missed | Written | Listed | Heard | Decided | Unchanged | Versions | Committed | Conflict | Failed
 
 
 def is_gone(header: bytes, cluster_us: int) -> bool:

@@ -23,7 +23,16 @@ from quorumcache.core import messages as m
 from quorumcache.core.client.operation import NEVER_US
 from quorumcache.core.config import Configuration
 from quorumcache.core.config.model import EXACT
-from quorumcache.core.model import DELETE, STAMP_AT, Malformed, header_is_delete, parse_header, slot_of, slot_parts
+from quorumcache.core.model import (
+    DELETE,
+    STAMP_AT,
+    Malformed,
+    header_is_delete,
+    header_is_mark,
+    parse_header,
+    slot_of,
+    slot_parts,
+)
 from quorumcache.core.types.base import rank_of
 
 #: A position in a node's feed: the feed's id, and the number of a change.
@@ -215,6 +224,8 @@ class Watching:
             return None
         if node not in self.configuration.group_of(header.slot).members:
             return None
+        if header_is_mark(raw) and self.configuration.is_exact(header.slot):
+            return None  # The write that replaces a transaction's mark is the change.
         rank = rank_of(raw) if self._has_fields else header.stamp
         if self._ranks.get(header.slot, b"") >= rank:
             return None

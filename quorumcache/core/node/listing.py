@@ -17,8 +17,10 @@ from quorumcache.core.model import (
     NO_EXPIRY,
     SLOT_AT,
     Malformed,
+    digest_of,
     header_expires_at,
     header_is_delete,
+    header_is_mark,
     slot_of,
 )
 from quorumcache.core.node.state import NodeState
@@ -40,6 +42,7 @@ def scan(node: NodeState, request: m.Scan, now_us: int) -> m.ScanReply:
     digests: list[bytes] = []
     size = looked_at = 0
     stop = None
+    is_exact = head in configuration.exact_prefixes
     for shard in configuration.shards_of_groups[group.id]:
         if shard < start.shard:
             continue
@@ -53,7 +56,9 @@ def scan(node: NodeState, request: m.Scan, now_us: int) -> m.ScanReply:
         for slot in sorted(matching) if len(matching) <= room else heapq.nsmallest(room, matching):
             key = slot[key_at:-2]
             keys.append(key)
-            digests.append(slots.digest_at(slot))
+            # A mark may stand for no value. Each node lists another digest for it, so the client reads the key.
+            is_marked = is_exact and header_is_mark(slots.current[slot].header)
+            digests.append(digest_of(node.key) if is_marked else slots.digest_at(slot))
             size += len(key)
             if len(keys) == request.count or size >= m.SCAN_BYTES_MAX:
                 return m.ScanReply(request.id, now_us, keys, b"".join(digests), m.Position(shard, key))

@@ -19,6 +19,7 @@ from quorumcache.core.client.exact.draft import (
     Changer,
     Item,
     Proposal,
+    change_of,
     draft,
     first_ballot_us,
     grants_of,
@@ -250,7 +251,7 @@ class ExactBatch(Operation):
         for item in self._items:
             if item.known is None:
                 return False
-            change = item.change(*visible(*item.known, cluster_us), cluster_us)
+            change = change_of(item.change, *item.known, cluster_us)
             size += 0 if change is None else len(change.value)
             if change is None or size > m.TOGETHER_BYTES_MAX or len(change.value) > VALUE_BYTES_MAX:
                 return False
@@ -270,10 +271,9 @@ class ExactBatch(Operation):
         plain, others, salted = self._settled()
         proposed, drafts, unchanged, size = list[Item](), [], [], 0
         for item, value in zip(plain, salted, strict=True):
-            header, value = visible(item.replaced, value, cluster_us)
-            change = item.change(header, value, cluster_us)
+            change = change_of(item.change, item.replaced, value, cluster_us)
             if change is None:
-                unchanged.append((item, Unchanged(header, value)))
+                unchanged.append((item, Unchanged(*visible(item.replaced, value, cluster_us))))
                 continue
             size += len(change.value)
             if size > m.TOGETHER_BYTES_MAX or len(change.value) > VALUE_BYTES_MAX:

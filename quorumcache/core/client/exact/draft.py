@@ -17,6 +17,7 @@ from quorumcache.core.model import (
     Entry,
     Grant,
     encode_header,
+    header_is_mark,
     header_time,
     stamp_of,
     value_hash_of,
@@ -37,6 +38,9 @@ class Change(msgspec.Struct, frozen=True):
     kind: int
     value: bytes = b""
     expires_at_us: int = 0
+    #: For transactions (protocol 18): a salt in place of a random one, and whether the value is a mark.
+    salt: bytes = b""
+    is_mark: bool = False
 
 
 #: Takes the current header, its salted value and cluster time in microseconds. Returns the change, or None to change
@@ -51,6 +55,16 @@ class Unconditional(msgspec.Struct, frozen=True):
 
     def __call__(self, header: bytes, salted: bytes, cluster_us: int) -> Change | None:
         return self.change(header, salted, cluster_us)
+
+
+class Swap(msgspec.Struct, frozen=True):
+    """A `Changer` that replaces one very header, or no entry. It alone sees marks, tombstones and expired entries."""
+
+    header: bytes
+    change: Change
+
+    def __call__(self, header: bytes, salted: bytes, cluster_us: int) -> Change | None:
+        return self.change if header == self.header else None
 
 
 #: The changes that callers asked for, each with its token.
@@ -112,6 +126,15 @@ def visible(header: bytes, salted: bytes, cluster_us: int) -> tuple[bytes, bytes
     return header, salted
 
 
+def change_of(changer: Changer, header: bytes, salted: bytes, cluster_us: int) -> Change | None:
+    """Return the change that `changer` makes of a slot's current entry. Only a `Swap` changes a mark."""
+    if type(changer) is not Swap:
+        header, salted = visible(header, salted, cluster_us)
+        if header_is_mark(header):
+            return None
+    return changer(header, salted, cluster_us)
+
+
 def first_ballot_us(context: Context, ballot_us: int, now_us: int) -> int:
     """Return the time for a new header and its first ballot.
 
@@ -144,14 +167,14 @@ def draft(
         time_us = min(least_us, TIME_US_MAX)
         context.note_ahead(slot, time_us, now_us)
     # Draw a fresh nonce, because other processes with the same writer's key may propose at the same time.
-    stamp = stamp_of(time_us, context.writer, context.random_u64())
+    nonce = context.random_u64()
     is_delete = change.kind == DELETE
     value = b"" if is_delete else change.value
-    salted = context.random_bytes(SALT_BYTES) + value
+    salted = (change.salt or context.random_bytes(SALT_BYTES)) + value
+    value_hash = value_hash_of(salted)
+    stamp = stamp_of(time_us, context.writer, int.from_bytes(value_hash[:8], "big") if change.is_mark else nonce)
     expires_at_us = 0 if is_delete else change.expires_at_us
-    raw = encode_header(
-        slot, stamp, change.kind, value_hash_of(salted), len(value), expires_at_us, successor_of(before)
-    )
+    raw = encode_header(slot, stamp, change.kind, value_hash, len(value), expires_at_us, successor_of(before))
     return raw, salted
 
 

@@ -6,20 +6,20 @@ Waiting changes of one slot form a row (combined.py). Changes of different slots
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable
+from functools import partial
 from typing import Any, Final
 
 from quorumcache.core.client.context import Context
 from quorumcache.core.client.exact.batch import ExactBatch
 from quorumcache.core.client.exact.combined import ROW_MAX, Joining, Row
-from quorumcache.core.client.exact.draft import Asked, Changer, Item
+from quorumcache.core.client.exact.draft import Asked, Changer, Item, Swap
 from quorumcache.core.client.exact.write import ExactWrite
-from quorumcache.core.client.failures import (
-    CLOSED,
-    of_write,
-)
-from quorumcache.core.client.outcome import NO_PERMISSION, UNAVAILABLE, Decided, Failed, Outcome
+from quorumcache.core.client.failures import of_write
+from quorumcache.core.client.outcome import NO_PERMISSION, UNAVAILABLE, Decided, Failed, Outcome, Unchanged
 from quorumcache.core.config import Group
 from quorumcache.core.messages.exact import TOGETHER_COUNT_MAX
+from quorumcache.core.model import header_is_mark
 
 #: The most operations of one client that wait for one slot.
 WAITING_MAX: Final = 4096
@@ -32,9 +32,14 @@ _APART_MAX: Final = 4096
 
 
 class ExactQueue:
-    """The compare-and-sets of a client that have not ended."""
+    """The compare-and-sets of a client that have not ended.
 
-    def __init__(self, context: Context) -> None:
+    If a slot has a transaction's mark, its changes wait in their order until `unmark(slot, then)` calls `then`.
+    """
+
+    def __init__(self, context: Context, unmark: Callable[[bytes, Callable[[Outcome], None]], None]) -> None:
+        self._unmark = unmark
+        self._unmarked: list[bytes] = []
         self._context = context
         self._waiting: dict[bytes, deque[tuple[Changer, Any, int]]] = {}
         self._ready: list[tuple[bytes, Changer, Any]] = []
@@ -50,18 +55,18 @@ class ExactQueue:
 
     def has_ready(self) -> bool:
         """Return whether any change waits for `flush`."""
-        return bool(self._ready)
+        return bool(self._ready or self._unmarked)
 
     @property
     def ready_count(self) -> int:
         """Return how many changes wait for `flush`."""
-        return len(self._ready)
+        return len(self._ready) + len(self._unmarked)
 
     def flush(self, now_us: int) -> None:
         """Start the queued changes whose slots are free. The others wait for their slots."""
         ready, self._ready = self._ready, []
         end_us = now_us + self._context.configuration.op_time_us
-        free = []
+        free, self._unmarked = self._unmarked, []
         for slot, change, token in ready:
             waiting = self._waiting.get(slot)
             if waiting is None:
@@ -85,7 +90,7 @@ class ExactQueue:
         while waiting:
             change, token, end_us = waiting.popleft()
             if now_us >= end_us:
-                detail = "nothing was sent: earlier operations of this client on the same key used up the time"
+                detail = "nothing was sent: earlier operations on the same key used up the time"
                 self._context.finish([token], Failed(UNAVAILABLE, detail))
                 continue
             asked: Asked = [(change, token)]
@@ -98,6 +103,8 @@ class ExactQueue:
                 asked.append((another, its_token))
             if len(asked) > 1:
                 change = Row([each for each, _ in asked])
+            if type(change) is Swap:
+                known = known or (change.header, b"")  # Its transaction has just read or written that header.
             self._starting.append(Item(slot, change, asked, end_us, known))
             return
         del self._waiting[slot]
@@ -153,24 +160,31 @@ class ExactQueue:
             self._waiting[item.slot].extendleft((each, token, item.end_us) for each, token in reversed(apart))
             self._next(item.slot, now_us)
             return
-        if isinstance(outcome, Failed):
+        if isinstance(outcome, Unchanged) and header_is_mark(outcome.header) and type(change) is not Swap:
+            self._waiting[item.slot].extendleft((each, token, item.end_us) for each, token in reversed(item.asked))
+            self._unmark(item.slot, partial(self._resume, item.slot))
+            return
+        if isinstance(outcome, Failed) and type(change) is not Swap:
             outcome = of_write(outcome)
         outcomes = change.outcomes(outcome) if isinstance(change, Row) else [outcome]
         for token, told in zip(item.tokens, outcomes, strict=True):
             self._context.finish([token], told)
         self._next(item.slot, now_us, known)
 
-    def unsent(self) -> list[tuple[bytes, Changer, Any]]:
-        """Return the changes that have not begun, as (slot, change, token)."""
-        waiting = [(slot, change, token) for slot, queue in self._waiting.items() for change, token, _ in queue]
-        return [*waiting, *self._ready]
-
-    def abandon(self) -> None:
-        """Fail the changes that have not begun."""
-        for _, _, token in self._ready:
-            self._context.finish([token], CLOSED)
-        self._ready.clear()
-        for waiting in self._waiting.values():
-            for _, token, _ in waiting:
-                self._context.finish([token], CLOSED)
+    def _resume(self, slot: bytes, outcome: Outcome) -> None:
+        """Let the changes of `slot` go on, or fail them if its mark could not be removed."""
+        if isinstance(outcome, Failed):
+            waiting = self._waiting[slot]
+            self._context.finish([token for _, token, _ in waiting], of_write(outcome))
             waiting.clear()
+        self._unmarked.append(slot)
+
+    def take_unsent(self) -> list[tuple[bytes, Changer, Any]]:
+        """Remove and return the changes that have not begun, as (slot, change, token)."""
+        waiting = [(slot, change, token) for slot, queue in self._waiting.items() for change, token, _ in queue]
+        ready, self._ready = self._ready, []
+        for queue in self._waiting.values():
+            queue.clear()
+        while self._unmarked:
+            del self._waiting[self._unmarked.pop()]
+        return [*waiting, *ready]

@@ -18,6 +18,7 @@ from quorumcache.core.client.exact.draft import (
     Item,
     Proposal,
     Unconditional,
+    change_of,
     draft,
     first_ballot_us,
     grants_of,
@@ -220,15 +221,15 @@ class ExactWrite(Operation):
 
     def _is_wanted_after(self, entry: Entry, now_us: int) -> bool:
         cluster_us = self._context.clock.time_us(now_us)
-        return self._change(*visible(entry.header, entry.salted, cluster_us), cluster_us) is not None
+        return change_of(self._change, entry.header, entry.salted, cluster_us) is not None
 
     def _changed(self, entry: Entry | None, now_us: int) -> Change | None:
         """Return the caller's change of `entry`. If there is none, end the operation as `Unchanged`."""
         cluster_us = self._context.clock.time_us(now_us)
-        header, salted = (b"", b"") if entry is None else visible(entry.header, entry.salted, cluster_us)
-        change = self._change(header, salted, cluster_us)
+        header, salted = (b"", b"") if entry is None else (entry.header, entry.salted)
+        change = change_of(self._change, header, salted, cluster_us)
         if change is None:
-            self._end(Unchanged(header, salted), now_us)
+            self._end(Unchanged(*visible(header, salted, cluster_us)), now_us)
         return change
 
     def _ballot_at(self, time_us: int, now_us: int) -> bytes:

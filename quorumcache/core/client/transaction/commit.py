@@ -1,0 +1,209 @@
+"""Commits a transaction: compare, mark, validate, decide and release (protocol 18, rules 1 to 6)."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+import msgspec
+
+from quorumcache.core.client.exact.draft import Change, Swap
+from quorumcache.core.client.outcome import (
+    NO_PERMISSION,
+    TOO_LARGE,
+    UNAVAILABLE,
+    UNKNOWN,
+    Committed,
+    Conflict,
+    Decided,
+    Failed,
+    Outcome,
+)
+from quorumcache.core.client.transaction.marks import Content, Identity, Mark, Seen, last_expiry_us
+from quorumcache.core.client.transaction.resolve import abort, marks_of, read_resolved, release
+from quorumcache.core.client.transaction.steps import Actor, Program, Stop, Swaps
+from quorumcache.core.model import DELETE, SALT_BYTES, VALUE_BYTES_MAX, digest_of, slot_parts
+
+#: A transaction is decided within this many op_times, or never. Nodes remember a tombstone for longer.
+OP_TIMES_MAX: Final = 2
+_UNCONFIRMED: Final = Failed(UNKNOWN, "the transaction was sent but not confirmed; all its writes count, or none")
+
+
+class Commit:
+    """Applies all `writes` if all slots in `expected` have these versions. `run` returns the program."""
+
+    def __init__(self, actor: Actor, expected: Mapping[bytes, bytes], writes: Mapping[bytes, Change]) -> None:
+        self._actor = actor
+        self._expected = expected
+        self._new = {
+            slot: None if c.kind == DELETE else Content(actor.random_bytes(SALT_BYTES) + c.value, c.expires_at_us)
+            for slot, c in writes.items()
+        }
+        self._committed = Committed({slot: b"" if new is None else new.version for slot, new in self._new.items()})
+        #: The entries that rule 1 found, and the marks that are known to have replaced them.
+        self._before: dict[bytes, Seen] = {}
+        self._marked: dict[bytes, Seen] = {}
+
+    def run(self) -> Program[Outcome]:
+        """Return `Committed`, `Conflict` or `Failed`. Raises Stop."""
+        actor = self._actor
+        before = self._before = yield from read_resolved(actor, {**self._expected, **self._new})
+        if (conflict := self._conflict(before)).current:
+            return conflict
+        written = [slot for slot, new in self._new.items() if new is not None or before[slot].content is not None]
+        if not written:
+            return (yield from self._confirm_reads()) or self._committed
+        # The anchor's mark also lists the other keys, and is written twice. So the smallest one is the anchor.
+        anchor = min(written, key=lambda slot: (_size(before[slot].content) + _size(self._new[slot]), slot))
+        identity = Identity(
+            actor.writer,
+            actor.random_bytes(SALT_BYTES),
+            actor.cluster_us,
+            slot_parts(anchor)[1],
+            digest_of(before[anchor].header),
+        )
+        expires_at_us = self._expiry_us(written)
+        refusal = (
+            (yield from self._mark(identity, anchor, written, expires_at_us))
+            or (yield from self._validate([slot for slot in before if slot not in self._marked]))
+            or (yield from self._decide(identity, anchor, expires_at_us))
+        )
+        actor.outcome = refusal or self._committed
+        if refusal is not None:
+            yield actor.store(self._marked, {slot: before[slot].content for slot in self._marked})
+        elif self._marked:
+            yield from release(actor, identity, anchor, self._marked)
+        return actor.outcome
+
+    def _conflict(self, seen: Mapping[bytes, Seen]) -> Conflict:
+        """Return a conflict that names the slots in `seen` with another version than expected."""
+        return Conflict(
+            {
+                slot: each.versioned()
+                for slot, each in seen.items()
+                if each.mark is None and slot in self._expected and each.version != self._expected[slot]
+            }
+        )
+
+    def _confirm_reads(self) -> Program[Conflict | Failed | None]:
+        """End a transaction without writes. A version never returns, but a missing key may have existed meanwhile."""
+        if len(self._before) == 1 or all(each.content is not None for each in self._before.values()):
+            return None
+        return (yield from self._validate(list(self._before)))
+
+    def _expiry_us(self, written: list[bytes]) -> int:
+        """Return the expiry of all marks: not before that of any old or new value (rule 2)."""
+        actor, configuration = self._actor, self._actor.configuration
+        namespace = configuration.namespace(slot_parts(written[0])[0])
+        limits_s = [each.limits.ttl_s_max for each in configuration.writers if each.key == actor.writer]
+        limits_s.append(namespace.ttl_s_max if namespace else 0)
+        life_us = min([OP_TIMES_MAX * configuration.op_time_us, *(s * 1_000_000 for s in limits_s if s)])
+        contents = [each for slot in written for each in (self._before[slot].content, self._new[slot])]
+        return last_expiry_us(contents, actor.cluster_us + life_us)
+
+    def _mark(
+        self, identity: Identity, anchor: bytes, written: list[bytes], expires_at_us: int
+    ) -> Program[Conflict | Failed | None]:
+        """Put a mark into each of the `written` slots (rule 2). Return why that failed, or None."""
+        before = self._before
+        others = tuple(slot_parts(slot)[1] for slot in written if slot != anchor)
+        marks = {
+            slot: Mark(identity, before[slot].content, self._new[slot], others if slot == anchor else ())
+            for slot in written
+        }
+        swaps = {slot: Swap(before[slot].header, mark.change(expires_at_us)) for slot, mark in marks.items()}
+        refusal: Conflict | Failed | None = self._too_large(swaps)
+        if refusal is not None:
+            return refusal
+        for slot, outcome in (yield Swaps(swaps)).items():
+            if isinstance(outcome, Decided):
+                self._marked[slot] = Seen(outcome.header, None, marks[slot])
+            elif isinstance(outcome, Failed):
+                refusal = _without_effect(outcome)
+            else:
+                refusal = refusal or Conflict({})
+        return refusal
+
+    def _too_large(self, swaps: Mapping[bytes, Swap]) -> Failed | None:
+        slot = max(swaps, key=lambda each: len(swaps[each].change.value))
+        name, key, _ = slot_parts(slot)
+        namespace, size = self._actor.configuration.namespace(name), len(swaps[slot].change.value)
+        most = min((namespace.value_bytes_max if namespace else 0) or VALUE_BYTES_MAX, VALUE_BYTES_MAX)
+        if size <= most:
+            return None
+        return Failed(
+            TOO_LARGE,
+            f"nothing was written: a transaction stores the old and the new value of {key[:80]!r} together, in {size} "
+            f"bytes, but the namespace takes at most {most}. Split the value, or write this key alone",
+        )
+
+    def _validate(self, slots: list[bytes]) -> Program[Conflict | Failed | None]:
+        """Check that `slots` have not changed since rule 1, and that there is time left (rules 3 and 4)."""
+        try:
+            seen = yield from self._actor.read(slots)
+        except Stop as stop:
+            return _without_effect(stop.failed)
+        if not all(is_unchanged(self._before[slot], now) for slot, now in seen.items()):
+            return self._conflict(seen)
+        if self._actor.spent_us >= OP_TIMES_MAX * self._actor.configuration.op_time_us:
+            return Failed(UNAVAILABLE, "nothing was written: the transaction took too long")
+        return None
+
+    def _decide(self, identity: Identity, anchor: bytes, expires_at_us: int) -> Program[Conflict | Failed | None]:
+        """Commit with one swap of the anchor (rule 5). Return None if it won. Raises Stop if that stays unknown."""
+        actor, pending = self._actor, self._marked[anchor]
+        assert pending.mark is not None
+        decision = msgspec.structs.replace(pending.mark, old=None, is_committed=True)
+        if decision.others:
+            step = Swaps({anchor: Swap(pending.header, decision.change(expires_at_us))})
+        else:
+            step = actor.store(self._marked, {anchor: decision.new})
+        actor.outcome = _UNCONFIRMED
+        outcome = (yield step)[anchor]
+        if isinstance(outcome, Failed) and outcome.kind == UNKNOWN:
+            return (yield from self._find_out(identity, anchor))
+        del self._marked[anchor]
+        if isinstance(outcome, Decided):
+            if decision.others:
+                self._marked[anchor] = Seen(outcome.header, None, decision)
+            return None
+        return _without_effect(outcome) if isinstance(outcome, Failed) else Conflict({})
+
+    def _find_out(self, identity: Identity, anchor: bytes) -> Program[Conflict | None]:
+        """Learn from the anchor whether an unconfirmed decision won. Abort the transaction if it is still open."""
+        actor = self._actor
+        del self._marked[anchor]
+        seen = yield from actor.read([anchor])
+        mark = marks_of(identity, seen).get(anchor)
+        if mark is not None and not mark.is_committed:
+            if (yield from abort(actor, identity, anchor, seen[anchor])):
+                return Conflict({})
+            seen = yield from actor.read([anchor])
+            mark = marks_of(identity, seen).get(anchor)
+        version = seen[anchor].version
+        if mark is not None and mark.is_committed:
+            self._marked |= seen
+        elif version and version == self._committed.versions[anchor]:
+            self._marked.clear()
+        elif version and version == self._before[anchor].version:
+            return Conflict({})
+        else:
+            raise Stop(_UNCONFIRMED)
+        return None
+
+
+def is_unchanged(before: Seen, now: Seen) -> bool:
+    """Return whether a slot had one content all the time between two reads, and has no mark (rule 3)."""
+    return now.header == before.header if before.content is None else now.version == before.version
+
+
+def _size(content: Content | None) -> int:
+    return 0 if content is None else len(content.salted)
+
+
+def _without_effect(failed: Failed) -> Failed:
+    """Return the failure of a transaction that is never decided. A mark that arrives late changes no value."""
+    if failed.kind == NO_PERMISSION:
+        return failed
+    kind = UNAVAILABLE if failed.kind == UNKNOWN else failed.kind
+    return msgspec.structs.replace(failed, kind=kind, detail=f"nothing was written: {failed.detail}")

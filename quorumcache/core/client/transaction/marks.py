@@ -1,0 +1,135 @@
+"""Marks and versions (protocol 18). A mark stands in a slot while a transaction changes that slot."""
+
+from __future__ import annotations
+
+from typing import Annotated, Final
+
+import msgspec
+
+from quorumcache.core.client.exact.draft import Change
+from quorumcache.core.client.outcome import Versioned
+from quorumcache.core.model import (
+    DELETE,
+    EXPIRY_AT,
+    KEY_BYTES_MAX,
+    PUT,
+    SALT_BYTES,
+    TIME_US_MAX,
+    VALUE_HASH_AT,
+    Entry,
+    header_expires_at,
+    header_is_mark,
+    header_slot,
+    header_writer,
+    slot_parts,
+    value_hash_of,
+)
+
+#: The most slots that one transaction writes.
+WRITES_MAX: Final = 4096
+#: An envelope (client/values/envelope.py) that expired in 1970. Clients that do not know marks read it as a miss.
+_PREFIX: Final = b"\xc1qc\x01\x02" + (1).to_bytes(12, "big")
+
+_Key = Annotated[bytes, msgspec.Meta(min_length=1, max_length=KEY_BYTES_MAX)]
+
+
+class Content(msgspec.Struct, frozen=True, array_like=True):
+    """A salted value with its expiry time (0: never). None stands for the content of a slot without a value."""
+
+    salted: Annotated[bytes, msgspec.Meta(min_length=SALT_BYTES)]
+    expires_at_us: Annotated[int, msgspec.Meta(ge=0, le=TIME_US_MAX)]
+
+    @property
+    def version(self) -> bytes:
+        """Return what `version_of` returns for an entry with this content."""
+        return value_hash_of(self.salted) + self.expires_at_us.to_bytes(8, "big")
+
+
+class Identity(msgspec.Struct, frozen=True, array_like=True):
+    """Names a transaction. All its marks have the same identity.
+
+    `anchor` is the key whose mark holds the decision. `replaces` is the digest of the header before that mark.
+    """
+
+    writer: bytes
+    nonce: bytes
+    began_us: int
+    anchor: _Key
+    replaces: bytes
+
+
+class Mark(msgspec.Struct, frozen=True, array_like=True):
+    """A slot's content before and after a transaction. Only the anchor's mark has `others` and `is_committed`."""
+
+    identity: Identity
+    old: Content | None
+    new: Content | None
+    others: Annotated[tuple[_Key, ...], msgspec.Meta(max_length=WRITES_MAX)] = ()
+    is_committed: bool = False
+
+    def change(self, expires_at_us: int) -> Change:
+        """Return the change that stores this mark."""
+        return Change(PUT, _PREFIX + msgspec.msgpack.encode(self), expires_at_us, is_mark=True)
+
+
+_DECODER: Final = msgspec.msgpack.Decoder(Mark)
+
+
+class Seen(msgspec.Struct, frozen=True):
+    """A slot's entry. `header` is empty if there is none. A tombstone or expired entry has no `content` or `mark`."""
+
+    header: bytes
+    content: Content | None = None
+    mark: Mark | None = None
+    #: With its certificate, after a full read of a value.
+    entry: Entry | None = None
+
+    @property
+    def version(self) -> bytes:
+        """Return the version of the content, which is empty if there is no value."""
+        if self.content is None:
+            return b""
+        return version_of(self.header) if self.mark is None else self.content.version
+
+    def versioned(self) -> Versioned:
+        """Return the content as callers get it."""
+        if self.content is None:
+            return Versioned(None, 0, b"")
+        return Versioned(self.content.salted[SALT_BYTES:], self.content.expires_at_us, self.version)
+
+
+def seen_in(header: bytes, salted: bytes, entry: Entry | None = None) -> Seen:
+    """Parse a live entry. An invalid mark counts as that of an undecided transaction in a slot without a value."""
+    expires_at_us = header_expires_at(header)
+    if not header_is_mark(header):
+        return Seen(header, Content(salted, expires_at_us), None, entry)
+    writer = header_writer(header)
+    try:
+        mark = _DECODER.decode(salted[SALT_BYTES + len(_PREFIX) :])
+    except (msgspec.DecodeError, RecursionError):
+        mark = None
+    if (
+        mark is None
+        or mark.identity.writer != writer
+        or last_expiry_us([mark.old, mark.new], expires_at_us) != expires_at_us
+    ):
+        mark = Mark(Identity(writer, b"", 0, slot_parts(header_slot(header))[1], b""), None, None)
+    return Seen(header, None, mark)
+
+
+def version_of(header: bytes) -> bytes:
+    """Return the version of a live entry: the hash of its salted value, and its expiry. No header gives no bytes."""
+    return header[VALUE_HASH_AT] + header[EXPIRY_AT]
+
+
+def last_expiry_us(contents: list[Content | None], least_us: int) -> int:
+    """Return the latest of `least_us` and the expiry times of `contents`. 0 means never."""
+    times = [least_us, *(content.expires_at_us for content in contents if content is not None)]
+    return max(times) if all(times) else 0
+
+
+def change_to(content: Content | None, *, may_delete: bool) -> Change:
+    """Return the change that stores `content` with its version. An expired value can stand for a tombstone."""
+    if content is None:
+        return Change(DELETE) if may_delete else Change(PUT, b"", 1)
+    return Change(PUT, content.salted[SALT_BYTES:], content.expires_at_us, content.salted[:SALT_BYTES])

@@ -1,0 +1,150 @@
+"""Handles the marks that a client meets: it waits for their transaction, or ends it (protocol 18, rules 7 to 11)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Final
+
+from quorumcache.core.client.outcome import NO_PERMISSION, Decided, Failed, Found, Missed, Outcome, Versions
+from quorumcache.core.client.transaction.marks import Identity, Mark, Seen
+from quorumcache.core.client.transaction.steps import Actor, Program, Stop, Swaps
+from quorumcache.core.config.rights import WRITE
+from quorumcache.core.model import (
+    PUT,
+    SALT_BYTES,
+    digest_of,
+    encode_header,
+    header_stamp,
+    slot_of,
+    slot_parts,
+    value_hash_of,
+)
+
+#: Other clients leave a transaction alone for op_time divided by this number.
+PATIENCE_PART: Final = 4
+HELD: Final = "an unfinished transaction holds the key"
+
+
+def read_value(actor: Actor, slot: bytes) -> Program[Outcome]:
+    """Finish a plain read that found a mark. A value that is still inside a mark has no `entry`."""
+    seen = (yield from read_resolved(actor, [slot], may_peek=True))[slot]
+    content, header = seen.content, seen.header
+    if content is None:
+        return Missed(actor.configuration.q)
+    if seen.mark is not None:
+        value_hash, size = value_hash_of(content.salted), len(content.salted) - SALT_BYTES
+        header = encode_header(slot, header_stamp(header), PUT, value_hash, size, content.expires_at_us)
+    return Found(header, content.salted, seen.entry)
+
+
+def read_versions(actor: Actor, slots: Iterable[bytes]) -> Program[Outcome]:
+    """Read `slots` for a transaction."""
+    seen = yield from read_resolved(actor, slots)
+    return Versions({slot: each.versioned() for slot, each in seen.items()})
+
+
+def read_resolved(actor: Actor, slots: Iterable[bytes], *, may_peek: bool = False) -> Program[dict[bytes, Seen]]:
+    """Read each of `slots` until it has no mark. Raises Stop.
+
+    With `may_peek`, a mark that the client cannot remove is returned with the content that it stands for.
+    """
+    seen = yield from actor.read(slots)
+    left = [slot for slot, each in seen.items() if each.mark is not None]
+    while left:
+        for identity, marked in _overdue(actor, seen, left).items():
+            try:
+                yield from _resolve(actor, identity, marked)
+            except Stop as stop:
+                if not may_peek:
+                    raise Stop(Failed(stop.failed.kind, f"{HELD}: {stop.failed.detail}")) from None
+                peeked = yield from _peek(actor, identity, marked)
+                seen |= peeked
+                left = [slot for slot in left if slot not in peeked]
+        if left:
+            yield from actor.pause(HELD)
+            seen |= yield from actor.read(left)
+            left = [slot for slot in left if seen[slot].mark is not None]
+    return seen
+
+
+def _overdue(actor: Actor, seen: Mapping[bytes, Seen], slots: list[bytes]) -> dict[Identity, list[bytes]]:
+    """Return those of `slots` for whose transactions the client waits no longer (rule 7)."""
+    patience_us = actor.configuration.op_time_us // PATIENCE_PART
+    overdue: dict[Identity, list[bytes]] = {}
+    for slot in slots:
+        mark = seen[slot].mark
+        if mark is not None and max(actor.spent_us, actor.cluster_us - mark.identity.began_us) >= patience_us:
+            overdue.setdefault(mark.identity, []).append(slot)
+    return overdue
+
+
+def marks_of(identity: Identity, seen: Mapping[bytes, Seen]) -> dict[bytes, Mark]:
+    """Return the marks in `seen` that belong to one transaction."""
+    return {slot: each.mark for slot, each in seen.items() if each.mark is not None and each.mark.identity == identity}
+
+
+def _resolve(actor: Actor, identity: Identity, slots: list[bytes]) -> Program[None]:
+    """Try once to remove a transaction's marks from `slots`. Raises Stop."""
+    namespace = slot_parts(slots[0])[0]
+    anchor = slot_of(namespace, identity.anchor)
+    seen = yield from actor.read([anchor])
+    decision = marks_of(identity, seen).get(anchor)
+    is_committed = decision is not None and decision.is_committed
+    if decision is not None and is_committed and anchor in slots:
+        seen = (yield from actor.read(slot_of(namespace, key) for key in decision.others)) | seen
+        yield from release(actor, identity, anchor, seen)
+    elif is_committed or (yield from abort(actor, identity, anchor, seen[anchor])):
+        seen = yield from actor.read(slot for slot in slots if slot != anchor)
+        contents = {slot: mark.new if is_committed else mark.old for slot, mark in marks_of(identity, seen).items()}
+        yield from _swap_all(actor, actor.store(seen, contents))
+
+
+def abort(actor: Actor, identity: Identity, anchor: bytes, seen: Seen) -> Program[bool]:
+    """Make sure that a transaction cannot commit later (rules 9 and 10). Return False if the anchor has changed.
+
+    `seen` is the anchor's entry, which is not this transaction's committed mark. Raises Stop.
+    """
+    if seen.mark is not None and seen.mark.identity == identity:
+        content = seen.mark.old
+    elif seen.mark is None and digest_of(seen.header) == identity.replaces:
+        content = seen.content  # The anchor's mark may still be on its way. It does not fit a new header.
+    else:
+        return True
+    return (yield from _swap_all(actor, actor.store({anchor: seen}, {anchor: content})))
+
+
+def release(actor: Actor, identity: Identity, anchor: bytes, seen: Mapping[bytes, Seen]) -> Program[None]:
+    """Replace all marks of a committed transaction by their new contents, the anchor's last (rule 6). Raises Stop."""
+    marks = marks_of(identity, seen)
+    last = actor.store(seen, {anchor: marks.pop(anchor).new})
+    while not (yield from _swap_all(actor, actor.store(seen, {slot: mark.new for slot, mark in marks.items()}))):
+        seen = yield from actor.read(marks)
+        marks = marks_of(identity, seen)
+        if marks:
+            yield from actor.pause(HELD)
+    yield from _swap_all(actor, last)
+
+
+def _swap_all(actor: Actor, swaps: Swaps) -> Program[bool]:
+    """Return whether all `swaps` are known to have won. Raises Stop if the client may not make them."""
+    for slot in swaps.by_slot:
+        if not actor.may(WRITE, slot):
+            raise Stop(Failed(NO_PERMISSION, "only a client that may write its keys can end it, by reading them"))
+    outcomes = (yield swaps).values()
+    for outcome in outcomes:
+        if isinstance(outcome, Failed) and outcome.kind == NO_PERMISSION:
+            raise Stop(outcome)
+    return all(isinstance(outcome, Decided) for outcome in outcomes)
+
+
+def _peek(actor: Actor, identity: Identity, slots: list[bytes]) -> Program[dict[bytes, Seen]]:
+    """Return those of `slots` that still have the transaction's mark, with the content that counts (rule 11)."""
+    anchor = slot_of(slot_parts(slots[0])[0], identity.anchor)
+    decision = marks_of(identity, (yield from actor.read([anchor]))).get(anchor)
+    seen = yield from actor.read(slots)
+    peeked = {}
+    for slot, mark in marks_of(identity, seen).items():
+        content = mark.new if mark.is_committed or (decision is not None and decision.is_committed) else mark.old
+        is_expired = content is not None and 0 < content.expires_at_us <= actor.cluster_us
+        peeked[slot] = Seen(seen[slot].header, None if is_expired else content, mark)
+    return peeked

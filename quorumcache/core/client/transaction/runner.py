@@ -1,0 +1,261 @@
+"""Runs the programs of a client's transactions (steps.py). Their steps share requests with each other."""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Callable, Collection, Mapping
+from functools import partial
+from typing import Any, Final, Protocol
+
+import msgspec
+
+from quorumcache.core.client.clock import ClusterClock
+from quorumcache.core.client.exact.draft import Change, Changer, Swap
+from quorumcache.core.client.failures import CLOSED
+from quorumcache.core.client.outcome import (
+    NO_PERMISSION,
+    TOO_LARGE,
+    UNAVAILABLE,
+    Committed,
+    Conflict,
+    Decided,
+    Failed,
+    Outcome,
+    Unchanged,
+)
+from quorumcache.core.client.transaction import resolve
+from quorumcache.core.client.transaction.commit import Commit
+from quorumcache.core.client.transaction.marks import WRITES_MAX, Seen, seen_in, version_of
+from quorumcache.core.client.transaction.steps import Actor, Pause, Program, Reads, Stop
+from quorumcache.core.config import Configuration
+from quorumcache.core.config.rights import DELETE_ROLE, WRITE
+from quorumcache.core.model import DELETE, slot_parts
+
+#: The most slots that one transaction reads or writes, and the most bytes of its new values.
+SLOTS_MAX: Final = 16_384
+WRITTEN_BYTES_MAX: Final = 32 << 20
+
+
+class Callback(msgspec.Struct, frozen=True, eq=False):
+    """The token of an operation that the core started for itself. Its outcome does not go to the driver."""
+
+    take: Callable[[Outcome], None]
+
+
+class Host(Protocol):
+    """The part of `Coordinator` that transactions use."""
+
+    configuration: Configuration
+    clock: ClusterClock
+    writer: bytes | None
+    random_bytes: Callable[[int], bytes]
+
+    def read(self, slot: bytes, token: Any, *, full: bool) -> None:
+        """Queue a read."""
+
+    def exact(self, slot: bytes, change: Changer, token: Any) -> None:
+        """Queue a compare-and-set."""
+
+    def finish(self, tokens: list[Any], outcome: Outcome) -> None:
+        """Report an outcome."""
+
+
+class _Job(msgspec.Struct, eq=False):
+    """A program that has not ended. It starts when no other job `holds` a slot that it `needs`."""
+
+    actor: Actor
+    program: Program[Outcome]
+    tokens: list[Any]
+    needs: Collection[bytes]
+    holds: Collection[bytes]
+    reads_in_full: bool = False
+    queued_us: int | None = None
+    #: The outcomes of the current step so far, and how many are missing. None before the first step.
+    outcomes: dict[bytes, Outcome] | None = None
+    missing: int = 0
+
+
+class Transactions:
+    """The open transactions of a client, and its operations that met a mark. In a new epoch, only `host` changes."""
+
+    def __init__(self, host: Host) -> None:
+        self.host = host
+        self._jobs: dict[_Job, None] = {}
+        self._ready: list[_Job] = []
+        #: A slot that a running commit writes -> the jobs that wait for its end. They would only abort each other.
+        self._held: dict[bytes, list[_Job]] = {}
+        self._paused: list[tuple[int, int, _Job]] = []
+        self._pause_count = 0
+        #: Jobs that end the same transaction share their equal swaps.
+        self._swapping: dict[tuple[bytes, Swap], list[_Job]] = {}
+
+    def __bool__(self) -> bool:
+        return bool(self._jobs)
+
+    # --- called by the driver ---
+
+    def read(self, slots: Collection[bytes], token: Any) -> None:
+        """Queue a read of exact `slots` of one namespace. The outcome is `Versions` or `Failed`."""
+        if (failed := self._refusal(list(slots), {})) is not None:
+            self.host.finish([token], failed)
+        else:
+            self._add(lambda actor: resolve.read_versions(actor, slots), [token], slots)
+
+    def commit(self, expected: Mapping[bytes, bytes], writes: Mapping[bytes, Change], token: Any) -> None:
+        """Queue `writes`, to be applied together if all slots in `expected` have these versions.
+
+        All slots have to be of one exact namespace. The outcome is `Committed`, `Conflict` or `Failed`.
+        """
+        slots = list({**expected, **writes})
+        if (failed := self._refusal(slots, writes)) is not None:
+            self.host.finish([token], failed)
+        elif len(slots) == 1 and writes:
+            self._commit_one(slots[0], expected.get(slots[0]), writes[slots[0]], token)
+        else:
+            self._add(lambda actor: Commit(actor, expected, writes).run(), [token], slots, list(writes))
+
+    def _refusal(self, slots: list[bytes], writes: Mapping[bytes, Change]) -> Failed | None:
+        for count, most, what in (
+            (len(slots), SLOTS_MAX, "keys"),
+            (len(writes), WRITES_MAX, "writes"),
+            (sum(len(change.value) for change in writes.values()), WRITTEN_BYTES_MAX, "bytes of new values"),
+        ):
+            if count > most:
+                return Failed(TOO_LARGE, f"a transaction with {count} {what}; at most {most} are allowed: split it")
+        rights, writer = self.host.configuration.rights_table, self.host.writer or b""
+        for slot, change in writes.items():
+            namespace, key, _ = slot_parts(slot)
+            assert slots[0].startswith(slot[: 1 + slot[0]]), "a transaction stays in one namespace"
+            role = DELETE_ROLE if change.kind == DELETE else WRITE
+            if not rights.may(writer, role, namespace, key):
+                return Failed(NO_PERMISSION, rights.missing(writer, role, namespace, key))
+        return None
+
+    def _commit_one(self, slot: bytes, version: bytes | None, change: Change, token: Any) -> None:
+        """Commit a transaction of one slot as a plain compare-and-set."""
+
+        def if_expected(header: bytes, _salted: bytes, _cluster_us: int) -> Change | None:
+            return change if version in (None, version_of(header)) else None
+
+        def end(outcome: Outcome) -> None:
+            if isinstance(outcome, Decided):
+                outcome = Committed({slot: b"" if change.kind == DELETE else version_of(outcome.header)})
+            elif isinstance(outcome, Unchanged):
+                seen = seen_in(outcome.header, outcome.salted) if outcome.header else Seen(b"")
+                outcome = Conflict({slot: seen.versioned()})
+            self.host.finish([token], outcome)
+
+        self.host.exact(slot, if_expected, Callback(end))
+
+    # --- called by the coordinator ---
+
+    def read_marked(self, slot: bytes, tokens: list[Any], *, full: bool) -> None:
+        """Finish plain reads that found a mark in `slot`."""
+        self._add(lambda actor: resolve.read_value(actor, slot), tokens, [slot]).reads_in_full = full
+
+    def has_ready(self) -> bool:
+        """Return whether any program waits for `advance`."""
+        return bool(self._ready)
+
+    @property
+    def deadline_us(self) -> int | None:
+        """Return when the next pause ends, or None."""
+        return self._paused[0][0] if self._paused else None
+
+    def wake(self, now_us: int) -> None:
+        """End the pauses that are over."""
+        while self._paused and self._paused[0][0] <= now_us:
+            self._ready.append(heapq.heappop(self._paused)[2])
+
+    def advance(self, now_us: int) -> None:
+        """Queue the next step of each program whose last step has ended."""
+        host = self.host
+        while self._ready:
+            ready, self._ready = self._ready, []
+            for job in ready:
+                if job.queued_us is None:
+                    job.queued_us = now_us
+                actor = job.actor
+                actor.configuration, actor.cluster_us = host.configuration, host.clock.time_us(now_us)
+                actor.spent_us = now_us - job.queued_us
+                if job.outcomes is not None or self._admit(job):
+                    self._step(job, now_us)
+
+    def abandon(self) -> None:
+        """End all programs where they are. Other clients remove their marks."""
+        jobs, self._jobs = self._jobs, {}
+        self._ready, self._paused, self._held = [], [], {}
+        for job in jobs:
+            self.host.finish(job.tokens, job.actor.outcome or CLOSED)
+
+    # --- jobs ---
+
+    def _add(
+        self,
+        begin: Callable[[Actor], Program[Outcome]],
+        tokens: list[Any],
+        needs: Collection[bytes],
+        holds: Collection[bytes] = (),
+    ) -> _Job:
+        actor = Actor(self.host.configuration, self.host.writer or b"", self.host.random_bytes)
+        job = _Job(actor, begin(actor), tokens, needs, holds)
+        self._jobs[job] = None
+        self._ready.append(job)
+        return job
+
+    def _admit(self, job: _Job) -> bool:
+        """Return whether `job` may start. If not, let it wait for a held slot, or fail it after op_time."""
+        slot = next((slot for slot in job.needs if slot in self._held), None)
+        if slot is None:
+            self._held.update((each, []) for each in job.holds)
+        elif job.actor.spent_us < self.host.configuration.op_time_us:
+            self._held[slot].append(job)
+        else:
+            job.holds = ()
+            detail = "nothing was sent: earlier transactions of this client on the same key used up the time"
+            self._end(job, Failed(UNAVAILABLE, detail))
+        return slot is None
+
+    def _step(self, job: _Job, now_us: int) -> None:
+        try:
+            step = next(job.program) if job.outcomes is None else job.program.send(job.outcomes)
+        except StopIteration as end:
+            self._end(job, end.value)
+            return
+        except Stop as stop:
+            self._end(job, job.actor.outcome or stop.failed)
+            return
+        job.outcomes = {}
+        if isinstance(step, Pause):
+            self._pause_count += 1
+            heapq.heappush(self._paused, (now_us + step.length_us, self._pause_count, job))
+        elif isinstance(step, Reads):
+            job.missing = len(step.slots)
+            for slot in step.slots:
+                self.host.read(slot, Callback(partial(self._take, job, slot)), full=job.reads_in_full)
+        else:
+            job.missing = len(step.by_slot)
+            if not job.missing:
+                self._ready.append(job)
+            for slot, swap in step.by_slot.items():
+                jobs = self._swapping.setdefault((slot, swap), [])
+                jobs.append(job)
+                if len(jobs) == 1:
+                    self.host.exact(slot, swap, Callback(partial(self._swapped, slot, swap)))
+
+    def _swapped(self, slot: bytes, swap: Swap, outcome: Outcome) -> None:
+        for job in self._swapping.pop((slot, swap)):
+            self._take(job, slot, outcome)
+
+    def _take(self, job: _Job, slot: bytes, outcome: Outcome) -> None:
+        assert job.outcomes is not None
+        job.outcomes[slot] = outcome
+        job.missing -= 1
+        if not job.missing and job in self._jobs:
+            self._ready.append(job)
+
+    def _end(self, job: _Job, outcome: Outcome) -> None:
+        del self._jobs[job]
+        for slot in job.holds:
+            self._ready += self._held.pop(slot)
+        self.host.finish(job.tokens, outcome)

@@ -1,0 +1,108 @@
+"""The three steps that transactions are made of: read slots, swap entries, and pause.
+
+A *program* is a generator that yields steps and receives their outcomes. runner.py runs programs against the nodes.
+The simulator's search runs the same programs in every order.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Iterable, Mapping
+from typing import Final, TypeVar
+
+import msgspec
+
+from quorumcache.core.client.exact.draft import Swap
+from quorumcache.core.client.outcome import UNAVAILABLE, Failed, Found, Missed, Outcome
+from quorumcache.core.client.transaction.marks import Content, Seen, change_to, seen_in
+from quorumcache.core.config import Configuration
+from quorumcache.core.config.rights import DELETE_ROLE
+from quorumcache.core.model import slot_parts
+
+#: A pause has a random length. Its upper limit doubles with each pause, from `PAUSE_US` to `PAUSE_US_MAX`.
+PAUSE_US: Final = 4_000
+PAUSE_US_MAX: Final = 32_000
+
+
+class Reads(msgspec.Struct, frozen=True):
+    """Read these slots, each by itself. Marks are returned as they are."""
+
+    slots: list[bytes]
+
+
+class Swaps(msgspec.Struct, frozen=True):
+    """Run these compare-and-sets, each by itself."""
+
+    by_slot: dict[bytes, Swap]
+
+
+class Pause(msgspec.Struct, frozen=True):
+    """Wait."""
+
+    length_us: int
+
+
+T = TypeVar("T")
+Program = Generator[Reads | Swaps | Pause, dict[bytes, Outcome], T]
+
+
+class Stop(Exception):
+    """A program cannot go on, because a step failed or its time is over."""
+
+    def __init__(self, failed: Failed) -> None:
+        self.failed = failed
+
+
+class Actor:
+    """The client as one program sees it. The runner updates the configuration and the times before each step."""
+
+    def __init__(self, configuration: Configuration, writer: bytes, random_bytes: Callable[[int], bytes]) -> None:
+        self.configuration = configuration
+        self.writer = writer
+        self.random_bytes = random_bytes
+        self.cluster_us = 0
+        #: The time since the program was queued, by the client's monotonic clock.
+        self.spent_us = 0
+        #: The outcome to report if the program stops here. None as long as it has had no effect.
+        self.outcome: Outcome | None = None
+        self._pause_us = PAUSE_US
+
+    def may(self, role: str, slot: bytes) -> bool:
+        """Return whether the client has the right `role` for `slot`."""
+        return self.configuration.rights_table.may(self.writer, role, *slot_parts(slot)[:2])
+
+    def pause(self, why: str) -> Program[None]:
+        """Wait for a short random time. Raises Stop with the reason `why` once op_time is over."""
+        if self.spent_us >= self.configuration.op_time_us:
+            raise Stop(Failed(UNAVAILABLE, why))
+        yield Pause(1 + int.from_bytes(self.random_bytes(4), "big") % self._pause_us)
+        self._pause_us = min(2 * self._pause_us, PAUSE_US_MAX)
+
+    def read(self, slots: Iterable[bytes]) -> Program[dict[bytes, Seen]]:
+        """Return the entries of `slots`. Raises Stop."""
+        seen: dict[bytes, Seen] = {}
+        left = list(slots)
+        while left:
+            for slot, outcome in (yield Reads(left)).items():
+                if isinstance(outcome, Failed):
+                    raise Stop(outcome)
+                if isinstance(outcome, Found):
+                    seen[slot] = seen_in(outcome.header, outcome.salted, outcome.entry)
+                elif isinstance(outcome, Missed) and self.is_certain(outcome):
+                    seen[slot] = Seen(outcome.header)
+            left = [slot for slot in left if slot not in seen]
+            if left:
+                yield from self.pause("the nodes did not agree in time whether a key exists")
+        return seen
+
+    def is_certain(self, miss: Missed) -> bool:
+        """Return whether `miss` proves that the slot has no value. Slow nodes and a liar can cause other misses."""
+        return miss.vouchers >= self.configuration.q
+
+    def store(self, seen: Mapping[bytes, Seen], contents: Mapping[bytes, Content | None]) -> Swaps:
+        """Return the step that stores `contents`, each in place of the entry in `seen`."""
+        return Swaps(
+            {
+                slot: Swap(seen[slot].header, change_to(content, may_delete=self.may(DELETE_ROLE, slot)))
+                for slot, content in contents.items()
+            }
+        )
