@@ -44,7 +44,6 @@ if TYPE_CHECKING:
         QueueFull,
         QuorumCacheError,
         StoreFailed,
-        TransactionConflict,
         Unavailable,
     )
 
@@ -80,7 +79,6 @@ __all__ = [
     "SyncReadThrough",
     "SyncWriteBehind",
     "SyncWriteThrough",
-    "TransactionConflict",
     "Unavailable",
     "WriteBehind",
     "WriteThrough",

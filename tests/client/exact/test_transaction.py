@@ -67,7 +67,7 @@ async def test_a_conflict_or_an_error_writes_nothing(cluster: LocalCluster) -> N
         await client.transact(failing)
     with pytest.raises(InvalidValue, match="old and the new value of b'c'"):
         await client.transact(too_large)
-    assert [key async for key in client.keys()] == ["a"]
+    assert (await client.scan()).keys == ["a"]
 
 
 async def test_an_error_from_values_of_two_moments_is_retried(cluster: LocalCluster) -> None:
