@@ -40,7 +40,7 @@ _OPEN, _AGREED, _DONE = 0, 1, 2
 
 def outcome_of(header: bytes, salted: bytes, cluster_us: int, q: int) -> Outcome:
     """Return the outcome for a settled entry: its value, or a miss if it is a tombstone or has expired."""
-    return Missed(q) if is_gone(header, cluster_us) else Found(header, salted)
+    return Missed(q, header) if is_gone(header, cluster_us) else Found(header, salted)
 
 
 def outcome_of_key(base: bytes, contents: tuple[list[FieldEntry] | None, int], cluster_us: int, q: int) -> Outcome:
@@ -207,7 +207,7 @@ class ReadBatch(Operation):
         cluster_us = context.clock.time_us(now_us)
         states, digests, tokens = self._states, self._digests, self._tokens
         q = self._tally.needed
-        done = context.done
+        done, exact = context.done, tuple(context.configuration.exact_prefixes)
         cluster_time = min(cluster_us, TIME_US_MAX).to_bytes(8, "big")  # Saves decoding the time of each header.
         delivered = size = 0
         for i, state in enumerate(states) if ABSENT_DIGEST in digests else ():
@@ -248,6 +248,9 @@ class ReadBatch(Operation):
                     outcome = Found(header, salted)
                 if header[TIME_AT] > cluster_time:
                     context.note_ahead(self._slots[i], header_time(header), now_us)
+                if exact and self._slots[i].startswith(exact):
+                    context.finish(tokens[i], outcome)  # The entry may be a transaction's mark.
+                    continue
                 for token in tokens[i]:
                     done.append((token, outcome))
         context.counts["reads_fast"] += delivered

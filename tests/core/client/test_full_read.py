@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from unittest.mock import ANY
+
 import pytest
 
 from quorumcache.core import messages as m
@@ -20,11 +22,11 @@ def test_read_3_expired_entries_and_tombstones_are_misses_that_q_vouch_for() -> 
     assert isinstance(client.outcomes[token], Written)
     assert value(read(client, "a")) == b"v"
     cluster.now_us = START_US + 10
-    assert read(client, "a") == Missed(3)
+    assert read(client, "a") == Missed(3, ANY)
     client.set("b", b"v")
     client.delete("b")
     client.run()
-    assert read(client, "b") == Missed(3)
+    assert read(client, "b") == Missed(3, ANY)
 
 
 def test_read_3_an_expired_entry_is_settled_before_it_is_a_miss() -> None:

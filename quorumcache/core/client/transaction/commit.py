@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Final
 
 import msgspec
@@ -26,6 +26,8 @@ from quorumcache.core.model import DELETE, SALT_BYTES, VALUE_BYTES_MAX, digest_o
 
 #: A transaction is decided within this many op_times, or never. Nodes remember a tombstone for longer.
 OP_TIMES_MAX: Final = 2
+#: The most bytes of a mark apart from values and keys.
+_MARK_BYTES: Final = 200
 _UNCONFIRMED: Final = Failed(UNKNOWN, "the transaction was sent but not confirmed; all its writes count, or none")
 
 
@@ -190,6 +192,11 @@ class Commit:
         else:
             raise Stop(_UNCONFIRMED)
         return None
+
+
+def fits(old_bytes: int, new_bytes: int, slots: Collection[bytes], value_bytes_max: int) -> bool:
+    """Return whether values of these sizes are sure to fit into one mark of a transaction that writes `slots`."""
+    return old_bytes + new_bytes + _MARK_BYTES + sum(map(len, slots)) <= value_bytes_max
 
 
 def is_unchanged(before: Seen, now: Seen) -> bool:
