@@ -93,7 +93,7 @@ def good_set(t: Transcript) -> None:
     t.lie(show_older)
     t.hold(reader, "B")
     first = reader.read("k")
-    t.wait(S // 2)
+    t.wait(5 * S // 2)
     assert isinstance(reader.outcomes[first], Missed)
     t.show()
     t.say("the next read hears B as well, so {B, C, Z} is a good set: t is found, and written back to C")

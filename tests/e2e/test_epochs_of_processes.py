@@ -7,91 +7,16 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 import random
 import re
-import signal
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 
 from quorumcache.client import Client
 from quorumcache.errors import OutcomeUnknown, Unavailable
-from quorumcache.net.http_server import free_ports
-from quorumcache.wire.founding import found_cluster
 from tests.support.changing_cluster import KEYS, Load
-from tests.support.processes import WAIT_S_MAX
-
-
-class Processes:
-    """A cluster of processes that is changed only by the commands of `quorumcache admin`."""
-
-    def __init__(self, directory: Path, *, storage: str = "memory") -> None:
-        self.directory = directory
-        self._storage = storage
-        self.running: dict[str, subprocess.Popen[bytes]] = {}
-        self.ports = free_ports(8)
-        founded = found_cluster(
-            writers=["alice", "bob"],
-            addresses=[f"127.0.0.1:{port}" for port in self.ports[:4]],
-            cluster_id="live",
-            max_skew_us=100_000,
-            op_time_us=5_000_000,
-        )
-        self.file = founded.write(directory)
-
-    def run(self, *arguments: str) -> subprocess.CompletedProcess[str]:
-        return subprocess.run(
-            [sys.executable, "-m", "quorumcache.cli", *arguments],
-            capture_output=True,
-            text=True,
-            timeout=120,
-            check=False,
-            env={**os.environ, "COLUMNS": "200"},
-        )
-
-    def command(self, *arguments: str) -> str:
-        done = self.run(*arguments)
-        assert done.returncode == 0, done.stdout + done.stderr
-        return done.stdout
-
-    def start(self, name: str) -> None:
-        log = (self.directory / f"{name}.log").open("ab")
-        arguments = ["node", "--cluster", str(self.file), "--name", name, "--storage", self._storage]
-        if self._storage == "sqlite":
-            arguments += ["--data-dir", str(self.directory / "data" / name)]
-        self.running[name] = subprocess.Popen(
-            [sys.executable, "-m", "quorumcache.cli", *arguments], stdout=log, stderr=log
-        )
-        log.close()
-
-    def key(self, name: str) -> str:
-        """Make the key of a future node, and return its public half."""
-        return self.command("keygen", str(self.directory / "keys" / f"node-{name}.key"), "--role", "node").split()[-1]
-
-    def draft(self, *draft: str) -> None:
-        """Draft a change, and sign it."""
-        at = ("--cluster", str(self.directory))
-        self.command("admin", *draft, *at)
-        self.command("admin", "sign", *at, "--key", str(self.directory / "keys" / "admin.key"), "--yes")
-
-    def change(self, *draft: str) -> str:
-        """Draft, sign and apply a change, and return what `admin apply` printed."""
-        self.draft(*draft)
-        return self.command("admin", "apply", "--cluster", str(self.directory))
-
-    def kill(self, name: str) -> None:
-        process = self.running.pop(name)
-        process.kill()
-        process.wait(WAIT_S_MAX)
-
-    def stop(self) -> None:
-        for process in self.running.values():
-            process.send_signal(signal.SIGTERM)
-        for process in self.running.values():
-            process.wait(WAIT_S_MAX)
+from tests.support.node_processes import Processes
 
 
 @pytest.mark.slow

@@ -5,7 +5,8 @@ The client collects certified entries, picks the highest entry of a good set, an
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Iterable
+from typing import Any, Final
 
 from quorumcache.core import messages as m
 from quorumcache.core.client.context import Context
@@ -17,6 +18,21 @@ from quorumcache.core.client.tally import LOST, WON, Tally
 from quorumcache.core.config import Group
 from quorumcache.core.model import Entry
 from quorumcache.core.round_trips import VALUE_COST
+
+#: Before an uncertain miss, a read waits for late nodes this many times as long as the grace time.
+UNCERTAIN_PATIENCE: Final = 10
+
+
+def wait_before_miss_us(context: Context, grace_us: int, vouchers: int, silent: Iterable[int]) -> int:
+    """Return how long a read waits for the `silent` nodes before it is a miss (protocol 4, read 2e).
+
+    That is `grace_us`, unless at most f `vouchers` say that the key is absent. The key then probably exists, and while
+    one node recovers, only the late node can confirm that.
+    """
+    configuration = context.configuration
+    if vouchers > configuration.f or not any(map(context.is_reachable, silent)):
+        return grace_us
+    return max(grace_us, min(UNCERTAIN_PATIENCE * configuration.grace_us, configuration.op_time_us // 2))
 
 
 class WriteBack:
@@ -73,6 +89,7 @@ class FullRead(Operation):
         "_group",
         "_id",
         "_left",
+        "_replied",
         "_slots",
         "_tallies",
         "_tokens",
@@ -100,6 +117,7 @@ class FullRead(Operation):
         self._commits: dict[int, tuple[int, bytes]] = {}  # request id -> (slot's position, header)
         self._done = [False] * len(slots)
         self._left = len(slots)
+        self._replied: set[int] = set()  # The nodes that answered the read, even with a lie.
         self._id = context.new_id(self)
         context.send(group.members, m.ReadFull(self._id, context.configuration.digest, slots))
         context.counts["reads_settled"] += len(slots)
@@ -128,6 +146,7 @@ class FullRead(Operation):
         if type(reply) is m.CommitReply:
             self._receive_commit(request_id, node, reply, now_us)
         elif type(reply) is m.ReadFullReply and request_id == self._id:
+            self._replied.add(node)
             if len(reply.answers) != len(self._slots):
                 self._context.note_lie(node)
                 return
@@ -190,10 +209,11 @@ class FullRead(Operation):
         position, header = self._commits.get(request_id, (-1, b""))
         if position < 0 or self._done[position] or len(reply.codes) != 1:
             return
-        if reply.codes[0] in (m.OK, m.EVICTED):
-            write_back = self._write_backs[position][header]
-            if write_back.holders.answer(node, None, now_us):
-                self._finish(position, write_back.entry, now_us)
+        write_back = self._write_backs[position][header]
+        if reply.codes[0] not in (m.OK, m.EVICTED):
+            write_back.holders.refuse(node)
+        elif write_back.holders.answer(node, None, now_us):
+            self._finish(position, write_back.entry, now_us)
 
     def _finish(self, position: int, entry: Entry | None, now_us: int) -> None:
         context = self._context
@@ -231,7 +251,10 @@ class FullRead(Operation):
         # A write-back takes a round trip, which is longer than the grace time if nodes are far or busy.
         grace_us = max(self._context.configuration.grace_us, self.late_us)
         for position, tally in self._open():
-            tally.grace_us = grace_us
+            vouchers = sum(answer.entry is None for answer in tally.answers.values())
+            silent = [node for each in self._write_backs[position].values() for node in each.holders.silent()]
+            silent += [node for node in tally.silent() if node not in self._replied]
+            tally.grace_us = wait_before_miss_us(self._context, grace_us, vouchers, silent)
             if tally.result() == WON and now_us >= min(self.end_us, tally.grace_end_us):
                 self._finish(position, None, now_us)
         if self.finished:

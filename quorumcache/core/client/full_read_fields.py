@@ -13,7 +13,7 @@ from quorumcache.core import messages as m
 from quorumcache.core.client.context import Context
 from quorumcache.core.client.failures import rejection, too_few
 from quorumcache.core.client.field_comparison import NO_RANK, Comparison, Tops, View, verify_once
-from quorumcache.core.client.full_read import commit_of
+from quorumcache.core.client.full_read import commit_of, wait_before_miss_us
 from quorumcache.core.client.operation import NEVER_US, Operation
 from quorumcache.core.client.outcome import UNAVAILABLE, Failed, Found, Missed, Outcome, is_gone
 from quorumcache.core.client.tally import LOST, WON, Tally
@@ -75,6 +75,7 @@ class FullKeyRead(Operation):
         "_slot",
         "_tally",
         "_target",
+        "_unanswered",
         "_waiting",
         "_wanted",
         "_written_back",
@@ -121,6 +122,7 @@ class FullKeyRead(Operation):
         self._commits: dict[int, list[bytes]] = {}  # request id -> digests of the entries written back
         self._written_back: set[bytes] = set()
         self._replied: set[tuple[int, int]] = set()  # (request id, node) of each final answer to a write-back
+        self._unanswered: set[tuple[int, int]] = set()  # the same for write-backs without any answer
         self._holders: dict[bytes, set[int]] = {}  # digest -> nodes that confirmed the write-back
         self._target: Entry | None = None  # the base being settled
         self._base_id = 0
@@ -425,6 +427,7 @@ class FullKeyRead(Operation):
         request_id = self._context.new_id(self)
         self._commits[request_id] = [digest_of(entry.header) for entry in entries]
         self._context.send(nodes, self._commit_of(request_id))
+        self._unanswered.update((request_id, node) for node in nodes)
         return request_id
 
     def _commit_of(self, request_id: int) -> m.Commit:
@@ -441,6 +444,7 @@ class FullKeyRead(Operation):
             self._ask((node,), request_id)
 
     def _take_commit(self, request_id: int, node: int, reply: m.CommitReply) -> bool:
+        self._unanswered.discard((request_id, node))
         digests = self._commits.get(request_id)
         if digests is None or len(reply.codes) != len(digests):
             return False
@@ -483,9 +487,12 @@ class FullKeyRead(Operation):
     def wake(self, now_us: int) -> None:
         """End as a miss after a grace time without progress. Send requests again, or fail after op_time."""
         self.late_us = self._context.late_us(self._group, VALUE_COST * (1 + len(self._pool)))
+        vouchers = sum(view.base is None for view in self._tally.answers.values())
+        if self.tokens and not self._progressed:  # A write needs no patience here: it reads again (generations.py).
+            self._tally.grace_us = wait_before_miss_us(self._context, self._tally.grace_us, vouchers, self._silent())
         if self._tally.result() == WON and now_us >= min(self.end_us, self._tally.grace_end_us):
             if not self._progressed or now_us >= self.end_us:
-                self._end(Missed(sum(view.base is None for view in self._tally.answers.values())), now_us)
+                self._end(Missed(vouchers), now_us)
                 return
             self._extend_grace(now_us)
         if now_us >= self.end_us:
@@ -498,6 +505,11 @@ class FullKeyRead(Operation):
         if self.take_resend(now_us):
             self._resend()
         self.sleep(min(self._tally.grace_end_us, self._comparison.hedge_us or NEVER_US))
+
+    def _silent(self) -> list[int]:
+        """Return the nodes that owe a view or the answer to a write-back."""
+        first = [node for node in self._tally.silent() if node not in self._answered]
+        return [*first, *self._asked.values(), *(node for _, node in self._unanswered)]
 
     def _resend(self) -> None:
         silent = tuple(node for node in self._tally.to_ask_again() if node not in self._answered)

@@ -123,6 +123,10 @@ class Tally(Generic[T]):
         """Return how many nodes have not replied in any way."""
         return len(self.members) - len(self.answers) - len(self.rejects) - len(self.refusers) - len(self.liars)
 
+    def silent(self) -> list[int]:
+        """Return the nodes that have not replied in any way."""
+        return [n for n in self.members if self.awaits(n) and n not in self.rejects and n not in self.refusers]
+
     def to_ask_again(self) -> tuple[int, ...]:
         """Return the nodes without an answer, except liars and nodes that rejected the request permanently."""
         rejects = self.rejects

@@ -111,7 +111,7 @@ def test_read_2_no_good_set_among_all_answers_is_a_miss() -> None:
 
 
 def test_read_2_the_write_back_of_the_only_good_set_may_fail_and_the_read_ends_all_the_same() -> None:
-    """Protocol 11: A read ends with the grace time, even if the entry of the only good set cannot be written back."""
+    """Protocol 11: A read ends before op_time, even if the entry of the only good set cannot be written back."""
     cluster = Cluster()
     client = cluster.client()
     for node in (0, 1):
@@ -122,7 +122,7 @@ def test_read_2_the_write_back_of_the_only_good_set_may_fail_and_the_read_ends_a
     )
     token = client.read("a", full=True)
     client.run()
-    cluster.advance(199_999)
+    cluster.advance(2 * S - 1)
     assert token not in client.outcomes
     cluster.advance(1)
     assert client.outcomes[token] == Missed(1)
