@@ -259,6 +259,7 @@ class Memory:
             for pool, old in zip(self.pools, before.pools, strict=True):
                 pool.policy, pool.bytes_used = old.policy, old.bytes_used
             self.places, self._shares, self.bytes_used = before.places, before._shares, before.bytes_used
+            self._batches = before._batches
             return True
         for key, place in before.places.items():
             self.charge(key, place.cost)

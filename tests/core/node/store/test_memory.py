@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import msgspec
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -248,3 +249,13 @@ def test_a_tick_reaps_a_bounded_part_of_what_is_due() -> None:
         pass
     assert not slots.current
     assert slots.memory.bytes_used == 0
+
+
+def test_batches_are_still_shared_in_the_next_epoch() -> None:
+    old, new = slots_of(16 * QUOTA), slots_of(16 * QUOTA)
+    key = slot_of(b"test", b"k")
+    certificate = msgspec.structs.replace(held_of(craft.craft(key, START_US, b"")).batch.certificate, count=2)
+    batch = Batch(certificate, b"", b"")
+    old.memory.hold(batch, key)
+    new.take_over(old)
+    assert new.memory.batch_with(certificate) is batch
