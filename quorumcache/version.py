@@ -3,3 +3,6 @@
 from typing import Final
 
 VERSION: Final = "0.1.0"
+#: The latest version of the protocol that this package speaks, and the earliest. docs/upgrade.md lists them.
+PROTOCOL: Final = 2
+PROTOCOL_MIN: Final = 1

@@ -258,6 +258,7 @@ admin.command("set-namespace")(set_namespace)
 admin.command("set-quota")(set_quota)
 admin.command("remove-namespace")(remove_namespace)
 admin.command("set-cluster")(settings.set_cluster)
+admin.command("accept-loss")(settings.accept_loss)
 admin.command("draft")(settings.draft)
 
 

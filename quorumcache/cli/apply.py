@@ -80,6 +80,8 @@ def apply(
         )
     elif after.digest != before.digest:
         check_not_edited(after, before, found)
+        if wait and after.protocol_min > before.protocol_min:
+            _check_versions(before, after.protocol_min)
         if wait and (before.nodes, before.f) != (after.nodes, after.f):
             _settle(console, before, after, refill_timeout)
         show = _Shown(console, before)
@@ -181,6 +183,23 @@ class _Shown:
         """End the line, if there is one."""
         if self._has_line:
             print(file=sys.stderr)
+
+
+def _check_versions(before: Configuration, needed: int) -> None:
+    """Raise ConfigurationError if a node, or a client of one, is too old for the protocol `needed`."""
+    from quorumcache.cli.event_loops import run_loop
+    from quorumcache.errors import ConfigurationError
+    from quorumcache.ops.survey import number_of, survey
+
+    statuses = {x.node.name: x.status for x in run_loop(survey(before, timeout_s=5.0)) if x.status}
+    old = ", ".join(name for name, status in statuses.items() if number_of(status, "protocol") < needed)
+    sessions = [status.get("sessions") for status in statuses.values()]
+    count = max((number_of(each, "outdated") for each in sessions if isinstance(each, dict)), default=0)
+    if old or count:
+        raise ConfigurationError(
+            f"no node was asked to change anything: this change needs protocol {needed}. Upgrade "
+            f"{old or f'the {count:g} older clients'} first, which would stop working. To skip this check: --no-wait"
+        )
 
 
 def _is_behind(status: Mapping[str, object]) -> bool:

@@ -41,6 +41,23 @@ def set_cluster(
     draft_change(file, config, amend.set_cluster(config, **settings), out)
 
 
+def accept_loss(out: OutOption = None, cluster: ClusterOption = None) -> None:
+    """Draft that exact keys can be written again, after more than f nodes of a group lost their memory.
+
+    Such nodes cannot know whether the other nodes have the latest values, so they refuse to change these keys. With
+    this change, they take the latest value that any node still has. That value may be old: a counter may fall, and a
+    lock may get a second holder. All other keys stay as they are.
+
+    First start all nodes that you can, and wait until quorumcache status names the loss.
+
+    Example: [bold]quorumcache admin accept-loss --cluster my-cluster[/bold]
+    """
+    from quorumcache.core.config import amend
+
+    file, config = current(cluster)
+    draft_change(file, config, amend.accept_loss(config), out)
+
+
 def draft(
     edited: Annotated[Path, typer.Argument(help="A copy of cluster.toml that you have edited.")],
     out: OutOption = None,

@@ -31,6 +31,7 @@ from quorumcache.wire.codec import Unreadable
 from quorumcache.wire.frame import FRAME_BYTES_MAX
 from quorumcache.wire.handshake import Channel, Opening, Refused, Welcome, WrongKey, proof
 from quorumcache.wire.keys import SigningKey
+from quorumcache.wire.versions import OWN_PROTOCOLS, PROTOCOLS_HEADER
 
 CONNECT_S_MAX: Final = 5.0
 RETRY_S_MIN: Final = 0.1
@@ -232,6 +233,7 @@ class Link:
             timeout=aiohttp.ClientWSTimeout(ws_close=CLOSE_S_MAX),
             compress=0,
             autoping=False,
+            headers={PROTOCOLS_HEADER: OWN_PROTOCOLS},
         )
         try:
             # `NodePin` has checked the key already. Check again, so that the session's safety does not depend on a hook

@@ -28,11 +28,13 @@ from quorumcache.net.fair_turns import Turns
 from quorumcache.net.held_answers import HeldAnswers
 from quorumcache.net.http_server import Connection, Listener
 from quorumcache.net.pings import Pings
+from quorumcache.version import PROTOCOL
 from quorumcache.wire import codec
 from quorumcache.wire import handshake as h
 from quorumcache.wire.codec import Unreadable
 from quorumcache.wire.frame import FRAME_BYTES_MAX
 from quorumcache.wire.keys import SigningKey
+from quorumcache.wire.versions import PROTOCOLS_HEADER, mismatch, protocols_in
 
 SESSIONS_MAX: Final = 1024
 CREDIT_BYTES: Final = 16 << 20
@@ -114,6 +116,8 @@ class NodeServer:
             self._binding = tls.binding_of(certificate.public_bytes(Encoding.DER))
         self._listener = Listener(host, port, context=context, for_sessions=True)
         self.sessions_count = 0
+        #: Open sessions of clients and nodes that speak only earlier versions of the protocol.
+        self._outdated_count = 0
         self.sessions_refused_count = 0
         #: The reason for the last refusal, for the log.
         self.last_refusal = ""
@@ -138,6 +142,7 @@ class NodeServer:
         return {
             "open": self.sessions_count,
             "clients": self._admission.clients_count,
+            "outdated": self._outdated_count,
             "refused": self.sessions_refused_count,
             "broken": self.sessions_broken_count,
         }
@@ -196,6 +201,7 @@ class NodeServer:
     async def _status(self, _request: web.Request) -> web.Response:
         status = self._handler.status()
         status["sessions"] = self.sessions
+        status["protocol"] = PROTOCOL
         return web.json_response(status)
 
     async def _session(self, request: web.Request) -> web.StreamResponse:
@@ -221,8 +227,9 @@ class NodeServer:
                 request.transport.abort()
 
         admission.opens(websocket, give_up)
+        protocols = protocols_in(request.headers.get(PROTOCOLS_HEADER))
         try:
-            channel = await self._open(websocket)
+            channel = await self._open(websocket, protocols)
             if channel is not None:
                 admission.opened(websocket)
                 if refusal := admission.refusal(channel.client):
@@ -233,6 +240,7 @@ class NodeServer:
                     return websocket
                 client = connection.client = channel.client
                 admission.enter(client)
+                self._outdated_count += PROTOCOL not in protocols
                 await self._serve(websocket, channel, connection)
         except Unreadable as fault:
             # The client caused this error, so only its session ends.
@@ -248,6 +256,7 @@ class NodeServer:
             admission.opened(websocket)
             if client is not None:
                 admission.leave(client)
+                self._outdated_count -= PROTOCOL not in protocols
             self._sockets.discard(websocket)
             connection.on_large = None
             self._large.discard(connection)
@@ -272,17 +281,16 @@ class NodeServer:
             async with asyncio.timeout(1.0):
                 await websocket.close(code=code, message=reason.encode()[:120])
 
-    async def _open(self, websocket: web.WebSocketResponse) -> h.Channel | None:
+    async def _open(self, websocket: web.WebSocketResponse, protocols: range) -> h.Channel | None:
         opening = await self._first(websocket)
         if opening is None:
             return None
+        if why := mismatch(protocols, self._configuration):  # First, because another version may have another Hello.
+            await self._refuse(websocket, h.OTHER_VERSION, why)
+            return None
         hello = h.read_hello(opening)
-        refusal = self._refusal(hello)
-        if refusal is not None:
-            self.sessions_refused_count += 1
-            self.last_refusal = refusal[1]
-            await websocket.send_bytes(h.refusal(*refusal))
-            await websocket.close()
+        if refusal := self._refusal(hello):
+            await self._refuse(websocket, *refusal)
             return None
         channel, answer = h.welcome(
             opening,
@@ -307,6 +315,12 @@ class NodeServer:
                 await self._close(websocket, aiohttp.WSCloseCode.POLICY_VIOLATION, reason)
                 return None
         return channel
+
+    async def _refuse(self, websocket: web.WebSocketResponse, code: int, why: str) -> None:
+        self.sessions_refused_count += 1
+        self.last_refusal = why
+        await websocket.send_bytes(h.refusal(code, why))
+        await websocket.close()
 
     async def _first(self, websocket: web.WebSocketResponse) -> bytes | None:
         """Return one of the client's first messages, or None if it leaves."""

@@ -38,6 +38,7 @@ OTHER_KEY: Final = 3
 TOO_MANY: Final = 4
 BAD_HELLO: Final = 5
 UNKNOWN_CLIENT: Final = 6
+OTHER_VERSION: Final = 7
 
 
 class Hello(msgspec.Struct, array_like=True, tag=1, frozen=True, forbid_unknown_fields=True):

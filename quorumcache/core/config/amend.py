@@ -31,6 +31,13 @@ def set_cluster(config: Configuration, **settings: Any) -> Configuration:
     return successor_of(config, **settings)
 
 
+def accept_loss(config: Configuration) -> Configuration:
+    """Let nodes that cannot recover exact keys with certainty take the latest entries that other nodes report."""
+    if not config.exact_prefixes:
+        raise fault("namespaces", "none has the type exact, so no loss can block a key")
+    return successor_of(config, loss_accepted_epoch=config.epoch + 1)
+
+
 def add_writer(
     config: Configuration,
     name: str,

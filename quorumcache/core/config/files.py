@@ -62,6 +62,7 @@ def from_document(document: dict[str, object]) -> Configuration:
         grace_us=top.integer("grace_us", US // 5),
         valid_until_us=top.integer("valid_until_us", 0),
         oldest_epoch=top.integer("oldest_epoch", 1),
+        loss_accepted_epoch=top.integer("loss_accepted_epoch", 0),
         tls=top.boolean("tls", True),
         rights=tuple(_right(table) for table in top.tables("rights", RIGHTS_MAX, [])),
         admins=tuple(_hex(key, at) for key, at in top.texts("admins", ADMINS_MAX)),
@@ -115,6 +116,7 @@ _COMMENTS = {
     "grace_us": "how long to wait for more answers once a quorum has answered",
     "valid_until_us": "since 1970; 0 = no end",
     "oldest_epoch": "certificates of earlier epochs no longer count",
+    "loss_accepted_epoch": "the last epoch that quorumcache admin accept-loss drafted",
     "tls": "false: nothing is encrypted; for closed networks and benchmarks only",
     "admins_needed": "signatures needed: more than half of the administrators",
 }
@@ -271,7 +273,9 @@ class _Table:
         unknown = sorted(str(name) for name in self._fields if name not in self._asked)
         if unknown:
             allowed = ", ".join(sorted(self._asked))
-            raise self.error(unknown[0][:80], f"unknown field; allowed here: {allowed}")
+            raise self.error(
+                unknown[0][:80], f"unknown field; allowed here: {allowed}. If a later version wrote it, upgrade"
+            )
 
 
 def _hex(text: str, at: str) -> bytes:

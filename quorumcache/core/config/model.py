@@ -59,6 +59,8 @@ class Configuration:
     oldest_epoch: int = 1
     tls: bool = True
     rights: tuple[RightInfo, ...] = ()
+    #: The last epoch with which administrators accepted a loss of exact keys, or 0 (docs/lost-memory.md).
+    loss_accepted_epoch: int = 0
 
     def __post_init__(self) -> None:
         rules.check_name("cluster_id", self.cluster_id)
@@ -68,6 +70,7 @@ class Configuration:
         if self.previous is not None:
             rules.check_bytes("previous", self.previous, DIGEST_BYTES)
         rules.check_range("oldest_epoch", self.oldest_epoch, 1, self.epoch)
+        rules.check_range("loss_accepted_epoch", self.loss_accepted_epoch, 0, self.epoch)
         rules.check_range("f", self.f, 0, rules.F_MAX)
         rules.check_range("shards", self.shards, 1, rules.SHARDS_MAX)
         rules.check_range("max_skew_us", self.max_skew_us, 1, 3600 * US)
@@ -96,6 +99,11 @@ class Configuration:
     def q(self) -> int:
         """Return the number of nodes in a quorum: 2f+1."""
         return 2 * self.f + 1
+
+    @property
+    def protocol_min(self) -> int:
+        """Return the earliest version of the protocol that can read this configuration."""
+        return 2 if self.loss_accepted_epoch else 1
 
     @cached_property
     def digest(self) -> bytes:
@@ -273,6 +281,8 @@ def to_document(config: Configuration) -> dict[str, object]:
     keep their digest.
     """
     later: dict[str, object] = {} if config.tls else {"tls": False}
+    if config.loss_accepted_epoch:
+        later["loss_accepted_epoch"] = config.loss_accepted_epoch
     if config.rights:
         later["rights"] = [
             {"writers": list(x.writers), "namespace": x.namespace, "may": list(x.may), "prefix": x.prefix}

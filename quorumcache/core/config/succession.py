@@ -46,7 +46,7 @@ def check_successor(successor: Configuration, after: Configuration) -> None:
 
     1. It has the next epoch's number and names the digest of `after`.
     2. The cluster keeps its id, `max_skew`, `op_time` and `tls`.
-    3. `oldest_epoch` does not fall.
+    3. `oldest_epoch` does not fall. `loss_accepted_epoch` stays, or names the successor.
     4. A revoked key stays listed as revoked while certificates of earlier epochs count. A key that is not listed may
        not write, but its entries stay valid.
     5. A namespace keeps its type, mode and encryption, and is not removed, while certificates of earlier epochs count.
@@ -68,6 +68,8 @@ def check_successor(successor: Configuration, after: Configuration) -> None:
             "oldest_epoch",
             f"{successor.oldest_epoch} is below {after.oldest_epoch}, which would bring back evicted entries",
         )
+    if successor.loss_accepted_epoch not in (after.loss_accepted_epoch, successor.epoch):
+        raise fault("loss_accepted_epoch", f"it has to stay {after.loss_accepted_epoch}, or become {successor.epoch}")
     if successor.oldest_epoch == successor.epoch:
         # Earlier certificates no longer count, so rules 4 and 5 have no entry left to protect.
         return
@@ -206,6 +208,13 @@ def changes(successor: Configuration, after: Configuration) -> tuple[str, ...]:
             lines.append(f"{name} {getattr(after, name)} -> {getattr(successor, name)}")
     if successor.oldest_epoch != after.oldest_epoch:
         lines.append(f"entries certified before epoch {successor.oldest_epoch} are evicted")
+    if successor.loss_accepted_epoch != after.loss_accepted_epoch:
+        lines.append(
+            "a loss is accepted: blocked exact keys continue with the latest value that any node still has. Later "
+            "changes of them may be lost, so a counter may fall and a lock may get a second holder"
+        )
+    if successor.protocol_min > after.protocol_min:
+        lines.append(f"all nodes and clients have to speak protocol {successor.protocol_min}: see docs/upgrade.md")
     if (successor.admins, successor.admins_needed) != (after.admins, after.admins_needed):
         lines += _members(
             "administrator", [x.hex()[:16] for x in after.admins], [x.hex()[:16] for x in successor.admins]

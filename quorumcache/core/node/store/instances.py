@@ -34,6 +34,7 @@ class Instances:
     - `silent`: shards that it joined, or in which it started without stored state.
     - `joining`: the silent shards that it joined and has not recovered yet.
     - `doubtful`: single slots that stayed unclear when their shard recovered.
+    - `loss_accepted`: shards whose next recovery may go on without certainty, because administrators signed that.
 
     After a start with stored state, a shard that had doubtful slots is silent as a whole.
     """
@@ -48,6 +49,7 @@ class Instances:
         self.silent: set[int] = set(range(configuration.shards)) if silent else set()
         self.joining: set[int] = set()
         self.doubtful: set[bytes] = set()
+        self.loss_accepted: set[int] = set()
         # In the order of their last change, the oldest first.
         self._table: OrderedDict[bytes, Instance] = OrderedDict()
         self.forgotten_count = 0
@@ -78,12 +80,17 @@ class Instances:
         self.joining.update(numbers)
         self.silent.update(self.joining)
 
+    def accept_loss(self) -> None:
+        """Accept a loss in the shards that the node is unsure about at present, except those that it is joining."""
+        self.loss_accepted = self.silent.union(map(self._slots.configuration.shard_of, self.doubtful)) - self.joining
+
     def recovered(self, shard: Shard, doubtful: list[bytes]) -> None:
         """End the silence in `shard`, except in the `doubtful` slots."""
         shard_of = self._slots.configuration.shard_of
         self.doubtful = {slot for slot in self.doubtful if shard_of(slot) != shard.number}.union(doubtful)
         self.silent.discard(shard.number)
         self.joining.discard(shard.number)
+        self.loss_accepted.discard(shard.number)
         if self._slots.journal is not None:
             self._slots.journal.shards[shard.number] = shard
 

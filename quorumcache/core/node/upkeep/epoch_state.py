@@ -193,6 +193,8 @@ def carry(old: Slots, new: Slots, key: bytes, now_us: int, counting: Container[b
         new.put_back_shard(number, now_us + 2 * after.max_skew_us, int(after.n > 1))
     if new.instances is not None:
         new.instances.join(joined)
+        if after.loss_accepted_epoch == after.epoch:
+            new.instances.accept_loss()
     new.floor_max_us = max(shard.floor_us for shard in new.shards)
     if new.journal is not None:
         for number in range(max(len(old.shards), len(new.shards))):

@@ -2,7 +2,7 @@
 
 A node that lost its state first waits until every ballot older than its start has expired. It then asks its group,
 shard by shard. A node that joined asks the previous epoch's group at once. Both stay silent in a shard until q other
-nodes have reported.
+nodes have reported. Administrators can end the wait by accepting a loss (docs/lost-memory.md).
 """
 
 from __future__ import annotations
@@ -154,6 +154,14 @@ class ExactRecovery(ReportCollector[_PeerReport, m.ExactReportReply]):
             self._was_silent[number] = number in self._instances.silent
             self._begin_round(self.node.slots.shards[number], _PeerReport, now_us)
 
+    def _is_loss_accepted(self, shard: Shard) -> bool:
+        return self._instances is not None and shard.number in self._instances.loss_accepted
+
+    def _needed(self, shard: Shard) -> int:
+        """Return q, or f+1 if the node never got q reports and a loss is accepted."""
+        is_stuck = self._is_loss_accepted(shard) and self._was_silent[shard.number]
+        return self._asked.f + 1 if is_stuck else self._q
+
     def _request(self, request_id: int, shard: Shard, after: bytes) -> m.Request:
         return m.ExactReport(request_id, self._asked.digest, shard.number, after)
 
@@ -195,12 +203,13 @@ class ExactRecovery(ReportCollector[_PeerReport, m.ExactReportReply]):
     def _conclude(self, active: Round[_PeerReport], reports: list[_PeerReport], now_us: int) -> None:
         assert self._instances is not None
         node, instances, shard = self.node, self._instances, active.shard
+        needed = self._needed(shard)
         was_silent = self._was_silent.pop(shard.number)
         if self._before is not None and shard.number not in instances.joining:
             return  # Another recovery has finished the shard.
         shard_of = node.configuration.shard_of
         doubtful = [slot for slot in instances.doubtful if shard_of(slot) == shard.number]
-        if len(reports) >= self._q:
+        if len(reports) >= needed:
             wanted = sorted({slot for report in reports for slot in report.found}) if was_silent else doubtful
             doubtful = [slot for slot in wanted if not self._recover(slot, reports, now_us)]
             if was_silent:
@@ -217,11 +226,13 @@ class ExactRecovery(ReportCollector[_PeerReport, m.ExactReportReply]):
     def _recover(self, slot: bytes, reports: list[_PeerReport], now_us: int) -> bool:
         """Store the entry and lock that `reports` show for `slot`. Return False if the slot stays doubtful.
 
-        Any q reports contain the decided header. With more than q, reports that cause doubt may be left out.
+        Any q reports contain the decided header. With more than q, reports that cause doubt may be left out. If a
+        loss is accepted, the floor of a report causes no doubt.
         """
         own = self.node.slots.current.get(slot)
-        gone_us = self.node.slots.shard(slot).gone.get(slot, 0)
-        found = [(report.found.get(slot, _NOTHING), report.floor_us) for report in reports]
+        shard = self.node.slots.shard(slot)
+        gone_us, is_accepted = shard.gone.get(slot, 0), self._is_loss_accepted(shard)
+        found = [(report.found.get(slot, _NOTHING), 0 if is_accepted else report.floor_us) for report in reports]
         while True:
             entries = [each.entry for each, _ in found if each.entry is not None]
             best = max(entries, key=lambda pair: (pair[0].stamp, pair[1].certificate.ballot), default=None)

@@ -101,13 +101,17 @@ class ReportCollector(ABC, Generic[R, P]):
             if each.has_more and other not in active.requests and each.unconfirmed_bytes <= self._unconfirmed_bytes_max:
                 self._ask(other, active, now_us)
         complete = sum(each.complete for each in active.peers.values())
-        has_quorum = complete >= self._q
+        has_quorum = complete >= self._needed(active.shard)
         if (has_quorum and not active.requests) or (complete == len(active.peers) and not self._waits_for_quorum):
             self._end_round(active, now_us)
             self._advance(now_us)
         elif has_quorum:
             active.end_us = min(active.end_us, now_us + self.node.configuration.grace_us)
             self.deadline_us = min(self.deadline_us, active.end_us)
+
+    def _needed(self, shard: Shard) -> int:
+        """Return how many complete reports the node needs to recover `shard`."""
+        return self._q
 
     @abstractmethod
     def _advance(self, now_us: int) -> None:

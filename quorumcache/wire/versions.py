@@ -1,0 +1,36 @@
+"""Decides which versions of the protocol work together (docs/upgrade.md).
+
+A client names its versions in an HTTP header when it opens a session. The handshake cannot carry them, because nodes of
+protocol 1 refuse further fields. Nothing signs the header, so no rule of safety may depend on it.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from quorumcache.core.config import Configuration
+from quorumcache.version import PROTOCOL, PROTOCOL_MIN
+
+PROTOCOLS_HEADER: Final = "Quorumcache-Protocols"
+OWN_PROTOCOLS: Final = f"{PROTOCOL_MIN}-{PROTOCOL}"
+
+
+def protocols_in(header: str | None) -> range:
+    """Return the versions that `header` names: none if it is malformed, and 1 if it is missing."""
+    found = re.fullmatch(r"([0-9]{1,4})-([0-9]{1,4})", "1-1" if header is None else header)
+    return range(int(found[1]), int(found[2]) + 1) if found else range(0)
+
+
+def mismatch(protocols: range, configuration: Configuration) -> str:
+    """Return why this node cannot serve a client that speaks `protocols`, or an empty string if it can."""
+    if not protocols:
+        return f"the header {PROTOCOLS_HEADER} has to name a range of versions, such as {OWN_PROTOCOLS}"
+    if protocols[0] > PROTOCOL:
+        return f"the client needs protocol {protocols[0]}, and this node speaks {PROTOCOL} at most: upgrade the nodes"
+    if protocols[-1] < (needed := max(PROTOCOL_MIN, configuration.protocol_min)):
+        return (
+            f"epoch {configuration.epoch} of this cluster needs protocol {needed}, and the client speaks "
+            f"{protocols[-1]} at most: upgrade the client's quorumcache"
+        )
+    return ""

@@ -1,0 +1,33 @@
+"""Nodes refuse versions of the protocol that do not fit, and say which side has to upgrade."""
+
+from __future__ import annotations
+
+import pytest
+
+from quorumcache.core.config import amend
+from quorumcache.net import link
+from quorumcache.net.peers import Peers
+from quorumcache.testing import LocalCluster
+from quorumcache.wire.versions import OWN_PROTOCOLS, mismatch, protocols_in
+from tests.support.exact import exact_configuration
+
+PLAIN = exact_configuration()
+
+
+def test_a_client_without_the_header_is_served_until_the_configuration_needs_more() -> None:
+    assert mismatch(protocols_in(None), PLAIN) == ""
+    assert "upgrade the client" in mismatch(protocols_in(None), amend.accept_loss(PLAIN))
+    assert mismatch(protocols_in(OWN_PROTOCOLS), amend.accept_loss(PLAIN)) == ""
+
+
+@pytest.mark.parametrize("header", ["", "2", "2-1", "1-" + "9" * 5000, "one-two"], ids=lambda text: text[:8])
+def test_a_malformed_header_is_refused(header: str) -> None:
+    assert "range of versions" in mismatch(protocols_in(header), PLAIN)
+
+
+async def test_a_client_that_is_too_new_learns_why(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(link, "OWN_PROTOCOLS", "90-91")
+    async with LocalCluster(f=0, tls=False) as cluster, Peers(cluster.configuration, [0], None) as peers:
+        await peers.heard(30)
+        assert "needs protocol 90" in peers.links[0].problem
+        assert peers.links[0].problem.endswith("upgrade the nodes")
