@@ -3,17 +3,22 @@
 from typing import Final
 
 from quorumcache.gateway.redis.commands import (
+    bitmaps,
     connection,
     exact,
     hashes,
+    hyperloglog,
     info,
     keys,
     listing,
+    lists,
     members,
     pubsub,
     renaming,
     scripts,
     sets,
+    sorted_sets,
+    streams,
     strings,
     transactions,
 )
@@ -21,4 +26,5 @@ from quorumcache.gateway.redis.commands import (
 LOADED: Final = (
     *(connection, exact, hashes, info, keys, listing, members),
     *(pubsub, renaming, scripts, sets, strings, transactions),
+    *(bitmaps, hyperloglog, lists, sorted_sets, streams),
 )

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
 from typing import Final
 
-from quorumcache.gateway.redis.keyspace.keys import Keys, Value
+from quorumcache.gateway.redis.execution.table import Call
+from quorumcache.gateway.redis.keyspace.keys import Blocked, Keys, Value
+from quorumcache.gateway.redis.protocol.encoding import NULL_ARRAY
 from quorumcache.gateway.redis.protocol.errors import SYNTAX, Fault
 from quorumcache.gateway.redis.protocol.numbers import at_least, double
+from quorumcache.gateway.redis.protocol.words import Words
 from quorumcache.gateway.redis.structures.tree import Tree
 
 TWO_KEYS: Final = (1, 2, 1)
@@ -58,14 +62,23 @@ def is_first_of(word: bytes, choices: tuple[bytes, bytes]) -> bool:
     return word.upper() == choices[0]
 
 
-def multiple_pop(words: list[bytes], ends: tuple[bytes, bytes]) -> tuple[list[bytes], bool, int]:
-    """Parse `numkeys key... end [COUNT count]`. Return the keys, whether the end is the first of `ends`, and count."""
-    end_at = 1 + at_least(1, words[0], "ERR numkeys should be greater than 0")
-    if end_at >= len(words):
-        raise Fault(SYNTAX)
-    is_first, count, rest = is_first_of(words[end_at], ends), 1, words[end_at + 1 :]
-    if len(rest) >= 2 and rest[0].upper() == b"COUNT":
-        count, rest = at_least(1, rest[1], "ERR count should be greater than 0"), rest[2:]
-    if rest:
-        raise Fault(SYNTAX)
-    return words[1:end_at], is_first, count
+def pop_from_any(
+    call: Call, keys: Keys, ends: tuple[bytes, bytes], pop: Callable[[Keys, bytes, bool, int], Sequence[object]]
+) -> object:
+    """Run LMPOP, ZMPOP or their blocking forms: `[timeout] numkeys key... end [COUNT count]`.
+
+    `pop` gets a key, whether the end is the first of `ends`, and the count.
+    """
+    words = Words(call.arguments[1:])
+    timeout = words.take() if "blocking" in call.command.flags else None
+    names = [words.take() for _ in range(at_least(1, words.take(), "ERR numkeys should be greater than 0"))]
+    is_first = is_first_of(words.take(), ends)
+    count = at_least(1, words.take(), "ERR count should be greater than 0") if words.accept(b"COUNT", 1) else 1
+    words.end()
+    wait_s = None if timeout is None else timeout_s(timeout, keys)
+    for key in names:
+        if popped := pop(keys, key, is_first, count):
+            return [key, popped]
+    if wait_s is None:
+        return NULL_ARRAY
+    raise Blocked(names, wait_s, NULL_ARRAY)

@@ -1,0 +1,5 @@
+"""The commands of sorted sets. An import registers them."""
+
+from quorumcache.gateway.redis.commands.sorted_sets import members, ranges
+
+__all__ = ["members", "ranges"]
