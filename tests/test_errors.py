@@ -38,6 +38,7 @@ def test_errors_survive_the_way_between_processes(kind: type[errors.QuorumCacheE
 def test_nothing_happened_and_outcome_unknown_are_never_caught_as_one() -> None:
     nothing_happened = [kind for kind in ALL if issubclass(kind, errors.Unavailable)]
     assert {kind.__name__ for kind in nothing_happened} == {
+        "TransactionConflict",
         "Unavailable",
         "DeadlineExceeded",
         "ConfigurationMismatch",

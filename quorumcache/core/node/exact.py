@@ -14,7 +14,7 @@ from quorumcache.core import messages as m
 from quorumcache.core.config.model import EXACT, Group
 from quorumcache.core.config.rights import WRITE
 from quorumcache.core.model import Grant, Header, Malformed, parse_header, slot_parts, stamp_parts, stamp_time
-from quorumcache.core.node import admission
+from quorumcache.core.node import admission, exact_room
 from quorumcache.core.node.state import NodeState
 from quorumcache.core.node.store.held import Held, Instance
 from quorumcache.core.node.store.instances import Instances
@@ -247,7 +247,7 @@ def _refused(
         return m.BallotReply(request.id, now_us, m.AHEAD)
     if not instances.has_room(slot):
         return m.BallotReply(request.id, now_us, m.BUSY, detail="the node's table of ballots is full")
-    if not admission.may_store(slots, header, now_us):
+    if not exact_room.may_vote(slots, header, now_us):
         return m.BallotReply(
             request.id, now_us, m.FULL, detail="the node is full, and evicts nothing from exact namespaces"
         )
@@ -279,7 +279,7 @@ def store(node: NodeState, header: Header, held: Held, now_us: int) -> int:
             # A node that joined may still take an older entry from reports. Until then its floor confirms nothing.
             is_behind = shard.recovering or shard.number in instances.joining
             return m.RECOVERING if is_behind else m.EVICTED
-    if not slots.store(slot, held, now_us):
+    if not exact_room.may_store(slots, header, now_us) or not slots.store(slot, held, now_us):
         return m.COMMIT_FULL
     instances.stored(slot, stamp, held.batch.certificate.ballot)
     return m.OK

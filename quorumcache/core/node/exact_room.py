@@ -1,0 +1,45 @@
+"""Finds room for exact entries (protocol 17). A full node keeps a reserve for the writes that free room again."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from quorumcache.core.model import DELETE, SALT_BYTES, Header, header_is_mark, header_salted_bytes
+from quorumcache.core.node.admission import cost_of
+from quorumcache.core.node.store.slots import Slots
+from quorumcache.core.node.store.values import HOT_OVERHEAD_BYTES
+
+#: The reserve is counted in this many parts of the node's limit, or of the namespace's quota.
+_PARTS: Final = 64
+
+
+def may_vote(slots: Slots, header: Header, now_us: int) -> bool:
+    """Return whether there is room to vote for `header`, or to lock it. This may evict keys of other namespaces."""
+    return not slots.frozen and _leaves_free(slots, header, _parts_to_leave(slots, header), now_us)
+
+
+def may_store(slots: Slots, header: Header, now_us: int) -> bool:
+    """Return whether storing `header` spares the last part of the reserve. Many votes can count on the same room."""
+    return not _parts_to_leave(slots, header) or _leaves_free(slots, header, 1, now_us)
+
+
+def _parts_to_leave(slots: Slots, header: Header) -> int:
+    if header.kind == DELETE:
+        return 0
+    held = slots.current.get(header.slot)
+    if held is None or SALT_BYTES + header.size > header_salted_bytes(held.header):
+        return 3
+    return 0 if header_is_mark(held.header) else 2
+
+
+def _leaves_free(slots: Slots, header: Header, parts: int, now_us: int) -> bool:
+    slot, memory, values = header.slot, slots.memory, slots.values
+    held = slots.current.get(slot)
+    most = min(memory.pool_of(slot).bytes_max or memory.bytes_max, memory.bytes_max)
+    cost = cost_of(header) - (0 if held is None else slots.cost_of(held)) + most * parts // _PARTS
+    if values is not None:
+        cost += HOT_OVERHEAD_BYTES
+        size = len(header.raw) + SALT_BYTES + header.size + values.stored_bytes_max * parts // _PARTS
+        if not slots.make_stored_room(slot, size, now_us):
+            return False
+    return memory.fits(slot, cost) or slots.make_room(slot, cost, now_us)

@@ -1,0 +1,98 @@
+"""The owner's side of a transaction (protocol 18, rules 1 to 6)."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from quorumcache.core.client.exact.draft import Change
+from quorumcache.core.client.outcome import Committed, Conflict, Failed, Versions
+from quorumcache.core.client.transaction.commit import fits
+from quorumcache.core.config import NamespaceInfo
+from quorumcache.core.model import PUT
+from quorumcache.core.node.state import NodeLimits
+from tests.support.cluster import Cluster
+from tests.support.exact import exact_configuration, lock_slot
+from tests.support.transactions import begin, marks_in, outcome_of, play, run, stall, value_of
+
+A, B, C = map(lock_slot, "abc")
+
+
+@pytest.mark.parametrize(
+    ("written", "read", "rounds"),
+    [("", "a", 1), ("", "ab", 2), ("a", "a", 4), ("a", "b", 8), ("ab", "", 13), ("ab", "c", 14)],
+)
+def test_round_trips_are_those_of_the_protocol(written: str, read: str, rounds: int) -> None:
+    cluster = Cluster(configuration=exact_configuration())
+    client = cluster.client()
+    token = begin(client, dict.fromkeys(written, b"v"), {lock_slot(key): b"" for key in read})
+    assert len(play(client, 99)) == rounds
+    found = run(client, lambda token: client.core.transactions.read(list(map(lock_slot, written)), token))
+    assert isinstance(found, Versions)
+    assert client.outcomes[token] == Committed({slot: each.version for slot, each in found.by_slot.items()})
+    assert not marks_in(cluster)
+    assert client.core.is_idle
+
+
+def test_rule_3_a_conflict_after_the_marks_keeps_the_old_versions() -> None:
+    cluster = Cluster(configuration=exact_configuration())
+    client, other = cluster.client(), cluster.client()
+    first = outcome_of(client, begin(client, {"a": b"1", "b": b"1"}))
+    assert isinstance(first, Committed)
+    token = begin(client, {"a": b"2", "b": None}, {C: b""})
+    play(client, 4)
+    outcome_of(other, begin(other, {"c": b"new"}))
+    conflict = outcome_of(client, token)
+    assert isinstance(conflict, Conflict)
+    assert conflict.current[C].value == b"new"
+    assert not marks_in(cluster)
+    assert outcome_of(other, begin(other, {}, first.versions)) == Committed({})
+
+
+def test_commits_of_one_client_on_the_same_keys_take_turns_across_groups() -> None:
+    configuration = replace(exact_configuration(nodes=7), shards=64)
+    assert configuration.group_of(A) is not configuration.group_of(B)
+    client = Cluster(configuration=configuration).client()
+    tokens = [begin(client, {"a": value, "b": value}) for value in (b"1", b"2", b"3")]
+    assert all(isinstance(outcome_of(client, token), Committed) for token in tokens)
+    assert value_of(client, "a") == value_of(client, "b") == b"3"
+
+
+@pytest.mark.parametrize(("rounds", "kind"), [(2, "unavailable"), (5, "unknown"), (8, "committed")])
+def test_a_closed_client_reports_how_far_it_got(rounds: int, kind: str) -> None:
+    cluster = Cluster(configuration=exact_configuration())
+    client, token = stall(cluster, {"a": b"1", "b": b"1"}, rounds)
+    client.core.abandon(cluster.now_us)
+    outcome = dict(client.core.done)[token]
+    assert (outcome.kind if isinstance(outcome, Failed) else type(outcome).__name__.lower()) == kind
+
+
+def test_marks_keep_to_the_limits_of_the_namespace() -> None:
+    spaces = (NamespaceInfo("locks", "exact", value_bytes_max=2000, ttl_s_max=2),)
+    cluster = Cluster(configuration=replace(exact_configuration(), namespaces=spaces))
+    client = cluster.client()
+    size = max(size for size in range(2000) if fits(size, size, [A, B], 2000))
+
+    def write(size: int) -> object:
+        writes = dict.fromkeys([A, B], Change(PUT, bytes(size), cluster.now_us + 1_000_000))
+        return run(client, lambda token: client.core.transactions.commit({}, writes, token))
+
+    assert [type(write(each)) for each in (size, size, size + 100)] == [Committed, Committed, Failed]
+    cluster.advance(1_500_000)
+    assert value_of(client, "a") is None
+
+
+def test_full_nodes_refuse_a_transaction_but_end_others_and_take_deletions() -> None:
+    cluster = Cluster(configuration=exact_configuration())
+    for index in range(4):
+        cluster.start(index, floor_us=0, limits=NodeLimits(bytes_max=100_000))
+    stall(cluster, {"a": bytes(30_000), "b": bytes(30_000)}, 7)
+    client = cluster.client()
+    count = next(i for i in range(99) if isinstance(outcome_of(client, begin(client, {f"{i}": b"v"})), Failed))
+    refused = outcome_of(client, begin(client, {"0": b"w", "1": bytes(5000)}))
+    assert isinstance(refused, Failed)
+    assert (refused.kind, "has no room" in refused.detail) == ("unavailable", True)
+    assert value_of(client, "a") == bytes(30_000)
+    assert not marks_in(cluster)
+    assert isinstance(outcome_of(client, begin(client, {f"{count - 1}": None})), Committed)
