@@ -227,9 +227,10 @@ def _refused(
     slots, slot, ballot_us = node.slots, header.slot, stamp_time(request.ballot)
     shard = slots.shard(slot)
     if instances.is_silent(slot):
-        return m.BallotReply(
-            request.id, now_us, m.SILENT, detail="the node started without stored state, and is still recovering"
-        )
+        detail = "the node started without stored state, and is still recovering"
+        if slot in instances.doubtful:
+            detail = "nodes lost this key with their memory; if this lasts, see quorumcache status"
+        return m.BallotReply(request.id, now_us, m.SILENT, detail=detail)
     held = slots.current.get(slot)
     here = b"" if held is None else held.header
     if (held is not None and held.digest == header.digest) or header.metadata != successor_of(here):
