@@ -16,7 +16,7 @@ endif
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help demo up test test-lowest test-postgres attack fuzz check bench sim notebooks notebooks-save
+.PHONY: help demo up test test-lowest test-postgres test-deploy attack fuzz check bench sim notebooks notebooks-save
 
 help:  ## Show this list.
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  make \1\t\2/' | expand -t 22
@@ -35,6 +35,9 @@ test-lowest: $(READY)  ## Test with the lowest versions of the dependencies, and
 
 test-postgres: $(READY)  ## Run the tests that need a PostgreSQL server; it is installed where it is missing.
 	$(PY) -m pytest -q -m postgres $(ARGS)
+
+test-deploy: $(READY)  ## Check deploy/ with its linters and a real Prometheus, as far as they are installed.
+	$(PY) -m pytest -q tests/deploy $(ARGS)
 
 attack: $(READY)  ## Try all attacks of docs/threat-model.md against real sockets, slow ones too.
 	$(PY) -m pytest -q -m attack $(ARGS)

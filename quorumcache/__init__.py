@@ -26,6 +26,7 @@ if TYPE_CHECKING:
         WriteBehind,
         WriteThrough,
     )
+    from quorumcache.client.metrics import PrometheusCollector
     from quorumcache.errors import (
         CannotOpen,
         ChangesFailed,
@@ -44,6 +45,7 @@ if TYPE_CHECKING:
         QueueFull,
         QuorumCacheError,
         StoreFailed,
+        TransactionConflict,
         Unavailable,
     )
 
@@ -69,6 +71,7 @@ __all__ = [
     "PeerMisbehaved",
     "PermissionDenied",
     "PostgresStore",
+    "PrometheusCollector",
     "QueueFull",
     "QuorumCacheError",
     "ReadThrough",
@@ -79,6 +82,7 @@ __all__ = [
     "SyncReadThrough",
     "SyncWriteBehind",
     "SyncWriteThrough",
+    "TransactionConflict",
     "Unavailable",
     "WriteBehind",
     "WriteThrough",
@@ -102,6 +106,7 @@ _DATABASE: Final = (
     "WriteThrough",
 )
 _HOMES: Final = {
+    "PrometheusCollector": "quorumcache.client.metrics",
     **dict.fromkeys(_CLIENTS, "quorumcache.client"),
     **dict.fromkeys(_DATABASE, "quorumcache.client.database"),
 }

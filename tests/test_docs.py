@@ -115,7 +115,7 @@ def section(begin: str, end: str) -> str:
 def test_limits_in_the_documents_are_the_codes() -> None:
     limits = NodeLimits()
     defaults = Configuration.__dataclass_fields__
-    operations = text_of("docs/operations.md")
+    page = text_of("docs/limits.md")
     for row in (
         f"| key, field | {model.KEY_BYTES_MAX:,} bytes each |",
         f"| namespace | {model.NAMESPACE_BYTES_MAX} bytes |",
@@ -134,7 +134,7 @@ def test_limits_in_the_documents_are_the_codes() -> None:
         f"| nodes in a cluster | {rules.NODES_MAX:,} |",
         f"| shards | {defaults['shards'].default:,} unless configured, {rules.SHARDS_MAX:,} at most |",
     ):
-        assert row in operations, row
+        assert row in page, row
     assert model.KEY_BYTES_MAX == model.FIELD_BYTES_MAX
     protocol = "".join(page.read_text(encoding="utf-8") for page in sorted((ROOT / "docs").glob("protocol*.md")))
     for words in (

@@ -1,6 +1,6 @@
 """Exit codes and error messages. A message says what happened and what to do next.
 
-docs/operations.md lists the exit codes of all commands.
+docs/limits.md lists the exit codes of all commands.
 """
 
 from __future__ import annotations
@@ -69,6 +69,11 @@ _TABLE: Final[tuple[tuple[type[errors.QuorumCacheError], int, str, str], ...]] =
     ),
     (errors.QuorumCacheError, EXIT_OTHER, "Error", ""),
 )
+
+
+def code_of(error: errors.QuorumCacheError) -> int:
+    """Return the exit code for an error."""
+    return next(code for kind, code, _, _ in _TABLE if isinstance(error, kind))
 
 
 def report(error: errors.QuorumCacheError) -> int:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
@@ -20,6 +21,9 @@ from quorumcache.cli.connection_options import (
     read_key,
 )
 from quorumcache.cli.list_options import each_once
+from quorumcache.cli.listen_options import MetricsListenOption, listen_address, monitored
+from quorumcache.cli.logs import LogFormatOption, SlowOption, announce, service_log
+from quorumcache.telemetry.timings import SLOW_MS_DEFAULT
 
 if TYPE_CHECKING:
     from quorumcache.gateway.redis import Settings
@@ -81,6 +85,9 @@ def gateway(
     ] = 0.0,
     data_keys: DataKeysOption = None,
     timeout: TimeoutOption = 10.0,
+    metrics_listen: MetricsListenOption = None,
+    log_format: LogFormatOption = "text",
+    slow_ms: SlowOption = SLOW_MS_DEFAULT,
     watch_stdin: Annotated[bool, typer.Option("--watch-stdin", hidden=True)] = False,
 ) -> None:
     """Serve a cluster to Redis clients on this machine until Ctrl-C or SIGTERM.
@@ -94,20 +101,22 @@ def gateway(
     from quorumcache.cli.event_loops import run_loop
     from quorumcache.gateway.redis import Settings
 
-    settings = Settings(
-        host=host.strip("[]"),
-        port=port,
-        password=_password(password_file),
-        tls=_tls(tls_cert, tls_key),
-        databases=each_once("--database", map(_database, database or ())),
-        prefixes=each_once("--prefix", map(_prefix, prefix or ())),
-        idle_s=idle,
-        connections_max=connections_max,
-    )
-    path = cluster_path(cluster)
-    writer = None if read_only else read_key(key_path(path, key_file))
-    connect = {"key": writer, "data_keys": read_data(data_keys), "timeout": timeout}
-    run_loop(_serve(path, connect, settings, watch_stdin))
+    with service_log(log_format, slow_ms):
+        settings = Settings(
+            host=host.strip("[]"),
+            port=port,
+            password=_password(password_file),
+            tls=_tls(tls_cert, tls_key),
+            databases=each_once("--database", map(_database, database or ())),
+            prefixes=each_once("--prefix", map(_prefix, prefix or ())),
+            idle_s=idle,
+            connections_max=connections_max,
+        )
+        metrics = listen_address("--metrics-listen", metrics_listen)
+        path = cluster_path(cluster)
+        writer = None if read_only else read_key(key_path(path, key_file))
+        connect = {"key": writer, "data_keys": read_data(data_keys), "timeout": timeout}
+        run_loop(_serve(path, connect, settings, watch_stdin, metrics, log_format))
 
 
 def _password(file: Path | None) -> str | None:
@@ -206,17 +215,27 @@ def _names(words: str) -> DatabaseNames | None:
     return DatabaseNames(strings, hashes, sets)
 
 
-async def _serve(cluster: Path, connect: dict[str, Any], settings: Settings, watch_stdin: bool) -> None:
+async def _serve(
+    cluster: Path,
+    connect: dict[str, Any],
+    settings: Settings,
+    watch_stdin: bool,
+    metrics: tuple[str, int] | None,
+    log_format: str,
+) -> None:
     from quorumcache.cli.event_loops import end_of_service, words_of
     from quorumcache.client import Client
     from quorumcache.errors import Misuse
+    from quorumcache.gateway.monitoring import Monitoring
     from quorumcache.gateway.redis import RedisGateway
+    from quorumcache.gateway.redis.metrics import redis_metrics
     from quorumcache.node.garbage_collection import collect_seldom, keep_what_is_there
 
     end = end_of_service(with_stdin=watch_stdin)
     collect_seldom()
-    async with await Client.connect(cluster, **connect) as client:
+    async with await Client.connect(cluster, **connect) as client, AsyncExitStack() as stack:
         gateway = RedisGateway(client, settings)
+        await stack.enter_async_context(monitored(Monitoring(client, partial(redis_metrics, gateway)), metrics))
         try:
             await gateway.start()
         except OSError as problem:
@@ -225,15 +244,15 @@ async def _serve(cluster: Path, connect: dict[str, Any], settings: Settings, wat
             ) from None
         may = "read only" if connect["key"] is None else "read and write"
         scheme = "redis" if settings.tls is None else "rediss"
-        typer.echo(
+        announce(
+            log_format,
             f"Serving cluster {client.configuration.cluster_id} ({may}) on {scheme}://{settings.host}:{gateway.port}",
-            err=True,
         )
         first = gateway.databases[0]
         places = [("strings", first.strings), ("hashes", first.hashes), ("sets", first.sets)]
         where = ", ".join(f"{what} in {part.namespace_name}" for what, part in places if part is not None)
         # Say this, because keys that `quorumcache get` finds in other namespaces would otherwise seem to be missing.
-        typer.echo(f"Namespaces of database 0: {where}{', hashes and sets too' if first.is_whole else ''}", err=True)
+        announce(log_format, f"Namespaces of database 0: {where}{', hashes and sets too' if first.is_whole else ''}")
         keep_what_is_there()
         await end.wait()
         await gateway.stop()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -17,6 +18,9 @@ from quorumcache.cli.connection_options import (
     read_data,
     read_key,
 )
+from quorumcache.cli.listen_options import MetricsListenOption, listen_address, monitored
+from quorumcache.cli.logs import LogFormatOption, SlowOption, announce, service_log
+from quorumcache.telemetry.timings import SLOW_MS_DEFAULT
 
 
 def http(
@@ -35,28 +39,33 @@ def http(
     ] = False,
     data_keys: DataKeysOption = None,
     timeout: TimeoutOption = 10.0,
+    metrics_listen: MetricsListenOption = None,
+    log_format: LogFormatOption = "text",
+    slow_ms: SlowOption = SLOW_MS_DEFAULT,
     watch_stdin: Annotated[bool, typer.Option("--watch-stdin", hidden=True)] = False,
 ) -> None:
     """Serve a cluster over HTTP on this machine until Ctrl-C or SIGTERM.
 
     It answers GET, PUT (the body is the value; ?ttl= in seconds) and DELETE for /v1/NAMESPACE/KEY, and GET for
-    /v1/status and /healthz. Everybody who can connect can write with the key that you give here, and has to trust the
-    answers. So run it beside the programs that use it.
+    /v1/status, /metrics and /healthz. Everybody who can connect can write with the key that you give here, and has to
+    trust the answers. So run it beside the programs that use it.
 
     Example: [bold]quorumcache http --port 8080[/bold], then [bold]curl -T a.html localhost:8080/v1/default/a[/bold]
     """
     from quorumcache.cli.event_loops import run_loop
     from quorumcache.errors import Misuse
 
-    if not allow_remote and not _is_loopback(host):
-        raise Misuse(
-            f"--host {host} can be reached by other machines, and all of them could read and write with your key. "
-            "To allow that: --allow-remote"
-        )
-    path = cluster_path(cluster)
-    writer = None if read_only else read_key(key_path(path, key_file))
-    connect = {"key": writer, "data_keys": read_data(data_keys), "timeout": timeout}
-    run_loop(_serve(path, connect, host, port, allow_remote, watch_stdin))
+    with service_log(log_format, slow_ms):
+        if not allow_remote and not _is_loopback(host):
+            raise Misuse(
+                f"--host {host} can be reached by other machines, and all of them could read and write with your key. "
+                "To allow that: --allow-remote"
+            )
+        metrics = listen_address("--metrics-listen", metrics_listen)
+        path = cluster_path(cluster)
+        writer = None if read_only else read_key(key_path(path, key_file))
+        connect = {"key": writer, "data_keys": read_data(data_keys), "timeout": timeout}
+        run_loop(_serve(path, connect, host, port, allow_remote, watch_stdin, metrics, log_format))
 
 
 def _is_loopback(host: str) -> bool:
@@ -71,7 +80,14 @@ def _is_loopback(host: str) -> bool:
 
 
 async def _serve(
-    cluster: Path, connect: dict[str, Any], host: str, port: int, any_name: bool, watch_stdin: bool
+    cluster: Path,
+    connect: dict[str, Any],
+    host: str,
+    port: int,
+    any_name: bool,
+    watch_stdin: bool,
+    metrics: tuple[str, int] | None,
+    log_format: str,
 ) -> None:
     from quorumcache.cli.event_loops import end_of_service, words_of
     from quorumcache.client import Client
@@ -81,15 +97,16 @@ async def _serve(
 
     end = end_of_service(with_stdin=watch_stdin)
     collect_seldom()
-    async with await Client.connect(cluster, **connect) as client:
+    async with await Client.connect(cluster, **connect) as client, AsyncExitStack() as stack:
         gateway = HttpGateway(client, host=host.strip("[]"), port=port, any_name=any_name)
+        await stack.enter_async_context(monitored(gateway.monitoring, metrics))
         try:
             await gateway.start()
         except OSError as problem:
             raise Misuse(f"cannot listen on {host} port {port}: {words_of(problem)}. Another port: --port") from None
         may = "read only" if connect["key"] is None else "read and write"
-        typer.echo(
-            f"Serving cluster {client.configuration.cluster_id} ({may}) on http://{host}:{gateway.port}", err=True
+        announce(
+            log_format, f"Serving cluster {client.configuration.cluster_id} ({may}) on http://{host}:{gateway.port}"
         )
         keep_what_is_there()
         await end.wait()

@@ -8,6 +8,9 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from quorumcache.cli.connection_options import ClusterOption, cluster_path
+from quorumcache.cli.listen_options import listen_address
+from quorumcache.cli.logs import LogFormatOption, SlowOption, service_log
+from quorumcache.telemetry.timings import SLOW_MS_DEFAULT
 
 if TYPE_CHECKING:
     import asyncio
@@ -82,6 +85,8 @@ def node(
             "by init, up or keygen, which create the record themselves.",
         ),
     ] = False,
+    log_format: LogFormatOption = "text",
+    slow_ms: SlowOption = SLOW_MS_DEFAULT,
     watch_stdin: Annotated[bool, typer.Option("--watch-stdin", hidden=True)] = False,
 ) -> None:
     """Run one node of a cluster until Ctrl-C or SIGTERM. It logs to standard error.
@@ -105,45 +110,35 @@ def node(
     from quorumcache.wire.keys import read_key_file
     from quorumcache.wire.sealrecord import SealRecord, record_beside
 
-    path = cluster_path(cluster)
-    if (key is None) == (name is None):
-        raise Misuse("which node is it? Name its key file with --key, or the node with --name")
-    configuration = read_cluster_file(path).configuration
-    if name is not None:
-        key = node_key_path(path if path.is_dir() else path.parent, name)
-        if name not in [info.name for info in configuration.nodes] and not key.exists():
-            names = ", ".join(info.name for info in configuration.nodes[:20])
-            raise Misuse(f"the cluster has no node {name[:40]!r}; it has {names}")
-    assert key is not None
-    host, port = _place(listen)
-    secret = read_key_file(key, role="node")
-    if seals is None and str(key).startswith(("env:", "fd:")):
-        raise Misuse(
-            f"{key}: the record of the epochs that a node ended is beside its key file, and this key comes from no "
-            "file. Name the record's directory with --seals. For a key that was never used, add --first-start"
-        )
-    record = SealRecord(record_beside(key) if seals is None else seals, secret.public)
-    if first_start:
-        record.begin()
-    record.check()
-    limits = NodeLimits.within(memory_mib << 20, stored_mib << 20)
-    kept = storage_of(storage, data_dir, durability)
+    with service_log(log_format, slow_ms):
+        path = cluster_path(cluster)
+        if (key is None) == (name is None):
+            raise Misuse("which node is it? Name its key file with --key, or the node with --name")
+        configuration = read_cluster_file(path).configuration
+        if name is not None:
+            key = node_key_path(path if path.is_dir() else path.parent, name)
+            if name not in [info.name for info in configuration.nodes] and not key.exists():
+                names = ", ".join(info.name for info in configuration.nodes[:20])
+                raise Misuse(f"the cluster has no node {name[:40]!r}; it has {names}")
+        assert key is not None
+        host, port = listen_address("--listen", listen) or (None, None)
+        secret = read_key_file(key, role="node")
+        if seals is None and str(key).startswith(("env:", "fd:")):
+            raise Misuse(
+                f"{key}: the record of the epochs that a node ended is beside its key file, and this key comes from "
+                "no file. Name the record's directory with --seals. For a key that was never used, add --first-start"
+            )
+        record = SealRecord(record_beside(key) if seals is None else seals, secret.public)
+        if first_start:
+            record.begin()
+        record.check()
+        limits = NodeLimits.within(memory_mib << 20, stored_mib << 20)
+        kept = storage_of(storage, data_dir, durability)
 
-    def make() -> RunningNode:
-        return RunningNode(configuration, secret, host=host, port=port, limits=limits, storage=kept, record=record)
+        def make() -> RunningNode:
+            return RunningNode(configuration, secret, host=host, port=port, limits=limits, storage=kept, record=record)
 
-    run_loop(_run(configuration, secret.public, record, make, watch_stdin, keeps=kept.keeps))
-
-
-def _place(listen: str | None) -> tuple[str | None, int | None]:
-    from quorumcache.errors import Misuse
-
-    if listen is None:
-        return None, None
-    host, _, port = listen.rpartition(":")
-    if not host or not (port.isascii() and port.isdigit()) or not 0 < int(port) < 65536:
-        raise Misuse(f"--listen {listen}: is not HOST:PORT with a port of 1 to 65535, like 0.0.0.0:7411")
-    return host.strip("[]"), int(port)
+        run_loop(_run(configuration, secret.public, record, make, watch_stdin, keeps=kept.keeps))
 
 
 async def _run(
@@ -165,7 +160,6 @@ async def _run(
     from quorumcache.node.garbage_collection import collect_seldom, keep_what_is_there
     from quorumcache.node.joining import learn_missed, wait_to_join, wait_unless_ended
 
-    logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s", level=logging.INFO)
     log = logging.getLogger("quorumcache.node")
     end = end_of_service(with_stdin=watch_stdin)
     if not is_member(trusted, key, record, keeps=keeps):
@@ -209,6 +203,7 @@ async def _run(
         configuration.f,
         f"{running.node.slots.memory.bytes_max + running.node.slots.memory.promises_bytes_max >> 20} MiB",
         f"it has {len(running.node.slots.current)} stored entries" if running.resumed else "it begins empty",
+        extra={"event": "started"},
     )
     try:
         await _watch(running, end, log)
@@ -225,6 +220,7 @@ async def _watch(running: RunningNode, end: asyncio.Event, log: logging.Logger) 
     name, server = running.info.name, running.server
     recovering, evidence_count, clipped = bool(running.status()["shards_recovering"]), 0, 0
     denied: dict[str, int] = {}
+    was_ready, blocked = False, 0
     while not end.is_set():
         try:
             async with asyncio.timeout(LOOK_S):
@@ -233,12 +229,32 @@ async def _watch(running: RunningNode, end: asyncio.Event, log: logging.Logger) 
             pass  # `end` is not set yet, so look at the node again.
         if running.failed.is_set():
             raise DiskFailed(f"{name} cannot go on: {running.failure}") from running.failure
-        if recovering and not (recovering := bool(running.status()["shards_recovering"])):
-            log.info("%s has recovered: %d entries", name, len(running.node.slots.current))
+        status = running.status()
+        if recovering and not (recovering := bool(status["shards_recovering"])):
+            log.info(
+                "%s has recovered: %d entries", name, len(running.node.slots.current), extra={"event": "recovered"}
+            )
+        if status["keys_blocked"] and not blocked:
+            log.warning(
+                "%s cannot recover %d exact keys, because other nodes lost them too: see quorumcache status",
+                name,
+                status["keys_blocked"],
+                extra={"event": "keys_blocked"},
+            )
+        blocked = status["keys_blocked"]
+        reasons = status["not_ready"]
+        if was_ready and reasons:
+            log.warning("%s is not ready: %s", name, "; ".join(reasons), extra={"event": "not_ready"})
+        elif not was_ready and not reasons:
+            log.info("%s is ready", name, extra={"event": "ready"})
+        was_ready = not reasons
         if len(running.node.evidence) > evidence_count:
             evidence_count = len(running.node.evidence)
             log.warning(
-                "%s has proof that %d writer(s) signed two different entries with the same stamp", name, evidence_count
+                "%s has proof that %d writer(s) signed two different entries with the same stamp",
+                name,
+                evidence_count,
+                extra={"event": "evidence"},
             )
         if server.sessions_refused_count > clipped:
             log.warning(
@@ -246,11 +262,14 @@ async def _watch(running: RunningNode, end: asyncio.Event, log: logging.Logger) 
                 name,
                 server.sessions_refused_count,
                 server.last_refusal[:400],
+                extra={"event": "sessions_refused"},
             )
             clipped = server.sessions_refused_count
         count, most = more_denied(denied, running.node.denied_counts)
         if count:
-            log.warning("%s denied %d request(s) more, most of them of %s", name, count, most)
+            log.warning(
+                "%s denied %d request(s) more, most of them of %s", name, count, most, extra={"event": "denied"}
+            )
         denied = dict(running.node.denied_counts)
     status = running.status()
     log.info(
@@ -259,6 +278,7 @@ async def _watch(running: RunningNode, end: asyncio.Event, log: logging.Logger) 
         status["entries"],
         sum(status["requests"].values()),
         f"{status['uptime_s']:.0f}",
+        extra={"event": "stopped"},
     )
 
 

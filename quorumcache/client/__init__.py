@@ -7,10 +7,12 @@ from quorumcache.client.client import Client
 from quorumcache.client.decorator import cached
 from quorumcache.client.exact.compare_and_set import ABSENT
 from quorumcache.client.exact.locks import Lock
+from quorumcache.client.exact.transaction import Transaction
 from quorumcache.client.listing import Page
 from quorumcache.client.namespace.tracing import OpenTelemetry, Trace
 from quorumcache.client.near_cache import NearCache
 from quorumcache.client.sync.client import SyncClient
+from quorumcache.client.sync.transaction import SyncTransaction
 from quorumcache.client.watch import Change, Gap, Watch
 from quorumcache.wire.sealing import DataKeys
 
@@ -25,7 +27,9 @@ __all__ = [
     "OpenTelemetry",
     "Page",
     "SyncClient",
+    "SyncTransaction",
     "Trace",
+    "Transaction",
     "Watch",
     "cached",
 ]

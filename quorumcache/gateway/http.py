@@ -6,6 +6,8 @@ loopback only, unless told otherwise, and refuses requests that a web page could
 
 from __future__ import annotations
 
+import time
+from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
@@ -17,9 +19,13 @@ from aiohttp.typedefs import Handler
 from quorumcache import errors
 from quorumcache.client import Client
 from quorumcache.client.listing import LIMIT, LIMIT_MAX
+from quorumcache.client.metrics import client_metrics
 from quorumcache.core.model import KEY_BYTES_MAX, VALUE_BYTES_MAX
+from quorumcache.gateway.monitoring import Monitoring
 from quorumcache.gateway.requests import Refused, Uploads, check_unconditional, key_of, parameters_of, ttl_of
 from quorumcache.net.http_server import Listener, error
+from quorumcache.telemetry.prometheus import Metrics
+from quorumcache.telemetry.timings import Timings
 
 #: The limit of operations at a time. Each may hold one value in memory. Further requests get the error `busy`.
 OPERATIONS_MAX: Final = 256
@@ -64,11 +70,15 @@ class HttpGateway:
         self._any_name = any_name
         self._uploads = Uploads()
         self._under_way = 0
+        self._timings = Timings()
+        self._errors = Counter[str]()
+        self.monitoring = Monitoring(client, self._metrics)
 
     async def start(self) -> None:
         """Start to listen. Raises OSError if the address is not available."""
         app = web.Application(middlewares=[self._guard])
         key = "/v1/{namespace}/{key:(?s:.+)}"  # With (?s:) a dot matches newlines too.
+        self.monitoring.add_routes(app)
         app.router.add_get("/healthz", self._health)
         app.router.add_get("/v1/status", self._status)
         app.router.add_get("/v1/{namespace}/", self._keys)
@@ -95,7 +105,7 @@ class HttpGateway:
 
     async def _get(self, request: web.Request) -> web.StreamResponse:
         client, key, _ = self._place(request)
-        with self._operation():
+        with self._operation("get"):
             value = await client.get(key)
         if value is None:
             return error(404, "no_such_key", "there is no such key, or it has expired")
@@ -111,7 +121,7 @@ class HttpGateway:
             )
         cursor = asked["cursor"].decode("utf-8", "replace") if "cursor" in asked else None
         client = self._client_of(request)
-        with self._operation():
+        with self._operation("list"):
             page = await client.scan(asked.get("prefix", b""), int(limit), cursor)
         return web.json_response({"keys": [quote(key, safe="") for key in page.keys], "cursor": page.cursor})
 
@@ -119,14 +129,14 @@ class HttpGateway:
         client, key, ttl = self._place(request)
         check_unconditional(request)
         value = await self._uploads.read(request, self._limit(request))
-        with self._operation():
+        with self._operation("put"):
             await client.set(key, value, ttl=ttl)
         return web.Response(status=204)
 
     async def _delete(self, request: web.Request) -> web.StreamResponse:
         client, key, _ = self._place(request)
         check_unconditional(request)
-        with self._operation():
+        with self._operation("delete"):
             await client.delete(key)
         return web.Response(status=204)
 
@@ -165,30 +175,29 @@ class HttpGateway:
 
     # --- helpers ---
 
+    def _metrics(self) -> Metrics:
+        metrics = client_metrics(self._client)
+        metrics.durations("http_request_duration_seconds", "Time that a request waits for the cluster.", self._timings)
+        metrics.by_label("http_errors_total", "Requests for keys that failed.", "error", self._errors)
+        return metrics
+
     @web.middleware
     async def _guard(self, request: web.Request, handler: Handler) -> web.StreamResponse:
         """Refuse requests that come from web pages, and answer errors in JSON."""
-        if not self._any_name and _host_name(request) not in LOCAL_NAMES:
-            # A web page can let its own host name resolve to this machine, and could then read the answers.
-            return error(
-                421, "other_host", f"the gateway does not answer for the host {request.host[:100]!r}: use localhost"
-            )
-        if (
-            request.headers.get("Sec-Fetch-Site") == "cross-site"
-            and request.headers.get("Sec-Fetch-Mode") != "navigate"
-        ):
-            # Other sites' pages can load an address as a script or an image, and learn whether that succeeded.
-            return error(403, "other_site", "pages of other sites may not use the gateway")
+        if (refusal := refusal_of_web_page(request, any_name=self._any_name)) is not None:
+            return refusal
         self.requests_count += 1
         try:
             return await handler(request)
         except Refused as fault:
+            self._errors[fault.name] += 1
             answer = error(fault.status, fault.name, str(fault))
             if fault.status == 415:
                 answer.headers["Accept-Encoding"] = "gzip, deflate"
             return answer
         except errors.QuorumCacheError as fault:
             _, status, name = next(row for row in _STATUSES if isinstance(fault, row[0]))
+            self._errors[name] += 1
             return error(status, name, str(fault))
         except web.HTTPMethodNotAllowed as fault:
             methods = ", ".join(sorted(fault.allowed_methods))
@@ -198,18 +207,22 @@ class HttpGateway:
             answer.headers["Allow"] = methods
             return answer
         except web.HTTPNotFound:
-            return error(404, "no_such_address", "use /v1/{namespace}/{key}, /v1/{namespace}/, /v1/status or /healthz")
+            return error(
+                404, "no_such_address", "use /v1/{namespace}/{key}, /v1/{namespace}/, /v1/status, /metrics or /healthz"
+            )
 
     @contextmanager
-    def _operation(self) -> Iterator[None]:
+    def _operation(self, name: str) -> Iterator[None]:
         """Count one operation of the client while the block runs. Raises Refused if too many are running."""
         if self._under_way >= OPERATIONS_MAX:
             raise Refused(503, "busy", f"the gateway already handles {OPERATIONS_MAX} requests: try again")
         self._under_way += 1
+        began_s = time.perf_counter()
         try:
             yield
         finally:
             self._under_way -= 1
+            self._timings.add(name, time.perf_counter() - began_s)
 
     def _client_of(self, request: web.Request) -> Client:
         name = request.match_info["namespace"]
@@ -234,6 +247,19 @@ class HttpGateway:
     def _limit(self, request: web.Request) -> int:
         info = self._client.configuration.namespace(request.match_info["namespace"].encode())
         return min((info.value_bytes_max if info is not None else 0) or VALUE_BYTES_MAX, VALUE_BYTES_MAX)
+
+
+def refusal_of_web_page(request: web.Request, *, any_name: bool = False) -> web.Response | None:
+    """Return the error for a request that another site's page may have sent, or None. `any_name` allows all hosts."""
+    if not any_name and _host_name(request) not in LOCAL_NAMES:
+        # A web page can let its own host name resolve to this machine, and could then read the answers.
+        return error(
+            421, "other_host", f"this server does not answer for the host {request.host[:100]!r}: use localhost"
+        )
+    if request.headers.get("Sec-Fetch-Site") == "cross-site" and request.headers.get("Sec-Fetch-Mode") != "navigate":
+        # Other sites' pages can load an address as a script or an image, and learn whether that succeeded.
+        return error(403, "other_site", "pages of other sites may not use this server")
+    return None
 
 
 def _host_name(request: web.Request) -> str:

@@ -16,7 +16,7 @@ OPENINGS_MAX: Final = 256
 class Admission:
     """Counts a node's sessions, at most `sessions_max` together.
 
-    Clients without a key may have half of them, and each writer a quarter. Each node of the cluster may have two
+    Clients without a key may have half of them, and each writer a quarter. Each node of the cluster may have three
     sessions, even if no place is left.
     """
 
@@ -54,8 +54,8 @@ class Admission:
         """
         count = self._counts.get(key, 0)
         if key in self.nodes:
-            # Two nodes have one session in each direction. Further sessions with a node's key get no privilege.
-            return "" if count < 2 or self._total < self._sessions_max else self._full()
+            # One session each for pings, anti-entropy and forwarding. Further sessions get no privilege.
+            return "" if count < 3 or self._total < self._sessions_max else self._full()
         if self._total >= self._sessions_max:
             return self._full()
         bound = max(1, self._sessions_max // 4 if key else self._sessions_max // 2)

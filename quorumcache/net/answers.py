@@ -13,6 +13,7 @@ from typing import Final, Protocol
 from quorumcache.core.messages import ChangesReply, Reply, Request
 from quorumcache.core.proofs.ballots import PROOF_BYTES_MAX
 from quorumcache.net.fair_turns import SLICE_NS, Turns
+from quorumcache.telemetry.timings import Timings
 from quorumcache.wire import codec
 from quorumcache.wire import handshake as h
 
@@ -73,6 +74,7 @@ class Answers:
         "_parts",
         "_send_bytes",
         "_size",
+        "_timings",
         "_to_sign",
         "_turns",
         "_unsigned",
@@ -83,6 +85,7 @@ class Answers:
         self,
         handler: Responder,
         turns: Turns,
+        timings: Timings,
         channel: h.Channel,
         send_bytes: Callable[[bytes], Awaitable[None]],
         wrap: Callable[[bytes], Awaitable[bytes | None]] | None,
@@ -90,6 +93,7 @@ class Answers:
     ) -> None:
         self._handler = handler
         self._turns = turns
+        self._timings = timings
         self._channel = channel
         self._send_bytes = send_bytes
         self._wrap = wrap
@@ -160,6 +164,9 @@ class Answers:
         # follows with the next replies.
         if stored is not True and (parts or stored is False):
             parts = await self._when_stored(stored, parts)
+        took_s = (time.perf_counter_ns() - self._began_ns) / 1e9
+        for request in self._handled:
+            self._timings.add(type(request).__name__, took_s)
         if parts:
             await self._send(self._channel.sealer.seal(codec.join(parts)))
         return stored is not False

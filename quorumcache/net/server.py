@@ -1,7 +1,7 @@
 """A node's side of sessions: it receives frames, passes the requests to a handler, and sends the replies.
 
 Requests of a session are handled in order. The server reads no further request from a client that does not read its
-replies, so neither side's memory fills up. It also serves `/healthz` and `/v1/status` to every client that can connect.
+replies, so neither side's memory fills up. Every client that can connect may read the status, metrics and health.
 """
 
 from __future__ import annotations
@@ -26,8 +26,11 @@ from quorumcache.net.admission import Admission
 from quorumcache.net.answers import Answers, Responder
 from quorumcache.net.fair_turns import Turns
 from quorumcache.net.held_answers import HeldAnswers
-from quorumcache.net.http_server import Connection, Listener
+from quorumcache.net.http_server import Connection, Listener, error
 from quorumcache.net.pings import Pings
+from quorumcache.telemetry.node_metrics import node_metrics
+from quorumcache.telemetry.prometheus import CONTENT_TYPE
+from quorumcache.telemetry.timings import Timings
 from quorumcache.version import PROTOCOL
 from quorumcache.wire import codec
 from quorumcache.wire import handshake as h
@@ -132,6 +135,7 @@ class NodeServer:
         #: Decides which key's requests are next. Nodes are exempt, because they forward what clients wrote.
         self.turns = Turns(is_exempt=lambda client: client in self._admission.nodes)
         self._wrap = wrap
+        self._timings = Timings()
         self._sockets: set[web.WebSocketResponse] = set()
         #: Connections that are receiving a large message.
         self._large: set[Connection] = set()
@@ -153,6 +157,8 @@ class NodeServer:
         app.router.add_get(SESSION_PATH, self._session)
         app.router.add_get("/v1/status", self._status)
         app.router.add_get("/healthz", self._health)
+        app.router.add_get("/readyz", self._ready)
+        app.router.add_get("/metrics", self._metrics)
         await self._listener.start(app)
 
     def moved(self, configuration: Configuration) -> None:
@@ -197,6 +203,16 @@ class NodeServer:
 
     async def _health(self, _request: web.Request) -> web.Response:
         return web.json_response({"ok": True})
+
+    async def _ready(self, request: web.Request) -> web.Response:
+        reasons = self._handler.status()["not_ready"]
+        return error(503, "not_ready", "; ".join(reasons)) if reasons else await self._health(request)
+
+    async def _metrics(self, _request: web.Request) -> web.Response:
+        metrics = node_metrics(self._handler.status() | {"sessions": self.sessions}, self._timings)
+        response = web.Response(body=metrics.page(), headers={"Content-Type": CONTENT_TYPE})
+        response.force_close()  # The listener cuts connections without a session, perhaps during the next scrape.
+        return response
 
     async def _status(self, _request: web.Request) -> web.Response:
         status = self._handler.status()
@@ -359,7 +375,7 @@ class NodeServer:
 
     async def _serve(self, websocket: web.WebSocketResponse, channel: h.Channel, connection: Connection) -> None:
         handler, client = self._handler, channel.client
-        sends = handler, self.turns, channel, websocket.send_bytes, self._wrap
+        sends = handler, self.turns, self._timings, channel, websocket.send_bytes, self._wrap
         late = HeldAnswers(Answers(*sends), lambda request: handler.handle(request, client))
 
         def may_hold(request: Request, reply: ChangesReply) -> bool:

@@ -26,6 +26,7 @@ from quorumcache.net.server import NodeServer
 from quorumcache.node.convictions import Convictions
 from quorumcache.node.job_tasks import JobTasks
 from quorumcache.node.no_record import Unrecorded
+from quorumcache.node.peer_watch import PeerWatch
 from quorumcache.node.status import describe_move, status_of
 from quorumcache.node.stored_state import StateInStorage
 from quorumcache.storage import MemoryStorage, NotStored, Storage
@@ -108,6 +109,7 @@ class RunningNode:
         )
         self.server.epochs = self.membership
         self._tasks = JobTasks(self.lifecycle, key, self.clock_us, self._after_job_step)
+        self._peer_watch = PeerWatch(self.membership, key, self.clock_us)
         self._background: asyncio.Task[None] | None = None
         #: Requests of watches that wait for a change. `_is_telling` is True if `_tell_of_changes` is scheduled.
         self._waiting: HeldWatches[HeldAnswers] = HeldWatches()
@@ -243,7 +245,7 @@ class RunningNode:
 
     def status(self) -> dict[str, Any]:
         """Return the node's status for operators, ready for JSON."""
-        return status_of(self.lifecycle, self.storage, self.started_us, self.clock_us())
+        return status_of(self.lifecycle, self.storage, self._peer_watch, self.started_us, self.clock_us())
 
     # --- start and stop ---
 
@@ -279,8 +281,11 @@ class RunningNode:
         self.storage.close()
 
     async def _run(self) -> None:
+        watching = asyncio.create_task(self._peer_watch.run(), name=f"peers of {self.info.name}")
         try:
             while True:
+                if watching.done():
+                    watching.result()
                 if self.node.slots.frozen:
                     self._thaw()
                 self.lifecycle.tick(self.clock_us())
@@ -301,6 +306,9 @@ class RunningNode:
             self.failure = fault
             self.failed.set()
             raise
+        finally:
+            watching.cancel()
+            await asyncio.wait([watching])
 
     # --- storage ---
 
@@ -338,7 +346,12 @@ class RunningNode:
         slots.undo(journal)
         slots.frozen = True
         self._probe_at_s = time.monotonic() + PROBE_S
-        _log.error("%s refuses writes, because they cannot be stored: %s. Reads go on", self.info.name, fault)
+        _log.error(
+            "%s refuses writes, because they cannot be stored: %s. Reads go on",
+            self.info.name,
+            fault,
+            extra={"event": "disk_refuses"},
+        )
 
     def _thaw(self) -> None:
         if time.monotonic() < self._probe_at_s:
@@ -349,7 +362,7 @@ class RunningNode:
         except NotStored:
             return  # The log already says that the node refuses writes.
         self.node.slots.frozen = False
-        _log.warning("%s takes writes again", self.info.name)
+        _log.warning("%s takes writes again", self.info.name, extra={"event": "disk_returned"})
 
     # --- from epoch to epoch ---
 
@@ -363,7 +376,7 @@ class RunningNode:
         events, self.lifecycle.events = self.lifecycle.events, []
         for event in events:
             if isinstance(event, Moved):
-                _log.info("%s", describe_move(self.info.name, event))
+                _log.info("%s", describe_move(self.info.name, event), extra={"event": "epoch_changed"})
             elif isinstance(event, DiskFailed):
                 self._fail(event)
             else:

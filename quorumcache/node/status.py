@@ -3,25 +3,30 @@
 from __future__ import annotations
 
 import resource
+from collections.abc import Iterator
 from typing import Any
 
 from quorumcache.core import messages as m
 from quorumcache.core.node.lifecycle import Lifecycle
 from quorumcache.core.node.membership import Moved
+from quorumcache.node.peer_watch import PeerWatch
 from quorumcache.storage import Storage
 from quorumcache.version import VERSION
 
 
-def status_of(lifecycle: Lifecycle, storage: Storage, started_us: int, now_us: int) -> dict[str, Any]:
+def status_of(lifecycle: Lifecycle, storage: Storage, watch: PeerWatch, started_us: int, now_us: int) -> dict[str, Any]:
     """Return the status of a node that started at `started_us`, ready for JSON."""
     membership, repair = lifecycle.membership, lifecycle.anti_entropy
     node, configuration = membership.node, membership.node.configuration
     info = configuration.nodes[node.index]
     slots = node.slots
     served = [s for s in slots.shards if info.index in configuration.shard_groups[s.number].members]
+    silent, blocked = ((), ()) if slots.instances is None else (slots.instances.silent, slots.instances.doubtful)
+    unsure = {*silent, *map(configuration.shard_of, blocked)}
     lag = node.forwarding.lag(now_us)
     nodes = configuration.nodes
-    return {
+    in_use = {x.key: x.name for x in configuration.writers if x.status != "revoked"} | {x.key: x.name for x in nodes}
+    status = {
         "name": info.name,
         "index": info.index,
         "key": info.key.hex(),
@@ -33,6 +38,8 @@ def status_of(lifecycle: Lifecycle, storage: Storage, started_us: int, now_us: i
         "sealed_for": membership.successor_digest.hex(),
         "has_left": membership.has_left,
         "f": configuration.f,
+        "max_skew_s": configuration.max_skew_us / 1e6,
+        **watch.status(),
         **storage.status(),
         "resumed": lifecycle.resumed,
         "clock_us": now_us,
@@ -55,7 +62,8 @@ def status_of(lifecycle: Lifecycle, storage: Storage, started_us: int, now_us: i
         "reaped": slots.reaped_count,
         "shards": len(served),
         "shards_recovering": sum(s.recovering for s in served),
-        "shards_silent": sum(slots.instances is not None and slots.instances.is_unsure(s.number) for s in served),
+        "shards_silent": sum(s.number in unsure for s in served),
+        "keys_blocked": len(blocked),
         "recovered": sum(recovery.recovered_count for recovery in lifecycle.recoveries),
         "repaired": 0 if repair is None else repair.repaired_count,
         "repair_rounds": 0 if repair is None else repair.rounds_count,
@@ -67,10 +75,29 @@ def status_of(lifecycle: Lifecycle, storage: Storage, started_us: int, now_us: i
         },
         "floor_max_us": slots.floor_max_us,
         "evidence": len(node.evidence),
+        "convicted": sorted(in_use[key] for key in node.accused if key in in_use),
         "requests": dict(node.request_counts),
         "denied": dict(sorted(node.denied_counts.items(), key=lambda item: -item[1])[:20]),
+        "denied_count": sum(node.denied_counts.values()),
         "refused": {m.REFUSALS[code]: n for code, n in node.refused_counts.items()},
     }
+    return status | {"not_ready": list(_reasons_not_to_serve(status))}
+
+
+def _reasons_not_to_serve(status: dict[str, Any]) -> Iterator[str]:
+    if status["has_left"]:
+        yield "it has left the cluster"
+    elif status["sealed_for"]:
+        yield "it has ended its epoch, and waits for the other nodes"
+    if status["shards_recovering"]:
+        yield f"it recovers {status['shards_recovering']} shards"
+    elif status["shards_silent"]:
+        yield f"it does not vote yet in {status['shards_silent']} shards"
+    if status.get("storage_takes_writes") is False:
+        yield "its disk takes no writes"
+    if status["quorum_margin"] < 0:
+        away = [name for name, peer in status["peers"].items() if not peer["reachable"]]
+        yield f"it has no quorum without {', '.join(away)}"
 
 
 def describe_move(name: str, move: Moved) -> str:

@@ -12,6 +12,7 @@ from __future__ import annotations
 import contextlib
 import logging
 import os
+import shutil
 import sqlite3
 from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, wait
@@ -370,6 +371,8 @@ class SqliteStorage:
         for name, suffix in (("storage_bytes", ""), ("storage_log_bytes", "-wal")):
             path = Path(f"{database}{suffix}")
             sizes[name] = path.stat().st_size if path.is_file() else 0
+        with contextlib.suppress(OSError):  # The rest of the status is needed most when the disk is gone.
+            sizes["disk_bytes"], _, sizes["disk_free_bytes"] = shutil.disk_usage(self._path)
         return {
             "storage": "sqlite",
             "durability": self.durability,

@@ -171,8 +171,8 @@ async def test_junk_at_a_live_node_harms_nobody_else(warm: int, count: int, encr
         assert served, "nobody was served while the junk came"
         assert status["resident_bytes_max"] < before + (8 << 20)
         for _ in range(400):  # Closed sessions may not have ended at the node yet.
-            if (status := await cluster.status(0))["sessions"]["open"] <= 3:
+            if (status := await cluster.status(0))["sessions"]["open"] <= 5:
                 break
             await asyncio.sleep(0.05)
-        assert status["sessions"]["open"] <= 3
+        assert status["sessions"]["open"] <= 5  # The client has one, and each of two peers has two.
         assert await client.get_many(KEYS) == {key: key.encode() for key in KEYS}

@@ -15,6 +15,7 @@ from typing import Final, Protocol
 
 from quorumcache.client.runtime.pacing import Pace
 from quorumcache.client.runtime.single_flight import SingleFlight
+from quorumcache.client.runtime.statistics import Statistics
 from quorumcache.client.runtime.window import Window
 from quorumcache.core.client.coordinator import Coordinator
 from quorumcache.core.client.epoch_change import move_to_epoch
@@ -24,6 +25,7 @@ from quorumcache.core.messages import AnyReply
 from quorumcache.core.proofs.certificate import Verifier
 from quorumcache.net.link import Link
 from quorumcache.net.peers import Http, open_http, send_all
+from quorumcache.net.reachability import PeerLog, quorum_margin
 from quorumcache.wire.keys import SigningKey, verify
 
 CLEAN_S: Final = 1.0
@@ -105,6 +107,8 @@ class Engine:
         self.loads: SingleFlight[bytes | None] = SingleFlight()
         #: Each operation takes a place here before it begins.
         self.window = Window()
+        self.statistics = Statistics(now_us)
+        self._peer_log = PeerLog("the client")
         #: True from the first time that enough nodes were connected, until the engine is closed.
         self.is_open = False
         self.closed = False
@@ -283,13 +287,13 @@ class Engine:
         core.flush_transactions(now_us())
         reads, writes, exact = core.ready_counts()
         if reads and not self._reads.holds(reads):
-            core.flush_reads(now_us())
+            core.flush_reads(self.statistics.sending("read", reads, core.ready_read))
             self._reads.sent(core.latest_reads)
         if writes and not self._writes.holds(writes):
-            core.flush_writes(now_us())
+            core.flush_writes(self.statistics.sending("write", writes, core.ready_write))
             self._writes.sent(core.latest_writes)
         if exact and not self._exact.holds(exact):
-            core.flush_exact(now_us())
+            core.flush_exact(self.statistics.sending("compare_and_set", exact, core.ready_exact))
             self._exact.sent(core.latest_exact)
         core.flush_scans(now_us())
         self._after_step()
@@ -317,6 +321,7 @@ class Engine:
 
     def _collect(self) -> None:
         done, self.core.done = self.core.done, []
+        self.statistics.ended(done)
         for token, outcome in done:
             if not token.done():
                 token.set_result(outcome)
@@ -334,6 +339,10 @@ class Engine:
         self._leaving = [task for task in self._leaving if not task.done()]
         for link in self.links.values():
             link.forget()
+            if link.up:
+                self._peer_log.reached(link.node)
+            elif link.is_away:
+                self._peer_log.lost(link.node, link.problem)
         if self.loop.time() >= self._look_at_s:
             self._look_at_s = self.loop.time() + LOOK_AGAIN_S
             self.look(rounds=LOOK_ROUNDS)
@@ -359,9 +368,7 @@ class Engine:
     def _check_quorum(self) -> None:
         """Start the grace timer if a group has too few reachable nodes for a quorum, and otherwise cancel it."""
         away = {index for index, link in self.links.items() if link.is_away}
-        configuration = self.configuration
-        tolerated = configuration.n - configuration.q
-        if not any(len(away.intersection(group.members)) > tolerated for group in configuration.groups.values()):
+        if quorum_margin(self.configuration, away) >= 0:
             self.is_lost = False
             if self._grace is not None:
                 self._grace.cancel()

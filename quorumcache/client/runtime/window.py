@@ -43,6 +43,16 @@ class Window:
         self._turn_began_s = 0.0
 
     @property
+    def count(self) -> int:
+        """The number of operations in flight."""
+        return self._count
+
+    @property
+    def waiting_count(self) -> int:
+        """The number of calls that wait for a place."""
+        return len(self._waiting)
+
+    @property
     def _is_free(self) -> bool:
         return self._count < COUNT_MAX * self._share and self._cost_bytes < COST_BYTES_MAX * self._share
 

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Callable, Sequence
+from itertools import islice
 from typing import Any
 
 from quorumcache.core import messages as m
@@ -205,6 +206,21 @@ class Coordinator(Context):
         Reads and writes count once for each slot.
         """
         return len(self._reads) + len(self._full_reads), len(self._ready), self._exact.ready_count
+
+    def ready_read(self, index: int) -> tuple[bytes, list[Token]]:
+        """Return the slot and the tokens of one queued read. `index` is below the number in `ready_counts`."""
+        if index < len(self._reads):
+            return next(islice(self._reads.items(), index, None))
+        return next(islice(self._full_reads.items(), index - len(self._reads), None))
+
+    def ready_write(self, index: int) -> tuple[bytes, list[Token]]:
+        """Return the slot and the tokens of one queued write."""
+        write = next(islice(self._ready.values(), index, None))
+        return write.slot, write.tokens
+
+    def ready_exact(self, index: int) -> tuple[bytes, list[Token]]:
+        """Return the slot and the token of one queued compare-and-set."""
+        return self._exact.ready_at(index)
 
     def receive(self, node: int, reply: m.Reply, now_us: int) -> None:
         """Note the clock in a node's reply, and pass the reply to the operation that waits for it, if any."""

@@ -130,6 +130,7 @@ def take_lock(
         return m.BallotReply(request.id, now_us, m.BUSY, ballot=instance.promised)
     locked = m.Locked(header.raw, request.salted, request.signature, ballot, request.votes)
     if not instances.has_room(header.slot, locked):
+        node.refused_counts[m.FULL] += 1
         return m.BallotReply(request.id, now_us, m.FULL, detail="the node has no room for a lock")
     voted = instance.voted if ballot == instance.promised else b""
     instances.put(header.slot, Instance(ballot, voted, locked))
@@ -249,6 +250,7 @@ def _refused(
     if not instances.has_room(slot):
         return m.BallotReply(request.id, now_us, m.BUSY, detail="the node's table of ballots is full")
     if not exact_room.may_vote(slots, header, now_us):
+        node.refused_counts[m.FULL] += 1
         return m.BallotReply(
             request.id, now_us, m.FULL, detail="the node is full, and evicts nothing from exact namespaces"
         )

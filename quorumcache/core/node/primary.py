@@ -134,4 +134,7 @@ def _accept(node: NodeState, header: Header, held: Held, now_us: int) -> tuple[i
             node.denied(header.writer, "limit")
             return code, 0, over
         slots.allowances.granted(header, now_us)
-    return (m.OK, 0, "") if slots.store(header.slot, held, now_us) else (m.FULL, 0, "")
+    if slots.store(header.slot, held, now_us):
+        return m.OK, 0, ""
+    node.refused_counts[m.FULL] += 1
+    return m.FULL, 0, ""

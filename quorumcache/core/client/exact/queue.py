@@ -62,6 +62,13 @@ class ExactQueue:
         """Return how many changes wait for `flush`."""
         return len(self._ready) + len(self._unmarked)
 
+    def ready_at(self, index: int) -> tuple[bytes, list[Any]]:
+        """Return the slot and the token of one change that waits for `flush`. A resumed slot has no token."""
+        if index >= len(self._ready):
+            return b"", []
+        slot, _, token = self._ready[index]
+        return slot, [token]
+
     def flush(self, now_us: int) -> None:
         """Start the queued changes whose slots are free. The others wait for their slots."""
         ready, self._ready = self._ready, []

@@ -1,0 +1,56 @@
+"""A client's metrics for Prometheus. docs/metrics.md lists them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import TYPE_CHECKING
+
+from quorumcache.client.client import Client
+from quorumcache.client.sync.client import SyncClient
+from quorumcache.errors import Misuse
+from quorumcache.net.reachability import quorum_margin
+from quorumcache.telemetry.prometheus import Metrics
+
+if TYPE_CHECKING:
+    from prometheus_client import Metric
+
+
+class PrometheusCollector:
+    """Gives a client's metrics to prometheus-client: `REGISTRY.register(PrometheusCollector(client))`.
+
+    The metrics cover all namespaces that share the client's sessions. Any thread may collect them.
+    """
+
+    def __init__(self, client: Client | SyncClient) -> None:
+        if not isinstance(client, Client | SyncClient):
+            raise Misuse(f"PrometheusCollector needs a Client or a SyncClient, not {type(client).__name__}")
+        self._client = client._twin if isinstance(client, SyncClient) else client
+
+    def collect(self) -> Iterable[Metric]:
+        """Return the present values. The registry calls this for each scrape."""
+        return client_metrics(self._client).collect()
+
+
+def quorum_margin_of(client: Client) -> int:
+    """Return how many sessions `client` has beyond a quorum, in its weakest group."""
+    configuration, unreachable = client.configuration, client.unreachable
+    return quorum_margin(configuration, {node.index for node in configuration.nodes if node.name in unreachable})
+
+
+def client_metrics(client: Client) -> Metrics:
+    """Return the metrics of `client`."""
+    metrics, engine = Metrics(), client._engine
+    number, by_label, statistics = metrics.number, metrics.by_label, engine.statistics
+    by_label("client_operations_total", "Operations that ended.", "outcome", statistics.outcomes)
+    metrics.durations("client_operation_duration_seconds", "Time from sending to the outcome.", statistics.timings)
+    by_label("client_events_total", "The numbers in `client.counts`.", "event", client.counts)
+    number("client_operations_in_flight", "Operations that have a place in the window.", engine.window.count)
+    number("client_operations_waiting", "Calls that wait for such a place.", engine.window.waiting_count)
+    number("client_epoch", "The number of the client's configuration.", client.configuration.epoch)
+    number("client_evidence", "Proofs of misbehaviour that the client found.", len(engine.core.evidence))
+    if engine.has_begun and not engine.closed:  # A client connects at its first call. Until then, nothing is wrong.
+        unreachable = client.unreachable
+        connected = {node.name: node.name not in unreachable for node in client.configuration.nodes}
+        by_label("client_peer_reachable", "1 if the client has a session with the node.", "peer", connected)
+        number("client_quorum_margin", "Sessions beyond a quorum, in the weakest group.", quorum_margin_of(client))
+    return metrics

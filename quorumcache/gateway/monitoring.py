@@ -1,0 +1,44 @@
+"""Serves a gateway's `/metrics`, `/healthz` and `/readyz` on a port of their own, which gives no access to keys."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from aiohttp import web
+
+from quorumcache.client import Client
+from quorumcache.client.metrics import quorum_margin_of
+from quorumcache.net.http_server import Listener, error
+from quorumcache.telemetry.prometheus import CONTENT_TYPE, Metrics
+
+
+class Monitoring:
+    """The pages that describe the gateway with this `client`. `metrics` is called for each scrape."""
+
+    def __init__(self, client: Client, metrics: Callable[[], Metrics]) -> None:
+        self._client = client
+        self._metrics = metrics
+
+    def add_routes(self, app: web.Application) -> None:
+        """Add `/metrics` and `/readyz` to `app`."""
+        app.router.add_get("/metrics", self._scrape)
+        app.router.add_get("/readyz", self._ready)
+
+    async def listen(self, host: str, port: int) -> Listener:
+        """Serve the pages until the caller stops the listener. Raises OSError if the address is not available."""
+        app, listener = web.Application(), Listener(host, port)
+        self.add_routes(app)
+        app.router.add_get("/healthz", self._alive)
+        await listener.start(app)
+        return listener
+
+    async def _scrape(self, _request: web.Request) -> web.Response:
+        return web.Response(body=self._metrics().page(), headers={"Content-Type": CONTENT_TYPE})
+
+    async def _ready(self, request: web.Request) -> web.Response:
+        if quorum_margin_of(self._client) < 0:
+            return error(503, "not_ready", f"it has no quorum without {', '.join(self._client.unreachable)}")
+        return await self._alive(request)
+
+    async def _alive(self, _request: web.Request) -> web.Response:
+        return web.json_response({"ok": True})

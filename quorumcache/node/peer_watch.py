@@ -1,0 +1,99 @@
+"""Pings the other nodes of a node's groups, to learn which of them answer and how far their clocks are off.
+
+The results go to the status, the log and `/readyz`. The protocol does not depend on them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any, Final
+
+from quorumcache.core import messages as m
+from quorumcache.core.config import NodeInfo
+from quorumcache.core.node.membership import Membership
+from quorumcache.net.peers import Peers
+from quorumcache.net.reachability import PeerLog, quorum_margin
+from quorumcache.wire.keys import SigningKey
+
+PING_S: Final = 1.0
+#: A peer is lost after this many pings without an answer. A limit in seconds would blame the peers if this node hangs.
+UNANSWERED_PINGS_MAX: Final = 3
+
+
+@dataclass(slots=True)
+class _Peer:
+    info: NodeInfo
+    is_reachable: bool = False
+    has_session: bool = False
+    unanswered_count: int = 0
+    clock_offset_us: int = 0
+
+
+class PeerWatch:
+    """Watches the peers of the node that has `membership` and `key`, in each of its epochs."""
+
+    def __init__(self, membership: Membership, key: SigningKey, clock_us: Callable[[], int]) -> None:
+        self._membership = membership
+        self._key = key
+        self._clock_us = clock_us
+        self._peers: dict[int, _Peer] = {}
+        self._ping_id = self._ping_us = 0
+        self._enter_epoch()
+        self._log = PeerLog(self._configuration.nodes[self._index].name)
+
+    def status(self) -> dict[str, Any]:
+        """Return the fields of the node's status that describe its peers."""
+        away = {index for index, peer in self._peers.items() if not peer.is_reachable}
+        return {
+            "quorum_margin": quorum_margin(self._configuration, away, self._index),
+            "peers": {
+                peer.info.name: {"reachable": peer.is_reachable, "clock_offset_s": peer.clock_offset_us / 1e6}
+                for peer in self._peers.values()
+            },
+        }
+
+    async def run(self) -> None:
+        """Ping the peers until the task is cancelled or the node has left the cluster."""
+        membership = self._membership
+        await asyncio.sleep(PING_S)  # Nodes that start together are listening by then.
+        while not membership.has_left:
+            self._enter_epoch()
+            async with Peers(self._configuration, list(self._peers), self._key) as sessions:
+                sessions.on_reply = self._receive
+                while membership.node.configuration is self._configuration and not membership.has_left:
+                    self._round(sessions)
+                    await asyncio.sleep(PING_S)
+
+    def _enter_epoch(self) -> None:
+        """Find the peers of the node's epoch. A peer that stays counts as reachable while its new session opens."""
+        node = self._membership.node
+        self._configuration, self._index = node.configuration, node.index
+        reachable = {peer.info.key for peer in self._peers.values() if peer.is_reachable}
+        groups = [group.members for group in node.configuration.groups.values() if node.index in group.members]
+        others = {index for members in groups for index in members} - {node.index}
+        self._peers = {x.index: _Peer(x, x.key in reachable) for x in node.configuration.nodes if x.index in others}
+
+    def _round(self, sessions: Peers) -> None:
+        """Note the peers that are lost, and send the next ping."""
+        for index, peer in self._peers.items():
+            link = sessions.links[index]
+            if peer.unanswered_count >= UNANSWERED_PINGS_MAX or (peer.has_session and not link.up):
+                peer.is_reachable, peer.clock_offset_us = False, 0
+                self._log.lost(peer.info, link.problem or f"no answer within {UNANSWERED_PINGS_MAX * PING_S:g} s")
+            peer.has_session = link.up
+            peer.unanswered_count += 1
+            link.take_back()  # Unanswered requests must not pile up.
+        self._ping_id += 1
+        self._ping_us = self._clock_us()
+        sessions.send([(tuple(self._peers), m.Ping(self._ping_id, self._configuration.digest))])
+
+    def _receive(self, index: int, reply: m.Reply) -> None:
+        peer = self._peers[index]
+        peer.is_reachable, peer.unanswered_count = True, 0
+        self._log.reached(peer.info)
+        trip_us = self._clock_us() - self._ping_us
+        # The error is up to half the round trip, so a slow answer says too little about the clock.
+        if reply.id == self._ping_id and peer.has_session and trip_us < self._configuration.max_skew_us:
+            peer.clock_offset_us = reply.clock_us - self._ping_us - trip_us // 2

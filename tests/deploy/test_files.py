@@ -1,0 +1,75 @@
+"""The files in deploy/ fit the program and the docs. `make test-deploy` also runs their linters."""
+
+import re
+import shlex
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+import typer.main
+import yaml
+
+from quorumcache.cli.app import app
+from quorumcache.gateway.http import HttpGateway
+from quorumcache.gateway.redis import RedisGateway, Settings
+from quorumcache.gateway.redis.metrics import redis_metrics
+from quorumcache.testing import LocalCluster
+from tests.support.monitoring import DEPLOY, alert_rules, get, grafana_queries, program
+
+DOCS = DEPLOY.parent / "docs"
+
+
+async def test_queries_and_docs_name_the_metrics_that_are_served() -> None:
+    async with LocalCluster(f=0, tls=False, storage="sqlite") as cluster:
+        client = await cluster.client()
+        pages = (await get(f"http://{cluster.node(0).info.address}/metrics"))[1]
+        pages += HttpGateway(client, host="127.0.0.1", port=0)._metrics().page().decode()
+        pages += redis_metrics(RedisGateway(client, Settings())).page().decode()
+    served = set(re.findall(r"# TYPE quorumcache_(\w+)", pages))
+    queries = " ".join([*grafana_queries(), *(rule["expr"] for rule in alert_rules())])
+    assert set() < set(re.findall(r"(?<!:)quorumcache_(\w+?)(?:_bucket|_count)?\b", queries)) <= served
+    assert set(re.findall(r"\w+:\w+:\w+", queries)) == {rule["record"] for rule in alert_rules() if "record" in rule}
+    assert set(re.findall(r"`((?:node|client|redis|http)_\w+)", (DOCS / "metrics.md").read_text())) == served
+
+
+def test_each_alert_has_a_test_and_a_paragraph_with_a_command() -> None:
+    alerts = {rule["alert"] for rule in alert_rules() if "alert" in rule}
+    assert set(re.findall(r'alertname="(\w+)"', (DEPLOY / "prometheus/alerts_test.yml").read_text())) == alerts
+    sections = (DOCS / "operations.md").read_text().split("\n### ")
+    commands = re.compile(r"^Quorumcache.*\b(quorumcache|systemctl|journalctl|curl|chronyc|df|promtool) ", re.DOTALL)
+    assert {section.split()[0] for section in sections if commands.match(section)} == alerts
+
+
+def test_the_services_use_options_that_exist() -> None:
+    services = yaml.safe_load((DEPLOY / "compose.yaml").read_text())["services"].values()
+    lines = [service["command"] for service in services if "command" in service]
+    lines += [re.findall(r"bin/quorumcache (.*) \$OPTIONS", unit.read_text())[0] for unit in DEPLOY.glob("systemd/*")]
+    *_, nodes = yaml.safe_load_all((DEPLOY / "kubernetes/nodes.yaml").read_text())
+    for name, *options in [*map(shlex.split, lines), nodes["spec"]["template"]["spec"]["containers"][0]["args"]]:
+        assert not typer.main.get_command(app).get_command(None, name).make_context(name, options).args
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "command",
+    [
+        "promtool check config prometheus/prometheus.yml",
+        "promtool test rules prometheus/alerts_test.yml",
+        "hadolint Dockerfile",
+        "docker-compose config --quiet",
+        "kustomize build kubernetes",
+        "kubernetes-validate --strict kubernetes/nodes.yaml",
+    ],
+)
+def test_the_linter_accepts_its_files(command: str) -> None:
+    name, *arguments = command.split()
+    assert subprocess.run([program(name), *arguments], cwd=DEPLOY, check=False).returncode == 0
+
+
+@pytest.mark.slow
+def test_systemd_accepts_the_units(tmp_path: Path) -> None:
+    for unit in DEPLOY.glob("systemd/*"):
+        (tmp_path / unit.name).write_text(unit.read_text().replace("/opt/quorumcache", sys.prefix))
+    done = subprocess.run([program("systemd-analyze"), "verify", *tmp_path.iterdir()], capture_output=True, check=True)
+    assert b"quorumcache" not in done.stderr
