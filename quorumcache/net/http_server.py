@@ -57,13 +57,15 @@ class Connection(web.RequestHandler):
     they are many. aiohttp keeps the parts of a message in memory until its end, however long that takes.
     """
 
-    __slots__ = ("_slow", "_wire", "client", "on_large", "unread_bytes")
+    __slots__ = ("_slow", "_wire", "client", "is_unwanted", "on_large", "unread_bytes")
 
     def __init__(self, server: web.Server, slow: SlowPeers[Connection], **options: Any) -> None:
         super().__init__(server, loop=asyncio.get_running_loop(), **options)
         self._slow = slow
         self._wire: asyncio.Transport | None = None
         self.unread_bytes = 0
+        #: Set to close a connection that is still in its TLS handshake, and so has no transport yet.
+        self.is_unwanted = False
         #: The key that the session's client has proven; empty until then, and for clients without a key.
         self.client = b""
         self.on_large: Callable[[Connection], None] | None = None
@@ -73,6 +75,8 @@ class Connection(web.RequestHandler):
         self._wire = cast(asyncio.Transport, transport)
         self._wire.set_write_buffer_limits(high=REPLIES_BYTES_LEAST)
         super().connection_made(transport)
+        if self.is_unwanted:
+            self.abort()
 
     def connection_lost(self, exc: BaseException | None) -> None:
         self._wire = None
@@ -178,6 +182,13 @@ class _Accepts:
                 answer.force_close()
             return answer
 
+    def stop(self) -> None:
+        """Close connections that are still in their TLS handshake. aiohttp does not know them yet."""
+        for handler, timer in self._silent.items():
+            timer.cancel()
+            cast(Connection, handler).is_unwanted = True
+        self._silent.clear()
+
     def _end(self, handler: web.RequestHandler) -> None:
         self._silent.pop(handler).cancel()
         has_session = isinstance(handler, Connection) and handler.on_large is not None
@@ -201,17 +212,19 @@ class Listener:
         self._for_sessions = for_sessions
         self._runner: web.AppRunner | None = None
         self._server: asyncio.Server | None = None
+        self._accepts: _Accepts | None = None
 
     async def start(self, app: web.Application) -> None:
         """Start to listen. Raises OSError if the address is not available."""
         runner = web.AppRunner(app, shutdown_timeout=SHUTDOWN_S_MAX)
         await runner.setup()
         assert runner.server is not None
+        self._accepts = _Accepts(runner.server, for_sessions=self._for_sessions)
         # aiohttp's own site classes cannot limit the time that TLS takes to begin and to end.
         bounds = (tls.HANDSHAKE_S_MAX, tls.SHUTDOWN_S_MAX) if self._context is not None else (None, None)
         try:
             self._server = await asyncio.get_running_loop().create_server(
-                _Accepts(runner.server, for_sessions=self._for_sessions),
+                self._accepts,
                 self.host,
                 self.port,
                 ssl=self._context,
@@ -231,7 +244,9 @@ class Listener:
         runner, self._runner = self._runner, None
         if runner is not None:
             assert self._server is not None
+            assert self._accepts is not None
             self._server.close()
+            self._accepts.stop()
             await runner.cleanup()
 
 

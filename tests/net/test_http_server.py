@@ -1,0 +1,31 @@
+"""A listener that has stopped serves nobody."""
+
+import asyncio
+import contextlib
+import ssl
+
+from aiohttp import web
+
+from quorumcache.net import tls
+from quorumcache.net.http_server import Listener
+from quorumcache.wire.keys import SigningKey
+
+
+async def test_a_connection_whose_tls_handshake_ends_after_the_stop_gets_no_answer() -> None:
+    key = SigningKey.generate()
+    listener = Listener("127.0.0.1", 0, context=tls.server_context(key, tls.certificate_of(key)))
+    await listener.start(web.Application())
+    trusting = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    trusting.check_hostname, trusting.verify_mode = False, ssl.CERT_NONE
+
+    async def ask(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> bytes:
+        with contextlib.suppress(ConnectionError), contextlib.closing(writer):
+            await writer.start_tls(trusting)
+            writer.write(b"GET / HTTP/1.0\r\n\r\n")
+            return await reader.read()
+        return b""
+
+    late = await asyncio.open_connection("127.0.0.1", listener.port)
+    assert b"404" in await ask(*await asyncio.open_connection("127.0.0.1", listener.port))
+    await listener.stop()
+    assert await ask(*late) == b""
