@@ -11,7 +11,6 @@ For the first batch size, it also counts message bytes, hashes, signatures and v
 
 from __future__ import annotations
 
-import hashlib
 import itertools
 import os
 import sys
@@ -34,8 +33,6 @@ from quorumcache.wire.keys import verify
 KEYS: Final = 8192
 OPERATIONS_A_ROUND: Final = 512
 START_US: Final = 1_700_000_000_000_000
-#: The modules whose hashes are counted. No others compute hashes during an operation.
-HASHING: Final = ("model", "merkle", "types.digests")
 
 
 class Parties:
@@ -126,23 +123,20 @@ def least_us(parties: Parties, batch: int, rounds: int, *, writes: bool) -> floa
 
 def counted(parties: Parties, batch: int, *, writes: bool) -> dict[str, float]:
     """Return `Parties.counts` for one batch, divided by the number of its operations."""
-    modules: list[Any] = [sys.modules[f"quorumcache.core.{name}"] for name in HASHING]
     counts = parties.counts
 
-    def counting(*data: Any, **how: Any) -> Any:
-        counts["hashes"] += 1
-        return hashlib.blake2b(*data, **how)
+    def count_hashes(_frame: object, event: str, function: Any) -> None:
+        if event == "c_call" and function.__qualname__ == "blake2b.digest":
+            counts["hashes"] += 1
 
-    for module in modules:
-        module.blake2b = counting
+    counts.update(dict.fromkeys(counts, 0))
+    parties.counting = True
+    sys.setprofile(count_hashes)
     try:
-        counts.update(dict.fromkeys(counts, 0))
-        parties.counting = True
         parties.round(batch=batch, writes=writes, numbers=itertools.count())
     finally:
+        sys.setprofile(None)
         parties.counting = False
-        for module in modules:
-            module.blake2b = hashlib.blake2b
     return {name: count / batch for name, count in counts.items()}
 
 

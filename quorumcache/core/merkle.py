@@ -10,7 +10,7 @@ from functools import lru_cache
 from hashlib import blake2b
 from typing import Final
 
-_NODE = b"\x01"
+_new_node_hash: Final = blake2b(b"\x01", digest_size=32).copy
 _ROOT = b"\x03"
 #: `upper_of` keeps the tree from this height up, which takes about a quarter of the leaves' bytes.
 _UPPER_HEIGHT: Final = 3
@@ -30,9 +30,15 @@ def root_of(leaves: bytes) -> bytes:
     return blake2b(_ROOT + count.to_bytes(4, "big") + level, digest_size=32).digest()
 
 
+def _parent_of(pair: bytes) -> bytes:
+    state = _new_node_hash()
+    state.update(pair)
+    return state.digest()
+
+
 def _next_level(level: bytes) -> bytes:
     paired = len(level) & ~63
-    above = [blake2b(_NODE + level[at : at + 64], digest_size=32).digest() for at in range(0, paired, 64)]
+    above = [_parent_of(level[at : at + 64]) for at in range(0, paired, 64)]
     if paired != len(level):
         above.append(level[paired:])
     return b"".join(above)
@@ -128,7 +134,7 @@ def root_from_path(leaf: bytes, position: int, count: int, path: bytes) -> bytes
             if len(sibling) != 32:
                 return None
             pair = sibling + node if index & 1 else node + sibling
-            node = blake2b(_NODE + pair, digest_size=32).digest()
+            node = _parent_of(pair)
             at += 32
         index >>= 1
         last >>= 1

@@ -30,7 +30,9 @@ DELETE: Final = 1
 ABSENT_DIGEST: Final = bytes(HASH_BYTES)
 
 _LEAF_DOMAIN: Final = 0x00
-_VALUE_DOMAIN: Final = b"\x02"
+# Copying a prepared hash object is faster than creating one.
+_new_hash: Final = blake2b(digest_size=HASH_BYTES).copy
+_new_value_hash: Final = blake2b(b"\x02", digest_size=HASH_BYTES).copy
 _VERSION: Final = 1
 # leaf domain, version, kind, time, writer, nonce, value hash, size, expires_at
 _FIXED_PART: Final = struct.Struct(">BBBQ32sQ32sIQ")
@@ -70,12 +72,16 @@ class Malformed(Exception):
 
 def digest_of(header: bytes) -> bytes:
     """Return a header's digest: the BLAKE2b-256 hash of its canonical bytes, which begin with the leaf domain."""
-    return blake2b(header, digest_size=32).digest()
+    state = _new_hash()
+    state.update(header)
+    return state.digest()
 
 
 def value_hash_of(salted: bytes) -> bytes:
-    """Return the hash (32 bytes) that a header names. It covers the value domain, the salt and the value."""
-    return blake2b(_VALUE_DOMAIN + salted, digest_size=32).digest()
+    """Return the hash (32 bytes) that a header names. It covers the byte 0x02, the salt and the value."""
+    state = _new_value_hash()
+    state.update(salted)
+    return state.digest()
 
 
 # --- slots ---
@@ -194,7 +200,7 @@ def parse_header(raw: bytes) -> Header:
         raise Malformed("metadata over its bound")
     return Header(
         raw,
-        blake2b(raw, digest_size=32).digest(),
+        digest_of(raw),
         raw[_FIXED_BYTES:slot_end],
         raw[STAMP_AT],
         time_us,

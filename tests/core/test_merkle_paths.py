@@ -9,15 +9,15 @@ from quorumcache.core import merkle
 
 
 def counted(monkeypatch: pytest.MonkeyPatch) -> list[None]:
-    """Return a list that grows by one with each hash from this call on."""
+    """Return a list that grows by one with each hash of an inner node from this call on."""
     hashed: list[None] = []
-    real = merkle.blake2b
+    real = merkle._parent_of
 
     def counting(*args: Any, **kwargs: Any) -> Any:
         hashed.append(None)
         return real(*args, **kwargs)
 
-    monkeypatch.setattr(merkle, "blake2b", counting)
+    monkeypatch.setattr(merkle, "_parent_of", counting)
     return hashed
 
 
