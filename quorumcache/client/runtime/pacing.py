@@ -2,11 +2,14 @@
 
 Concurrent callers then share a few large batches, which saves frames and signatures (Nagle's rule, RFC 896). A single
 caller never waits.
+
+The wait grows while nodes are busy, because small batches would make them busier. It does not grow with their distance.
 """
 
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Callable
 from typing import Final, Protocol
 
@@ -19,12 +22,18 @@ class Batch(Protocol):
 
 #: So many operations are sent without waiting, because a larger batch would save little.
 FULL_BATCH: Final = 64
+#: With busy nodes, operations wait at most this many times as long as with idle ones.
+STRETCH_MAX: Final = 15
+TIMED_S_MAX: Final = 1.0
 
 
 class Pace:
-    """Paces one kind of batch. It holds operations for at most `hold_s`, and calls `wake` when they may be sent."""
+    """Paces one kind of batch. It calls `wake` when held operations may be sent.
 
-    __slots__ = ("_hold_s", "_latest", "_loop", "_sent_s", "_timer", "_wake")
+    `hold_s` is the longest wait while nodes are idle.
+    """
+
+    __slots__ = ("_delay_s", "_fastest_s", "_hold_s", "_latest", "_loop", "_sent_s", "_timed", "_timer", "_wake")
 
     def __init__(self, loop: asyncio.AbstractEventLoop, hold_s: float, wake: Callable[[], None]) -> None:
         self._loop = loop
@@ -33,6 +42,11 @@ class Pace:
         self._latest: Batch | None = None
         self._sent_s = 0.0
         self._timer: asyncio.TimerHandle | None = None
+        #: The batch whose duration is being measured, and when it was sent.
+        self._timed: tuple[Batch, float] | None = None
+        #: The duration of the fastest batch, and how much longer recent batches took on average.
+        self._fastest_s = math.inf
+        self._delay_s = 0.0
 
     def holds(self, count: int) -> bool:
         """Return whether `count` queued operations have to wait. If so, `wake` will be called."""
@@ -40,7 +54,8 @@ class Pace:
         if latest is None or latest.finished or count >= FULL_BATCH:
             return False
         if self._timer is None:
-            left_s = self._sent_s + self._hold_s - self._loop.time()
+            hold_s = min(self._hold_s + 2 * self._delay_s, STRETCH_MAX * self._hold_s)
+            left_s = self._sent_s + hold_s - self._loop.time()
             if left_s <= 0:
                 return False
             self._timer = self._loop.call_later(left_s, self._expire)
@@ -55,10 +70,21 @@ class Pace:
         """Record that the queued operations were sent. `latest` is the last of their batches."""
         self._latest = latest
         self._sent_s = self._loop.time()
+        # A batch of an ended epoch never finishes, so a measurement has a time limit.
+        if (
+            latest is not None
+            and not latest.finished
+            and (self._timed is None or self._sent_s - self._timed[1] > TIMED_S_MAX)
+        ):
+            self._timed = latest, self._sent_s
         self.stop()
 
     def release(self) -> None:
-        """Call `wake` if operations are waiting for a batch that has finished."""
+        """Call `wake` if operations are waiting for a batch that has finished. Call this whenever operations end."""
+        if self._timed is not None and self._timed[0].finished:
+            took_s, self._timed = self._loop.time() - self._timed[1], None
+            self._fastest_s = min(self._fastest_s, took_s)
+            self._delay_s += (took_s - self._fastest_s - self._delay_s) / 8
         if self._timer is not None and (self._latest is None or self._latest.finished):
             self.stop()
             self._wake()

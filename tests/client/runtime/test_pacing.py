@@ -9,6 +9,8 @@ import asyncio
 from collections.abc import Callable
 from typing import cast
 
+import pytest
+
 from quorumcache.client import Client
 from quorumcache.client.runtime.pacing import FULL_BATCH, Pace
 
@@ -97,6 +99,27 @@ def test_nobody_waits_longer_than_a_moment_after_the_batch_before() -> None:
     paced.pace.sent(_Batch())
     paced.loop.go_on(0.002)
     assert not paced.pace.holds(1), "a later operation must not wait at all"
+
+
+@pytest.mark.parametrize(
+    ("durations_s", "held_s"),
+    [
+        pytest.param([0.080] * 60, 0.001, id="far and idle"),
+        pytest.param([0.001] + [0.004] * 60, 0.007, id="busy"),
+        pytest.param([0.001] + [0.500] * 60, 0.015, id="overloaded"),
+        pytest.param([0.001] + [0.004] * 60 + [0.001] * 60, 0.001, id="idle again"),
+    ],
+)
+def test_the_wait_follows_the_load_of_the_nodes_and_not_their_distance(durations_s: list[float], held_s: float) -> None:
+    paced = _Paced()
+    for duration_s in durations_s:
+        paced.pace.sent(batch := _Batch())
+        paced.loop.go_on(duration_s)
+        batch.finished = True
+        paced.pace.release()
+    paced.pace.sent(_Batch())
+    assert paced.pace.holds(1)
+    assert paced.loop.timers[0].at_s - paced.loop.now_s == pytest.approx(held_s, rel=0.01)
 
 
 def test_a_full_batch_does_not_wait() -> None:
