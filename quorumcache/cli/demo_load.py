@@ -32,6 +32,8 @@ TASKS: Final = 4
 KEYS_COUNT: Final = 2000
 POLL_S: Final = 0.25
 WINDOW_S: Final = 1.0
+#: Before the first lie, the same load runs for this share of the time, for comparison.
+CALM_SHARE: Final = 0.125
 
 
 @dataclass
@@ -157,7 +159,8 @@ async def race(console: Console, seconds: float, seed: int) -> bool:
         f"{len(WRITERS)} writers race, {READERS_COUNT} readers read.\n"
         f"[dim]Workload: {KEYS_COUNT:,} keys, values of {figures.value_bytes} bytes, {figures.get_share:.0%} gets and "
         f"{figures.set_share:.0%} sets, Zipf {figures.zipf_alpha:.2f}:\n"
-        f"{figures.source} (twitter/cache-trace, CC BY 4.0; Yang, Yue, Rashmi, OSDI 2020).\nStarting ...[/]",
+        f"{figures.source} (twitter/cache-trace, CC BY 4.0; Yang, Yue, Rashmi, OSDI 2020).\n"
+        "Starting, at first without lies ...[/]",
         soft_wrap=True,
         highlight=False,
     )
@@ -173,7 +176,6 @@ async def race(console: Console, seconds: float, seed: int) -> bool:
             )
         )
         load.sets = _Side()
-        await cluster.make_byzantine(LIAR, CHANGING)
         async with asyncio.TaskGroup() as group:
             for _ in range(TASKS):
                 for reader in readers:
@@ -181,11 +183,15 @@ async def race(console: Console, seconds: float, seed: int) -> bool:
                 for name, client in writers.items():
                     group.create_task(load.write(client, name))
             try:
+                await asyncio.sleep(CALM_SHARE * seconds)
+                calm = _speed(load, CALM_SHARE * seconds)
+                load.gets, load.sets = _Side(), _Side()
+                await cluster.make_byzantine(LIAR, CHANGING)
                 await _watch(console, cluster, [*writers.values(), *readers], load, lies, seconds)
             finally:
                 load.stop()
     verdict = history.check()
-    _summarize(console, load, lies, verdict, seconds)
+    _summarize(console, load, lies, verdict, seconds, calm)
     return verdict.is_clean and not verdict.failed and lies.told > 0 and verdict.reads_found > 0
 
 
@@ -237,7 +243,15 @@ def _line(load: _Load, lies: _Lies, elapsed_s: float) -> str:
     return f"{elapsed_s:5.1f} s  {'   '.join(parts)}   now: {lies.now}"
 
 
-def _summarize(console: Console, load: _Load, lies: _Lies, verdict: Verdict, seconds: float) -> None:
+def _speed(load: _Load, seconds: float) -> list[str]:
+    """Return the cells of a table row: the operations per second, p50 and p99, first of gets and then of sets."""
+    cells = []
+    for side in (load.gets, load.sets):
+        cells += [f"{side.count / seconds:,.0f}", *(f"{ms:.2f}" for ms in _quantiles_ms(side.all_s))]
+    return cells
+
+
+def _summarize(console: Console, load: _Load, lies: _Lies, verdict: Verdict, seconds: float, calm: list[str]) -> None:
     table = Table(title=f"The lies of n{LIAR}, and their effect", box=box.SIMPLE_HEAD, title_justify="left")
     table.add_column("lie", style="red", no_wrap=True)
     wide = console.width >= 120
@@ -257,12 +271,12 @@ def _summarize(console: Console, load: _Load, lies: _Lies, verdict: Verdict, sec
             f"{p99:.2f}",
         )
     console.print(table)
-    for title, side in (("gets", load.gets), ("sets", load.sets)):
-        p50, p99 = _quantiles_ms(side.all_s)
-        console.print(
-            f"{side.count:,} {title}, {side.count / seconds:,.0f} per second, p50 {p50:.2f} ms, p99 {p99:.2f} ms",
-            highlight=False,
-        )
+    speeds = Table("", box=box.SIMPLE_HEAD, title="Speed of eight clients in one process", title_justify="left")
+    for title in ("gets/s", "p50 ms", "p99 ms", "sets/s", "p50 ms", "p99 ms"):
+        speeds.add_column(title, justify="right", no_wrap=True)
+    speeds.add_row("nobody lies", *calm)
+    speeds.add_row(f"n{LIAR} lies", *_speed(load, seconds))
+    console.print(speeds)
     console.print(
         f"{lies.told:,} lies told: {lies.rejected:,} disproved by signature, hash or form, the others outvoted.\n",
         highlight=False,

@@ -1,5 +1,7 @@
 """The demonstration: its exit status is 0 if all checks succeed, and 1 if one fails."""
 
+import re
+
 import pytest
 import typer
 
@@ -13,6 +15,7 @@ def test_a_short_demo_ends_well_and_every_read_is_checked(capsys: pytest.Capture
     assert "changed nothing" in told
     assert "FAILED" not in told
     assert "ok    freshness" in told
+    assert re.search(r"nobody lies +[0-9].*\n +n3 lies +[1-9]", told)
 
 
 def test_a_failed_check_is_told_and_gives_status_1(
