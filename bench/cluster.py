@@ -7,7 +7,6 @@ import asyncio
 import json
 import multiprocessing
 import os
-import socket
 import sys
 import tempfile
 from collections.abc import Iterator, Sequence
@@ -24,6 +23,7 @@ from quorumcache.core.config import (
     WriterInfo,
 )
 from quorumcache.core.node.state import NodeLimits
+from quorumcache.net.http_server import free_ports
 from quorumcache.node import RunningNode
 from quorumcache.node.garbage_collection import collect_seldom, keep_what_is_there
 from quorumcache.storage import storage_of
@@ -33,17 +33,6 @@ from quorumcache.wire.keys import SigningKey
 #: The kinds of storage. `process` and `power` say what entries in SQLite survive: a crash of the process, or a power
 #: cut.
 STORAGES = ("memory", "sqlite-process", "sqlite-power")
-
-
-def free_ports(count: int) -> list[int]:
-    """Return ports on which nothing listens."""
-    sockets = [socket.socket() for _ in range(count)]
-    for each in sockets:
-        each.bind(("127.0.0.1", 0))
-    ports = [each.getsockname()[1] for each in sockets]
-    for each in sockets:
-        each.close()
-    return ports
 
 
 def make_cluster(
@@ -156,7 +145,7 @@ def running_cluster(
             process.start()
             processes.append((process, ready))
         for process, ready in processes:
-            if not ready.wait(20):
+            if not ready.wait(20 + 2 * len(keys)):
                 raise RuntimeError(f"a node process did not start (exit code {process.exitcode})")
         yield signed, writer, [process.pid or 0 for process, _ in processes]
     finally:

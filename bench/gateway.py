@@ -17,7 +17,6 @@ import asyncio
 import csv
 import io
 import multiprocessing
-import os
 import shutil
 import subprocess
 import sys
@@ -30,9 +29,9 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
-from bench.cluster import free_ports, run_loop, running_cluster, write_json
+from bench.cluster import free_ports, processor_s, run_loop, running_cluster, write_json
 from quorumcache.client import Client
-from quorumcache.core.config import NamespaceInfo, SignedConfiguration
+from quorumcache.core.config import SignedConfiguration
 from quorumcache.gateway.redis import RedisGateway, Settings
 from quorumcache.gateway.redis.settings import DatabaseNames
 from quorumcache.node.garbage_collection import collect_seldom, keep_what_is_there
@@ -50,7 +49,8 @@ def _gateway_process(signed: SignedConfiguration, seed: bytes, names: tuple[str,
     async def main() -> None:
         collect_seldom()
         async with await Client.connect(signed, key=SigningKey(seed)) as client:
-            gateway = RedisGateway(client, Settings(port=0, databases={0: DatabaseNames(*names)}))
+            settings = Settings(port=0, databases={0: DatabaseNames(*names)}) if names else Settings(port=0)
+            gateway = RedisGateway(client, settings)
             await gateway.start()
             keep_what_is_there()
             pipe.send(gateway.port)
@@ -64,7 +64,7 @@ def _gateway_process(signed: SignedConfiguration, seed: bytes, names: tuple[str,
 def running_gateway(signed: SignedConfiguration, writer: SigningKey, *names: str) -> Iterator[tuple[int, int]]:
     """Run a gateway in its own process. Yields its port and the process id.
 
-    `names` are the namespaces of its database.
+    `names` are the namespaces of its database. Without any, the gateway has its default databases.
     """
     context = multiprocessing.get_context("spawn")
     ours, theirs = context.Pipe()
@@ -100,12 +100,6 @@ def running_redis() -> Iterator[int]:
             process.wait(10)
 
 
-def processor_s(pid: int) -> float:
-    """Return the processor time in seconds that a process has used."""
-    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
-
-
 def benchmark(port: int, test: str, pipeline: int, requests: int) -> float:
     """Return the requests a second of one test."""
     said = subprocess.run(
@@ -129,7 +123,7 @@ def main() -> None:
         "--requests", type=int, default=20_000, help="the number of requests in each test of the gateway"
     )
     parser.add_argument("--tests", default=TESTS)
-    parser.add_argument("--strings-only", action="store_true", help="use a database with strings only")
+    parser.add_argument("--strings-only", action="store_true", help="use a plain database with strings only")
     parser.add_argument("--exact", action="store_true", help="run all tests in an exact database, not only incr")
     parser.add_argument(
         "--no-tls", action="store_true", help="use sessions without TLS between the gateway and the nodes"
@@ -143,12 +137,11 @@ def main() -> None:
     tests: list[str] = options.tests.split(",")
     exact_tests = tests if options.exact else EXACT_TESTS
     collections = () if options.strings_only else ("maps", "sets")
-    locks = NamespaceInfo("locks", "exact")
-    with running_cluster(tls=not options.no_tls, more=[locks]) as (signed, writer, nodes):
+    with running_cluster(tls=not options.no_tls) as (signed, writer, nodes):
         time.sleep(1)
         with (
             running_gateway(signed, writer, "default", *collections) as plain,
-            running_gateway(signed, writer, "locks", *collections) as exact,
+            running_gateway(signed, writer) as exact,
             running_redis() as redis_port,
         ):
             print(f"{'':6}{'P':>4}{'gateway/s':>12}{'redis/s':>12}{'ratio':>8}{'us gateway':>12}{'us nodes':>10}")
@@ -156,9 +149,9 @@ def main() -> None:
                 port, pid = exact if test in exact_tests else plain
                 for pipeline in PIPELINES:
                     benchmark(port, test, pipeline, max(500, options.requests // 20))
-                    before = processor_s(pid), sum(map(processor_s, nodes))
+                    before = processor_s([pid]), processor_s(nodes)
                     ours = benchmark(port, test, pipeline, options.requests)
-                    spent = processor_s(pid) - before[0], sum(map(processor_s, nodes)) - before[1]
+                    spent = processor_s([pid]) - before[0], processor_s(nodes) - before[1]
                     theirs = benchmark(redis_port, test, pipeline, 10 * options.requests)
                     each = [round(1e6 * seconds / options.requests, 1) for seconds in spent]
                     row = f"{test:6}{pipeline:>4}{ours:>12,.0f}{theirs:>12,.0f}{ours / theirs:>8.1%}"
