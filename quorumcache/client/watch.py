@@ -44,6 +44,7 @@ class Change(msgspec.Struct, frozen=True):
     - `writer`, `time_us`: the writer's public key, and microseconds since 1970. None if a deletion is certain, but the
       write that caused it is unknown.
     - `value`: with `values=True`, the value that a read found right after the change.
+    - `expires_at_us`: when the written value expires, in microseconds since 1970; 0 for never.
     """
 
     key: Key
@@ -52,6 +53,7 @@ class Change(msgspec.Struct, frozen=True):
     writer: bytes | None
     time_us: int | None
     value: Any = None
+    expires_at_us: int = 0
 
 
 class Gap(msgspec.Struct, frozen=True):
@@ -314,7 +316,7 @@ class Watch:
         if told.header is None:
             return Change(given, name, True, None, None)
         time_us, writer, _ = stamp_parts(told.header[STAMP_AT])
-        return Change(given, name, told.is_delete, writer, time_us)
+        return Change(given, name, told.is_delete, writer, time_us, None, header_expires_at(told.header))
 
 
 def _is_hidden(told: Told, outcome: Outcome, cluster_us: int) -> bool:

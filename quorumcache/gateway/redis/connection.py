@@ -10,10 +10,12 @@ import asyncio
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from quorumcache.gateway.redis.execution import dispatch
+from quorumcache.gateway.redis.execution.batches import Batches
 from quorumcache.gateway.redis.execution.steps import Running
 from quorumcache.gateway.redis.protocol.encoding import encode
 from quorumcache.gateway.redis.protocol.errors import Fault
-from quorumcache.gateway.redis.protocol.parsing import ProtocolFault, Requests
+from quorumcache.gateway.redis.protocol.output import Output
+from quorumcache.gateway.redis.protocol.parsing import Oversized, ProtocolFault, Requests
 from quorumcache.gateway.redis.state.memory import LARGE_VALUE_BYTES
 from quorumcache.gateway.redis.state.session import Session
 
@@ -24,7 +26,6 @@ if TYPE_CHECKING:
 _AHEAD_BYTES_MAX: Final = 256 << 10
 #: If all requests together take too much memory, connections with more than this are closed.
 _LARGE_REQUESTS_BYTES: Final = 64 << 10
-_HIGH_BYTES: Final = 1 << 20
 #: The limit for a request before the client has authenticated.
 _STRANGER_BYTES_MAX: Final = 16 << 10
 
@@ -41,14 +42,17 @@ class Connection(asyncio.Protocol):
         self._running: Running | None = None
         self._is_running = False
         self._taken: list[list[bytes]] = []
-        self._drained: asyncio.Future[None] | None = None
         self._is_paused = False
         self._wants_end = False
         self._fault: ProtocolFault | None = None
         self._pushes: list[bytes] = []
         self._pushed_bytes = 0
+        #: The size of the last replies. They do not count as unread messages.
+        self._reply_bytes = 0
         self._task: asyncio.Task[None] | None = None
         self._transport: asyncio.Transport
+        self._output: Output
+        self._batches: Batches
         self.session: Session
         #: The memory that its requests took when the gateway last counted it.
         self.held_bytes = 0
@@ -58,12 +62,13 @@ class Connection(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         # uvloop's transports are not subclasses of asyncio.Transport.
         self._transport = cast(asyncio.Transport, transport)
+        self._output = Output(self._transport, self._gateway.slow)
         peer = transport.get_extra_info("peername") or ("?", 0)
         if not self._gateway.admit(self):
             self.refuse("ERR max number of clients reached")
             return
-        self._transport.set_write_buffer_limits(high=_HIGH_BYTES)
-        self.session = Session(self._gateway, self._gateway.next_id(), f"{peer[0]}:{peer[1]}", self.push)
+        self.session = Session(self._gateway, self._gateway.next_id(), f"{peer[0]}:{peer[1]}", self)
+        self._batches = Batches(self.session, self._requests)
         self._gateway.sessions[self.session.id] = self.session
         self._task = self._gateway.loop.create_task(self._run(), name=f"redis client {self.session.id}")
 
@@ -79,19 +84,15 @@ class Connection(asyncio.Protocol):
             self._transport.pause_reading()
 
     def pause_writing(self) -> None:
-        self._drained = self._gateway.loop.create_future()
-        self._gateway.slow.add(self, self._transport.get_write_buffer_size())
+        self._output.pause()
 
     def resume_writing(self) -> None:
-        self._gateway.slow.remove(self)
-        drained, self._drained = self._drained, None
-        if drained is not None and not drained.done():
-            drained.set_result(None)
+        self._output.resume()
 
     def eof_received(self) -> bool:
         # Earlier requests are still answered. For example, `printf ... | nc` closes its side first.
-        if self._task is None:
-            return False
+        if self._task is None or self._batches.may_block:
+            return False  # A command that went on waiting would take an item that nobody receives.
         self._wants_end = True
         if self.is_idle:
             self._wake()
@@ -114,30 +115,27 @@ class Connection(asyncio.Protocol):
         """Whether the connection waits for its client."""
         return self._waiter is not None and not self._is_running
 
-    def push(self, message: list[Any]) -> None:
-        """Send a message that the client subscribed to. If replies are being made, it is sent after them."""
-        out: list[bytes] = []
-        encode(out, message, self.session.resp3)
-        data = b"".join(out)
+    def push(self, message: Any) -> None:
+        """Send a message that is no reply. If replies are being made, it is sent after them."""
+        data = _encoded(message, self.session.resp3)
+        self._pushes.append(data)
         self._pushed_bytes += len(data)
-        if self.is_idle:
-            self._transport.write(data)
-            self._pushed_bytes = 0
-            if self._drained is not None:
-                self._gateway.slow.add(self, len(data))
-        else:
-            self._pushes.append(data)
-        if self._transport.get_write_buffer_size() + self._pushed_bytes > self._gateway.settings.output_bytes_max:
+        if self.is_idle or self.session.unblock is not None:
+            self._send_pushes()
+        unread_bytes = max(0, self._transport.get_write_buffer_size() - self._reply_bytes)
+        if unread_bytes + self._pushed_bytes > self._gateway.settings.output_bytes_max:
             # As in Redis, a subscriber that does not read its messages loses its connection. Otherwise they would fill
             # the memory.
             self._transport.abort()
 
+    def hold(self, until: asyncio.Future[None]) -> None:
+        """Keep replies back until the future ends. Later commands run meanwhile."""
+        self._output.hold(until)
+
     def refuse(self, text: str) -> None:
         """Send an error and close the connection."""
-        out: list[bytes] = []
-        encode(out, Fault(text), False)
-        self._transport.write(b"".join(out))
-        self._transport.close()
+        self._output.write(_encoded(Fault(text)))
+        self._output.close()
 
     def abort(self) -> None:
         """Close the connection at once. Data that was not sent is lost."""
@@ -153,7 +151,7 @@ class Connection(asyncio.Protocol):
 
     def _begin(self) -> None:
         """Run buffered requests without the task. Wake the task for the first one that needs it."""
-        while self._waiter is not None and self._drained is None and not self._wants_end:
+        while self._waiter is not None and self._output.drained is None and not self._wants_end:
             try:
                 batch = self._take()
             except ProtocolFault as fault:
@@ -162,7 +160,6 @@ class Connection(asyncio.Protocol):
             if not batch:
                 self._resume_reading()
                 return
-            self.session.active_s = self._gateway.loop.time()
             self._is_running = True
             running = dispatch.begin(self.session, batch, self._answer)
             if running is None:
@@ -184,8 +181,7 @@ class Connection(asyncio.Protocol):
             if waiter is not None and not waiter.done():
                 waiter.set_exception(answer)
             return
-        self._transport.write(answer)
-        self._send_pushes()
+        self._reply(answer)
         if was_waited_for:
             self._begin()
 
@@ -198,8 +194,8 @@ class Connection(asyncio.Protocol):
         session = self.session
         try:
             while not session.is_ending:
-                if self._drained is not None:
-                    await self._drained
+                if self._output.drained is not None:
+                    await self._output.drained
                 batch, self._taken = self._taken or self._take(), []
                 if not batch:
                     if self._wants_end:
@@ -209,10 +205,15 @@ class Connection(asyncio.Protocol):
                     self._waiter = waiter = self._gateway.loop.create_future()
                     await waiter
                     continue
-                session.active_s = self._gateway.loop.time()
-                self._transport.write(await dispatch.answer(session, batch))
+                if type(batch[0]) is Oversized:
+                    session.is_aborted = True
+                    self._reply(_encoded(Fault(batch[0].reason)))
+                elif self._wants_end and self._batches.may_block and session.queue is None:
+                    break
+                else:
+                    self._reply(await dispatch.answer(session, batch))
             self._send_pushes()
-            self._transport.close()
+            self._output.close()
         except ProtocolFault as fault:
             self.refuse(f"ERR {fault}")
         except Exception as bug:  # noqa: BLE001 - a bug must not leave a client waiting
@@ -222,19 +223,7 @@ class Connection(asyncio.Protocol):
     def _take(self) -> list[list[bytes]]:
         if self._fault is not None:
             raise self._fault
-        batch: list[list[bytes]] = []
-        room = self.session.calls_max
-        try:
-            while room > 0:
-                request = self._requests.next()
-                if request is None:
-                    break
-                batch.append(request)
-                room -= 1 + len(request) // 8  # A command with many keys may produce as much as several commands.
-        except ProtocolFault as fault:
-            if not batch:
-                raise
-            self._fault = fault  # Answer the valid requests before it first.
+        batch = self._batches.take()
         if self.held_bytes > LARGE_VALUE_BYTES:
             for request in batch:
                 if max(map(len, request)) > LARGE_VALUE_BYTES:
@@ -244,9 +233,15 @@ class Connection(asyncio.Protocol):
             raise ProtocolFault("Protocol error: a long request before authentication")
         return batch
 
+    def _reply(self, replies: bytes) -> None:
+        if self._batches.finish():
+            self._reply_bytes = len(replies)
+            self._output.write(replies)
+        self._send_pushes()
+
     def _send_pushes(self) -> None:
         if self._pushes:
-            self._transport.write(b"".join(self._pushes))
+            self._output.write(b"".join(self._pushes))
             self._pushes.clear()
         self._pushed_bytes = 0
 
@@ -256,3 +251,9 @@ class Connection(asyncio.Protocol):
         self.held_bytes = held_bytes
         if held_bytes > _LARGE_REQUESTS_BYTES and self._gateway.held_bytes > self._gateway.settings.requests_bytes_max:
             self.refuse("ERR the gateway's memory for requests is full: try again, with smaller ones")
+
+
+def _encoded(reply: Any, resp3: bool = False) -> bytes:
+    out: list[bytes] = []
+    encode(out, reply, resp3)
+    return b"".join(out)

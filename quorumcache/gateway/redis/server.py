@@ -7,6 +7,7 @@ should run beside the programs that use it (docs/redis.md).
 from __future__ import annotations
 
 import asyncio
+import time
 from typing import Final
 
 from quorumcache.client import Client
@@ -35,7 +36,9 @@ class RedisGateway(SharedState):
     def __init__(self, client: Client, settings: Settings) -> None:
         super().__init__(client, settings, RepliesMemory(lambda: self.slow.is_full))
         #: The connections whose clients do not read their replies.
-        self.slow = SlowPeers[Connection](settings.replies_bytes_max, settings.output_s_max, Connection.abort)
+        self.slow = SlowPeers[asyncio.Transport](
+            settings.replies_bytes_max, settings.output_s_max, lambda transport: transport.abort()
+        )
         self.connections: dict[Connection, None] = {}  # The oldest first.
         self._server: asyncio.Server | None = None
         self._sweeper: asyncio.TimerHandle | None = None
@@ -63,10 +66,10 @@ class RedisGateway(SharedState):
             self._sweeper.cancel()
         if self._server is not None:
             self._server.close()
-        await self.notifications.stop()
         for connection in list(self.connections):
             connection.abort()
         await asyncio.sleep(0)
+        await self.notifications.stop()
         self.deadlines.stop()
         if self._server is not None:
             await self._server.wait_closed()
@@ -78,7 +81,7 @@ class RedisGateway(SharedState):
 
         If all are taken, one that has not authenticated has to leave.
         """
-        if len(self.connections) >= self.settings.connections_max:
+        if len(self.connections) >= self.connections_max:
             stranger = next((each for each in self.connections if not each.session.is_authenticated), None)
             if stranger is None:
                 self.refused_count += 1
@@ -95,7 +98,7 @@ class RedisGateway(SharedState):
         del self.sessions[connection.session.id]
         self.held_bytes -= connection.held_bytes
         connection.session.memory.end()
-        self.channels.forget(connection.session)
+        connection.session.stop_listening()
 
     def next_id(self) -> int:
         """Return a number for a new connection."""
@@ -112,13 +115,13 @@ class RedisGateway(SharedState):
 
     def _sweep(self) -> None:
         """Close connections that are idle for too long or do not authenticate in time."""
-        settings, now_s = self.settings, self.loop.time()
+        now_s = time.monotonic()
         for connection in list(self.connections):
             session = connection.session
             idle_s = now_s - session.active_s
             if not session.is_authenticated and now_s - session.began_s > AUTHENTICATION_S_MAX:
                 connection.refuse("ERR no authentication in time")
-            elif settings.idle_s and idle_s > settings.idle_s and not session.subscriptions and connection.is_idle:
+            elif 0 < self.idle_s < idle_s and not (session.subscriptions or session.is_monitor) and connection.is_idle:
                 connection.abort()
         if self.notifications.are_running:
             self._ending = self.loop.create_task(self.notifications.end_if_idle())

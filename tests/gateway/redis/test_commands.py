@@ -289,7 +289,7 @@ async def test_the_connection(r: Any) -> None:
     assert await r.client_no_evict("ON") in (b"OK", True, "OK")
     info = await r.info()
     assert info["redis_mode"] == "standalone"
-    assert set(await r.info("clients")) == {"connected_clients", "maxclients", "pubsub_clients"}
+    assert set(await r.info("clients")) > {"connected_clients", "maxclients", "pubsub_clients"}
     assert (await r.config_get("save"), await r.config_get("nothing")) == ({"save": ""}, {})
     assert await r.command_count() == len(COMMANDS)
     described = await r.execute_command("COMMAND", "INFO", "get")

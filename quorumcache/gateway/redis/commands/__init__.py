@@ -3,7 +3,10 @@
 from typing import Final
 
 from quorumcache.gateway.redis.commands import (
+    admin,
     bitmaps,
+    clients,
+    config,
     connection,
     exact,
     hashes,
@@ -24,6 +27,7 @@ from quorumcache.gateway.redis.commands import (
 )
 
 LOADED: Final = (
+    *(admin, clients, config),
     *(connection, exact, hashes, info, keys, listing, members),
     *(pubsub, renaming, scripts, sets, strings, transactions),
     *(bitmaps, hyperloglog, lists, sorted_sets, streams),

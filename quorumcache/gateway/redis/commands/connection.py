@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import hmac
-from typing import Any, Final
+from typing import Final
 
+from quorumcache.gateway.redis.commands.clients import set_name
 from quorumcache.gateway.redis.execution.table import Call, command
 from quorumcache.gateway.redis.protocol import REDIS_VERSION
 from quorumcache.gateway.redis.protocol.encoding import OK
-from quorumcache.gateway.redis.protocol.errors import SYNTAX, Fault, shown, unknown_subcommand, wrong_arguments
+from quorumcache.gateway.redis.protocol.errors import Fault, shown, wrong_arguments
 from quorumcache.gateway.redis.protocol.numbers import integer
 from quorumcache.gateway.redis.state.session import Session
 
@@ -52,7 +53,7 @@ def quit_(call: Call) -> object:
 @command("reset", 1, f"{_FLAGS} no_auth no_multi pubsub_context", group="connection", summary="Resets the connection.")
 def reset(call: Call) -> object:
     session = call.session
-    session.gateway.channels.forget(session)
+    session.stop_listening()
     session.reset()
     session.is_authenticated = session.gateway.settings.password is None
     return "RESET"
@@ -123,7 +124,7 @@ def hello(call: Call) -> object:
             "same time"
         )
     if name is not None:
-        _set_name(session, name)
+        set_name(session, name)
     session.resp3 = resp3
     return {
         b"server": b"redis",
@@ -134,74 +135,3 @@ def hello(call: Call) -> object:
         b"role": b"master",
         b"modules": [],
     }
-
-
-def _set_name(session: Session, name: bytes) -> None:
-    if not all(33 <= byte <= 126 for byte in name):
-        raise Fault("ERR Client names cannot contain spaces, newlines or special characters.")
-    session.name = name[:256]
-
-
-def _line(session: Session) -> str:
-    now_s = session.gateway.loop.time()
-    fields: dict[str, Any] = {
-        "id": session.id,
-        "addr": session.address,
-        "laddr": f"{session.gateway.settings.host}:{session.gateway.port}",
-        "name": session.name.decode(),
-        "age": int(now_s - session.began_s),
-        "idle": int(now_s - session.active_s),
-        "flags": "P" if session.subscriptions else "x" if session.queue is not None else "N",
-        "db": session.database,
-        "sub": len(session.channels),
-        "psub": len(session.patterns),
-        "multi": len(session.queue) if session.queue is not None else -1,
-        "cmd": session.last_command or "NULL",
-        "user": "default",
-        "resp": 3 if session.resp3 else 2,
-        "lib-name": session.library[0],
-        "lib-ver": session.library[1],
-    }
-    return " ".join(f"{name}={value}" for name, value in fields.items())
-
-
-@command("client", -2, "loading stale", group="connection", summary="Describes connections, and names this one.")
-def client(call: Call) -> object:
-    session = call.session
-    subcommand, words = call.arguments[1].upper().decode("ascii", "replace"), call.arguments[2:]
-    wanted = {"ID": 0, "GETNAME": 0, "SETNAME": 1, "SETINFO": 2, "INFO": 0, "NO-EVICT": 1, "NO-TOUCH": 1, "HELP": 0}
-    if subcommand in wanted and len(words) != wanted[subcommand]:
-        raise wrong_arguments(f"client|{subcommand}")
-    match subcommand:
-        case "ID":
-            return session.id
-        case "GETNAME":
-            return session.name or None
-        case "SETNAME":
-            _set_name(session, words[0])
-            return OK
-        case "SETINFO":
-            return _set_info(session, words[0], words[1])
-        case "INFO":
-            return f"{_line(session)}\n".encode()
-        case "LIST":
-            lines = [_line(each) for each in session.gateway.sessions.values()]
-            return "".join(f"{line}\n" for line in lines).encode()
-        case "NO-EVICT" | "NO-TOUCH":
-            if words[0].upper() not in (b"ON", b"OFF"):
-                raise Fault(SYNTAX)
-            return OK
-        case "HELP":
-            return [b"CLIENT ID, GETNAME, SETNAME, SETINFO, INFO, LIST, NO-EVICT, NO-TOUCH"]
-    raise unknown_subcommand("client", call.arguments[1])
-
-
-def _set_info(session: Session, name: bytes, value: bytes) -> object:
-    attribute = name.lower()
-    if attribute not in (b"lib-name", b"lib-ver"):
-        raise Fault(f"ERR Unrecognized option '{shown(name)}'")
-    if len(value) > 256 or not all(33 <= byte <= 126 for byte in value):
-        raise Fault(f"ERR {shown(attribute)} cannot contain spaces, newlines or special characters.")
-    library, version = session.library
-    session.library = (value.decode(), version) if attribute == b"lib-name" else (library, value.decode())
-    return OK

@@ -1,4 +1,4 @@
-"""Commands about the gateway itself: INFO, CONFIG GET, COMMAND, TIME."""
+"""Commands about the gateway itself: INFO, COMMAND, TIME."""
 
 from __future__ import annotations
 
@@ -6,12 +6,10 @@ import os
 import time
 from typing import Any, Final
 
+from quorumcache.gateway.redis.commands.config import settings_of
 from quorumcache.gateway.redis.execution.table import COMMANDS, Call, Command, command
 from quorumcache.gateway.redis.protocol import REDIS_VERSION
 from quorumcache.gateway.redis.protocol.errors import Fault, unknown_subcommand, wrong_arguments
-from quorumcache.gateway.redis.protocol.globs import Glob
-from quorumcache.gateway.redis.protocol.parsing import ARGUMENT_BYTES_MAX
-from quorumcache.gateway.redis.settings import DATABASES
 from quorumcache.gateway.redis.state.shared import SharedState
 from quorumcache.version import VERSION
 
@@ -44,19 +42,28 @@ def _facts(gateway: SharedState) -> dict[str, dict[str, Any]]:
         },
         "Clients": {
             "connected_clients": len(gateway.sessions),
-            "maxclients": gateway.settings.connections_max,
+            "maxclients": gateway.connections_max,
+            "blocked_clients": sum(each.unblock is not None for each in gateway.sessions.values()),
+            "tracking_clients": len(gateway.notifications.tracking.trackers),
             "pubsub_clients": sum(bool(each.subscriptions) for each in gateway.sessions.values()),
         },
-        "Memory": {"quorumcache_requests_bytes": gateway.held_bytes},
+        "Memory": {
+            "maxmemory_policy": settings_of(gateway)["maxmemory-policy"],
+            "quorumcache_requests_bytes": gateway.held_bytes,
+        },
+        "Persistence": {"loading": 0},
         "Stats": {
             "total_connections_received": gateway.connections_count,
             "total_commands_processed": gateway.commands_count,
             "rejected_connections": gateway.refused_count,
             "pubsub_channels": len(gateway.channels.channels),
             "pubsub_patterns": len(gateway.channels.patterns),
+            "quorumcache_relay_on": int(gateway.notifications.relay.is_on),
+            "quorumcache_relay_lost": gateway.notifications.relay.lost_count,
             **{f"quorumcache_{name}": count for name, count in client.counts.items()},
         },
         "Replication": {"role": "master", "connected_slaves": 0},
+        "Cluster": {"cluster_enabled": 0},
         "Quorumcache": {
             "f": configuration.f,
             "nodes": len(configuration.nodes),
@@ -78,37 +85,15 @@ def info(call: Call) -> object:
     ).encode()
 
 
-@command("config", -2, "admin loading stale", group="server", summary="CONFIG GET returns settings.")
-def config(call: Call) -> object:
-    subcommand = call.arguments[1].upper()
-    if subcommand == b"GET":
-        if len(call.arguments) < 3:
-            raise wrong_arguments("config|get")
-        settings = call.session.gateway.settings
-        known = {
-            b"appendonly": b"no",
-            b"databases": b"%d" % DATABASES,
-            b"maxclients": b"%d" % settings.connections_max,
-            b"maxmemory": b"0",
-            b"maxmemory-policy": b"allkeys-lru",
-            b"notify-keyspace-events": b"KEg$hs",
-            b"port": b"%d" % call.session.gateway.port,
-            b"proto-max-bulk-len": b"%d" % ARGUMENT_BYTES_MAX,
-            b"save": b"",
-            b"timeout": b"%d" % settings.idle_s,
-        }
-        globs = [Glob(word.lower()) for word in call.arguments[2:]]
-        return {name: value for name, value in known.items() if any(glob.fits(name) for glob in globs)}
-    if subcommand in (b"SET", b"RESETSTAT", b"REWRITE"):
-        raise Fault("ERR the gateway's settings can only be changed when it starts: see quorumcache gateway --help")
-    raise unknown_subcommand("config", call.arguments[1])
+def categories_of(each: Command) -> set[str]:
+    """Return a command's categories for ACL and COMMAND."""
+    flags = {"write", "readonly", "fast", "blocking", "admin"}.intersection(each.flags)
+    return {"@" + name.removesuffix("only").replace("-", "") for name in (each.group, *flags)}
 
 
 def _described(each: Command) -> list[Any]:
     flags = {flag for flag in each.flags if flag not in _OWN_FLAGS}
-    categories = {f"@{each.group}", *("@" + word for word in ("write", "fast") if word in flags)}
-    categories |= {"@read"} if "readonly" in flags else set()
-    return [each.name.encode(), each.arity, flags, *each.keys, categories, [], [], []]
+    return [each.name.encode(), each.arity, flags, *each.keys, categories_of(each), [], [], []]
 
 
 @command(

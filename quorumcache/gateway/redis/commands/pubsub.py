@@ -1,13 +1,16 @@
-"""PUBLISH and SUBSCRIBE between the clients of one gateway, and subscriptions to keyspace notifications."""
+"""PUBLISH and SUBSCRIBE between the clients of all gateways, and subscriptions to keyspace notifications."""
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable
 
+from quorumcache.errors import QuorumCacheError
 from quorumcache.gateway.redis.execution.table import Call, command
 from quorumcache.gateway.redis.protocol.encoding import Push, Several
 from quorumcache.gateway.redis.protocol.errors import Fault, unknown_subcommand, wrong_arguments
 from quorumcache.gateway.redis.protocol.globs import PATTERN_BYTES_MAX, Glob
+from quorumcache.gateway.redis.state.messaging.relay import Published
 from quorumcache.gateway.redis.state.session import PATTERNS_MAX, SUBSCRIPTIONS_MAX, Session
 
 _PUBSUB_FLAGS = "pubsub loading stale"
@@ -27,6 +30,7 @@ def _subscribe(call: Call, word: bytes, add: Callable[[Session, bytes], None]) -
     for name in names:
         add(session, name)
         told.append(Push([word, name, session.subscriptions]))
+    session.announce()
     return told
 
 
@@ -36,6 +40,7 @@ def _unsubscribe(call: Call, word: bytes, names: list[bytes], remove: Callable[[
     for name in names:
         remove(session, name)
         told.append(Push([word, name, session.subscriptions]))
+    session.announce()
     return told or Several([Push([word, None, session.subscriptions])])
 
 
@@ -79,25 +84,45 @@ async def punsubscribe(call: Call) -> object:
     return _unsubscribe(call, b"punsubscribe", names, call.session.gateway.channels.unsubscribe_pattern)
 
 
-@command(
-    "publish", 3, f"{_PUBSUB_FLAGS} fast", group="pubsub", summary="Sends a message to this gateway's subscribers."
-)
+@command("publish", 3, f"{_PUBSUB_FLAGS} fast", group="pubsub", summary="Sends a message to subscribers.")
 async def publish(call: Call) -> object:
-    _check_names([call.arguments[1]])
-    return call.session.gateway.channels.publish(call.arguments[1], call.arguments[2])
+    gateway, news = call.session.gateway, Published(*call.arguments[1:])
+    since_s = call.session.active_s if call.session.only_publishes else time.monotonic()
+    relay = gateway.notifications.relay
+    _check_names([news.channel])
+    count = gateway.channels.publish(news.channel, news.message)
+    try:
+        if others := await relay.others(since_s):
+            relay.post(news, since_s)
+            await relay.drain()
+    except QuorumCacheError as error:
+        raise Fault(f"OUTCOMEUNKNOWN subscribers at other gateways may have missed the message: {error}") from None
+    return count + sum(each.receivers(news.channel) for each in others)
+
+
+def publish_after(call: Call, after_commit: Callable[[Callable[[], object]], None]) -> int:
+    """Run a script's PUBLISH after its commit. Return the number of receivers, as far as the gateway knows them."""
+    gateway, news = call.session.gateway, Published(*call.arguments[1:])
+    relay = gateway.notifications.relay
+    _check_names([news.channel])
+    after_commit(lambda: gateway.channels.publish(news.channel, news.message))
+    after_commit(lambda: relay.post(news, time.monotonic()))
+    others = relay.directory.others.values()
+    return gateway.channels.receivers(news.channel) + sum(each.receivers(news.channel) for each in others)
 
 
 @command("pubsub", -2, _PUBSUB_FLAGS, group="pubsub", summary="Describes subscriptions: CHANNELS, NUMSUB, NUMPAT.")
-def pubsub(call: Call) -> object:
-    channels, words = call.session.gateway.channels, call.arguments[2:]
+async def pubsub(call: Call) -> object:
+    notifications, words = call.session.gateway.notifications, call.arguments[2:]
+    interests = [*await notifications.relay.others(time.monotonic()), notifications.interest()]
     subcommand = call.arguments[1].upper()
     if subcommand == b"CHANNELS" and len(words) <= 1:
         glob = Glob(words[0] if words else b"*")
-        return sorted(name for name in channels.channels if glob.fits(name))
+        return sorted({name for each in interests for name in each.channels if glob.fits(name)})
     if subcommand == b"NUMSUB":
-        return [item for name in words for item in (name, len(channels.channels.get(name, ())))]
+        return [item for name in words for item in (name, sum(each.channels.get(name, 0) for each in interests))]
     if subcommand == b"NUMPAT" and not words:
-        return len(channels.patterns)
+        return len({pattern for each in interests for pattern in each.patterns})
     if subcommand in (b"CHANNELS", b"NUMPAT"):
         raise wrong_arguments(f"pubsub|{subcommand.decode()}")
     raise unknown_subcommand("pubsub", call.arguments[1])

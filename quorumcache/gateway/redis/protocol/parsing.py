@@ -12,6 +12,8 @@ ARGUMENTS_MAX: Final = 131_072
 #: The size limit of one argument. Values have at most 1 MiB, so a longer argument would be refused anyway.
 ARGUMENT_BYTES_MAX: Final = 2 << 20
 COMMAND_BYTES_MAX: Final = 16 << 20
+#: A larger number in a header is a fault of the protocol, as in Redis. A smaller one gets an error as its reply.
+DECLARED_MAX: Final = 512 << 20
 LINE_BYTES_MAX: Final = 64 << 10
 _HEADER_BYTES_MAX: Final = 32
 #: The approximate memory for an argument beside its bytes.
@@ -26,10 +28,29 @@ class ProtocolFault(Exception):
     """Bytes that are not a valid request. The connection has to end, and its client gets the text."""
 
 
+class Oversized(list[bytes]):
+    """Stands for a request that was too large to keep. It names no command, and `reason` is its error reply."""
+
+    def __init__(self, reason: str) -> None:
+        super().__init__([b""])
+        self.reason = reason
+
+
 class Requests:
     """The requests of one connection. Call `feed` with bytes, then `next` until it returns None."""
 
-    __slots__ = ("_arguments", "_at", "_chunks", "_data", "_left", "_needed", "_size", "_waiting")
+    __slots__ = (
+        "_arguments",
+        "_at",
+        "_chunks",
+        "_data",
+        "_left",
+        "_needed",
+        "_refusal",
+        "_size",
+        "_skipping",
+        "_waiting",
+    )
 
     def __init__(self) -> None:
         self._data = b""
@@ -42,6 +63,9 @@ class Requests:
         self._arguments: list[bytes] = []
         self._left = 0
         self._size = 0
+        #: Why the incomplete request is too large, and how many bytes of its present argument remain to be dropped.
+        self._refusal = ""
+        self._skipping = 0
 
     @property
     def held_bytes(self) -> int:
@@ -75,28 +99,41 @@ class Requests:
                 count = self._number("invalid multibulk length")
                 if count is None:
                     return None
-                if count > ARGUMENTS_MAX:
+                if count > DECLARED_MAX:
                     raise ProtocolFault("Protocol error: invalid multibulk length")
                 if count <= 0:
                     continue
                 self._left = count
+                if count > ARGUMENTS_MAX:
+                    self._refusal = f"ERR a command has at most {ARGUMENTS_MAX} arguments here: split it"
             if not self._fill():
                 return None
             arguments, self._arguments, self._size = self._arguments, [], 0
+            if self._refusal:
+                arguments, self._refusal = Oversized(self._refusal), ""
             return arguments
 
     def _fill(self) -> bool:
         """Parse arguments until the request is complete. Return False if more bytes are needed."""
         arguments = self._arguments
         while self._left:
+            if self._skipping:
+                if not self._skip():
+                    return False
+                continue
             before = self._at
             if before < len(self._data) and self._data[before] != 0x24:
                 raise ProtocolFault(f"Protocol error: expected '$', got '{_shown(self._data[before])}'")
             length = self._number("invalid bulk length")
             if length is None:
                 return False
-            if not 0 <= length <= ARGUMENT_BYTES_MAX:
+            if not 0 <= length <= DECLARED_MAX:
                 raise ProtocolFault("Protocol error: invalid bulk length")
+            if length > ARGUMENT_BYTES_MAX:
+                self._refusal = f"ERR a value of {length} bytes: values have at most 1 MiB here. Split or compress it"
+            if self._refusal:
+                self._skipping = length + 2
+                continue
             start = self._at
             end = start + length
             data = self._data
@@ -111,8 +148,17 @@ class Requests:
             self._left -= 1
             self._size += length + _ARGUMENT_BYTES
             if self._size > COMMAND_BYTES_MAX:
-                raise ProtocolFault(f"Protocol error: a command of more than {COMMAND_BYTES_MAX} bytes")
+                self._refusal = f"ERR a command has at most {COMMAND_BYTES_MAX >> 20} MiB here: split it"
         return True
+
+    def _skip(self) -> bool:
+        """Drop the bytes of the present argument. Return False if more will come."""
+        dropped = min(self._skipping, len(self._data) - self._at)
+        self._at += dropped
+        self._skipping -= dropped
+        self._needed = 1
+        self._left -= not self._skipping
+        return not self._skipping
 
     def _number(self, fault: str) -> int | None:
         """Return the number in the present header, and move behind the header. Return None if bytes are missing."""

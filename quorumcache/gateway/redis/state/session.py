@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
+import time
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 from quorumcache.gateway.redis.state.memory import ReplyMemory
+from quorumcache.gateway.redis.state.messaging.tracking import Tracker
 from quorumcache.gateway.redis.state.shared import SharedState
 
 #: The limit of commands of one connection that run together. Further ones run afterwards.
@@ -16,16 +19,34 @@ SUBSCRIPTIONS_MAX: Final = 4096
 PATTERNS_MAX: Final = 256
 
 
-class Session:
-    """One client's session. `push` sends the client a message that is no reply."""
+class Link(Protocol):
+    """The connection of a session."""
 
-    def __init__(self, gateway: SharedState, number: int, address: str, push: Callable[[list[Any]], None]) -> None:
+    def push(self, message: Any) -> None:
+        """Send a message that is no reply."""
+
+    def hold(self, until: asyncio.Future[None]) -> None:
+        """Keep replies back until the future ends. Later commands run meanwhile."""
+
+    def abort(self) -> None:
+        """Close the connection at once."""
+
+
+class Session:
+    """One client's session."""
+
+    def __init__(self, gateway: SharedState, number: int, address: str, link: Link) -> None:
         self.gateway = gateway
         self.id = number
         self.address = address
-        self.push = push
-        self.began_s = gateway.loop.time()
-        self.active_s = self.began_s
+        self.link = link
+        self.push: Callable[[Any], None] = link.push
+        #: Monotonic times: of the connection's start, and of the start of its last command.
+        self.began_s = self.active_s = time.monotonic()
+        #: Whether all running commands are PUBLISH. They can then share one read of the other gateways' subscribers.
+        self.only_publishes = False
+        #: Ends the wait of a blocked command. None if no command waits.
+        self.unblock: Callable[..., None] | None = None
         self.library = ("", "")
         self.last_command = ""
         self.is_ending = False
@@ -42,6 +63,8 @@ class Session:
         """Return to the state of a new connection, but keep the authentication."""
         self.name = b""
         self.resp3 = False
+        #: "on", "off" or "skip", by CLIENT REPLY.
+        self.reply_mode = "on"
         self.database = 0
         self.leave_transaction()
 
@@ -52,6 +75,38 @@ class Session:
         self.is_aborted = False
         #: (database, key) -> the header of the key's entry when it was watched; empty if the key did not exist.
         self.watched: dict[tuple[int, bytes], bytes] = {}
+
+    def announce(self) -> None:
+        """Tell other gateways of changed subscriptions. The client gets its confirmation only afterwards."""
+        if (announced := self.gateway.notifications.relay.announce()) is not None:
+            self.link.hold(announced)
+
+    def stop_listening(self) -> None:
+        """End the subscriptions, the tracking and MONITOR."""
+        if self.subscriptions:
+            self.gateway.channels.forget(self)
+            self.announce()
+        self.gateway.notifications.tracking.end(self.id)
+        self.gateway.activity.monitors.pop(self.id, None)
+
+    def ran_in_script(self, words: list[bytes]) -> None:
+        """Show a command of a committed script to monitors."""
+        self.gateway.activity.show(self.database, "lua", words)
+
+    @property
+    def tracker(self) -> Tracker | None:
+        """The options of CLIENT TRACKING, or None if tracking is off."""
+        return self.gateway.notifications.tracking.trackers.get(self.id)
+
+    @property
+    def is_monitor(self) -> bool:
+        """Whether the client has sent MONITOR."""
+        return self.id in self.gateway.activity.monitors
+
+    @property
+    def is_observed(self) -> bool:
+        """Whether a monitor or the tracking needs to know the session's commands."""
+        return bool(self.gateway.activity.monitors or self.tracker)
 
     @property
     def calls_max(self) -> int:

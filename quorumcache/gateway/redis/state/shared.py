@@ -10,11 +10,12 @@ from quorumcache.client import Client
 from quorumcache.gateway.redis.database import databases_of
 from quorumcache.gateway.redis.lua.scripting import Scripts
 from quorumcache.gateway.redis.settings import Settings
-from quorumcache.gateway.redis.state.channels import Channels
+from quorumcache.gateway.redis.state.activity import Activity
 from quorumcache.gateway.redis.state.cursors import Cursors
 from quorumcache.gateway.redis.state.deadlines import Deadlines
 from quorumcache.gateway.redis.state.memory import RepliesMemory
-from quorumcache.gateway.redis.state.notifications import Notifications
+from quorumcache.gateway.redis.state.messaging.channels import Channels
+from quorumcache.gateway.redis.state.messaging.notifications import Notifications
 
 if TYPE_CHECKING:
     from quorumcache.gateway.redis.state.session import Session
@@ -31,6 +32,9 @@ class SharedState:
         self.channels = Channels()
         parts = [part for database in self.databases.values() for _, part in database.parts]
         self.notifications = Notifications(self.channels, parts)
+        self.activity = Activity()
+        #: CONFIG SET can change these settings.
+        self.idle_s, self.connections_max = settings.idle_s, settings.connections_max
         self.cursors = Cursors()
         self.scripts = Scripts()
         self.loop = asyncio.get_running_loop()

@@ -15,7 +15,9 @@ from quorumcache.gateway.redis.protocol.parsing import (
     ARGUMENT_BYTES_MAX,
     ARGUMENTS_MAX,
     COMMAND_BYTES_MAX,
+    DECLARED_MAX,
     LINE_BYTES_MAX,
+    Oversized,
     ProtocolFault,
     Requests,
     split_line,
@@ -67,14 +69,14 @@ def test_any_bytes_give_the_same_requests_or_the_same_fault_however_they_are_cut
 @pytest.mark.parametrize(
     "data",
     [
-        b"*%d\r\n" % (ARGUMENTS_MAX + 1),
+        b"*%d\r\n" % (DECLARED_MAX + 1),
         b"*1000000000000\r\n",
         b"*x\r\n",
         b"*1" + b"0" * 40,
         b"*1\r\n:1\r\n",
         b"*1\r\n*1\r\n",
         b"*1\r\n$-1\r\n",
-        b"*1\r\n$%d\r\n" % (ARGUMENT_BYTES_MAX + 1),
+        b"*1\r\n$%d\r\n" % (DECLARED_MAX + 1),
         b"*1\r\n$1_0\r\n",
         b"*1\r\n$3\r\nabcde",
         b"a" * (LINE_BYTES_MAX + 1),
@@ -95,19 +97,16 @@ def test_a_header_of_a_few_bytes_takes_no_memory() -> None:
     assert requests.held_bytes < 1000
 
 
-def test_a_command_has_a_bound_on_all_its_bytes() -> None:
-    requests = Requests()
-    argument = b"$%d\r\n%b\r\n" % (1 << 20, bytes(1 << 20))
-    requests.feed(b"*20\r\n")
-
-    def go_on() -> None:
-        for _ in range(20):
-            requests.feed(argument)
-            assert requests.next() is None
-            assert requests.held_bytes < COMMAND_BYTES_MAX + (4 << 20)
-
-    with pytest.raises(ProtocolFault, match="more than"):
-        go_on()
+@pytest.mark.parametrize(("count", "size"), [(1, 30 << 20), (30, 1 << 20), (ARGUMENTS_MAX + 1, 0)])
+def test_an_oversized_request_is_dropped_and_the_next_one_is_parsed(count: int, size: int) -> None:
+    data = b"*%d\r\n" % count + b"$%d\r\n%b\r\n" % (size, bytes(size)) * count + b"PING\r\n"
+    requests, found = Requests(), []
+    for at in range(0, len(data), 99_991):
+        requests.feed(data[at : at + 99_991])
+        found += iter(requests.next, None)
+        assert requests.held_bytes < COMMAND_BYTES_MAX + ARGUMENT_BYTES_MAX
+    assert type(found[0]) is Oversized
+    assert found[1:] == [[b"PING"]]
 
 
 def test_lines_are_split_as_people_type_them() -> None:

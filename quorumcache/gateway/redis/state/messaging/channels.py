@@ -1,4 +1,4 @@
-"""Passes published messages to subscribers. Both have to be clients of the same gateway."""
+"""Passes published messages to the subscribers at this gateway."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ class Subscriber(Protocol):
 
     channels: set[bytes]
     patterns: set[bytes]
-    push: Callable[[list[Any]], None]
+    push: Callable[[Any], None]
 
 
 class Channels:
@@ -53,6 +53,11 @@ class Channels:
             found[1].discard(session)
             if not found[1]:
                 del self.patterns[pattern]
+
+    def receivers(self, channel: bytes) -> int:
+        """Return how many subscribers a message on the channel would reach."""
+        matching = (len(sessions) for glob, sessions in self.patterns.values() if glob.fits(channel))
+        return len(self.channels.get(channel, ())) + sum(matching)
 
     def publish(self, channel: bytes, message: bytes) -> int:
         """Send a message to all subscribers of the channel, and return how many there are."""

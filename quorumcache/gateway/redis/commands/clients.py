@@ -1,0 +1,173 @@
+"""CLIENT describes, configures and closes the connections of one gateway."""
+
+from __future__ import annotations
+
+import time
+from typing import Any, Final
+
+from quorumcache.gateway.redis.commands import tracking
+from quorumcache.gateway.redis.execution.table import Call, command
+from quorumcache.gateway.redis.protocol.encoding import OK
+from quorumcache.gateway.redis.protocol.errors import SYNTAX, Fault, shown, unknown_subcommand, wrong_arguments
+from quorumcache.gateway.redis.protocol.numbers import integer
+from quorumcache.gateway.redis.protocol.parsing import ARGUMENTS_MAX
+from quorumcache.gateway.redis.state.session import Session
+
+#: Subcommand -> the least and the most arguments.
+_SUBCOMMANDS: Final = {
+    **dict.fromkeys(("ID", "GETNAME", "INFO", "GETREDIR", "TRACKINGINFO", "HELP"), (0, 0)),
+    **dict.fromkeys(("SETNAME", "NO-EVICT", "NO-TOUCH", "REPLY", "CACHING"), (1, 1)),
+    "SETINFO": (2, 2),
+    "KILL": (1, 32),
+    "LIST": (0, ARGUMENTS_MAX),
+    "TRACKING": (1, ARGUMENTS_MAX),
+}
+
+
+def set_name(session: Session, name: bytes) -> None:
+    """Name a connection. Raises Fault."""
+    if not all(33 <= byte <= 126 for byte in name):
+        raise Fault("ERR Client names cannot contain spaces, newlines or special characters.")
+    session.name = name[:256]
+
+
+def _fields(session: Session) -> dict[str, Any]:
+    now_s = time.monotonic()
+    flags = {
+        "O": session.is_monitor,
+        "P": session.subscriptions,
+        "x": session.queue is not None,
+        "b": session.unblock,
+        "t": session.tracker,
+    }
+    return {
+        "id": session.id,
+        "addr": session.address,
+        "laddr": f"{session.gateway.settings.host}:{session.gateway.port}",
+        "name": session.name.decode(),
+        "age": int(now_s - session.began_s),
+        "idle": int(now_s - session.active_s),
+        "flags": "".join(letter for letter, is_set in flags.items() if is_set) or "N",
+        "db": session.database,
+        "sub": len(session.channels),
+        "psub": len(session.patterns),
+        "multi": len(session.queue) if session.queue is not None else -1,
+        "cmd": session.last_command or "NULL",
+        "user": "default",
+        "resp": 3 if session.resp3 else 2,
+        "lib-name": session.library[0],
+        "lib-ver": session.library[1],
+    }
+
+
+def _line(session: Session) -> str:
+    return " ".join(f"{name}={value}" for name, value in _fields(session).items())
+
+
+@command("client", -2, "loading stale", group="connection", summary="Describes, configures and closes connections.")
+async def client(call: Call) -> object:
+    session = call.session
+    subcommand, words = call.arguments[1].upper().decode("ascii", "replace"), call.arguments[2:]
+    least, most = _SUBCOMMANDS.get(subcommand, (0, ARGUMENTS_MAX))
+    if not least <= len(words) <= most:
+        raise wrong_arguments(f"client|{subcommand}")
+    match subcommand:
+        case "ID":
+            return session.id
+        case "GETNAME":
+            return session.name or None
+        case "SETNAME":
+            set_name(session, words[0])
+            return OK
+        case "SETINFO":
+            return _set_info(session, words[0], words[1])
+        case "INFO":
+            return f"{_line(session)}\n".encode()
+        case "LIST":
+            lines = [_line(each) for each in _listed(session, words)]
+            return "".join(f"{line}\n" for line in lines).encode()
+        case "NO-EVICT" | "NO-TOUCH":
+            if words[0].upper() not in (b"ON", b"OFF"):
+                raise Fault(SYNTAX)
+            return OK
+        case "KILL":
+            return _kill(session, words)
+        case "REPLY":
+            mode = shown(words[0]).lower()
+            if mode not in ("on", "off", "skip"):
+                raise Fault(SYNTAX)
+            if (session.reply_mode, mode) != ("off", "skip"):
+                session.reply_mode = mode
+            return OK
+        case "TRACKING":
+            return await tracking.switch(session, words)
+        case "CACHING":
+            return tracking.caching(session, words[0])
+        case "TRACKINGINFO":
+            return tracking.describe(session)
+        case "GETREDIR":
+            return tracking.describe(session)[b"redirect"]
+        case "HELP":
+            return [f"CLIENT {name}" for name in sorted(_SUBCOMMANDS)]
+    raise unknown_subcommand("client", call.arguments[1])
+
+
+def _set_info(session: Session, name: bytes, value: bytes) -> object:
+    attribute = name.lower()
+    if attribute not in (b"lib-name", b"lib-ver"):
+        raise Fault(f"ERR Unrecognized option '{shown(name)}'")
+    if len(value) > 256 or not all(33 <= byte <= 126 for byte in value):
+        raise Fault(f"ERR {shown(attribute)} cannot contain spaces, newlines or special characters.")
+    library, version = session.library
+    session.library = (value.decode(), version) if attribute == b"lib-name" else (library, value.decode())
+    return OK
+
+
+def _listed(session: Session, words: list[bytes]) -> list[Session]:
+    sessions = session.gateway.sessions
+    if len(words) > 1 and words[0].upper() == b"ID":
+        return [sessions[number] for number in dict.fromkeys(map(integer, words[1:])) if number in sessions]
+    if words and (len(words) != 2 or words[0].upper() != b"TYPE"):
+        raise Fault(SYNTAX)
+    return [each for each in sessions.values() if not words or _matches(each, "TYPE", words[1])]
+
+
+def _kill(session: Session, words: list[bytes]) -> object:
+    if len(words) == 1:
+        if not _kill(session, [b"ADDR", words[0], b"SKIPME", b"no"]):
+            raise Fault("ERR No such client")
+        return OK
+    filters = {shown(name).upper(): value for name, value in zip(words[::2], words[1::2], strict=False)}
+    skips = filters.pop("SKIPME", b"yes").lower()
+    if len(words) % 2 or skips not in (b"yes", b"no"):
+        raise Fault(SYNTAX)
+    found = set(session.gateway.sessions.values())
+    for name, value in filters.items():
+        found &= {each for each in session.gateway.sessions.values() if _matches(each, name, value)}
+    if skips == b"yes":
+        found.discard(session)
+    for each in found:
+        each.is_ending = True
+        if each is not session:
+            each.link.abort()
+    return len(found)
+
+
+def _matches(session: Session, name: str, value: bytes) -> bool:
+    """Return whether a session passes one filter of CLIENT KILL or LIST. Raises Fault for an invalid filter."""
+    match name:
+        case "ID":
+            return session.id == integer(value)
+        case "ADDR" | "LADDR":
+            return bool(_fields(session)[name.lower()] == shown(value))
+        case "MAXAGE":
+            return time.monotonic() - session.began_s >= integer(value)
+        case "USER":
+            if value != b"default":
+                raise Fault(f"ERR No such user '{shown(value)}'")
+            return True
+        case "TYPE":
+            if value.lower() not in (b"normal", b"pubsub", b"master", b"replica", b"slave"):
+                raise Fault(f"ERR Unknown client type '{shown(value)}'")
+            return value.lower() == (b"pubsub" if session.subscriptions else b"normal")
+    raise Fault(SYNTAX)

@@ -1,0 +1,108 @@
+"""Cuts a connection's requests into batches that run together, and reports each batch to those who observe it."""
+
+from __future__ import annotations
+
+import time
+from typing import Final
+
+from quorumcache.gateway.redis.execution.table import Command, find
+from quorumcache.gateway.redis.protocol.parsing import Oversized, ProtocolFault, Requests
+from quorumcache.gateway.redis.state.session import CALLS_MAX, Session
+
+#: These commands change how later ones are reported, so each is a batch of its own.
+_SEPARATE: Final = frozenset(("client", "select", "reset", "monitor", "slowlog", "config", "auth", "hello"))
+
+
+class Batches:
+    """The batches of `session`. Call `take`, run the requests, and call `finish`."""
+
+    def __init__(self, session: Session, requests: Requests) -> None:
+        self._session = session
+        self._requests = requests
+        #: The request or fault that did not fit into the last batch.
+        self._ahead: list[bytes] | None = None
+        self._fault: ProtocolFault | None = None
+        #: The known commands of the running batch.
+        self._commands: list[tuple[Command, list[bytes]]] = []
+        self._tracked: list[bytes] = []
+        self._is_skipped = False
+        #: Whether the running batch is a command that may wait for other clients.
+        self.may_block = False
+
+    def take(self) -> list[list[bytes]]:
+        """Return the next batch, which is empty if more bytes are needed. Raises ProtocolFault."""
+        if self._fault is not None:
+            raise self._fault
+        session = self._session
+        tracker = session.tracker
+        room = 1 if session.reply_mode == "skip" or (tracker and tracker.has_exception) else session.calls_max
+        batch: list[list[bytes]] = []
+        publishes = 0
+        while room > 0 and (request := self._next(bool(batch))) is not None:
+            command = find(request[0])
+            may_block = command is not None and "blocking" in command.flags
+            if may_block or (command.name in _SEPARATE if command else type(request) is Oversized):
+                if batch:
+                    self._ahead = request
+                    break
+                room = 0
+            batch.append(request)
+            self.may_block = may_block
+            if command is not None:
+                self._commands.append((command, request))
+                publishes += command.name == "publish"
+                if publishes == len(batch) < CALLS_MAX and room > 1:
+                    continue  # The room limits the size of replies, and these are tiny.
+            room -= 1 + len(request) // 8  # A command with many keys may produce as much as several commands.
+        if batch:
+            session.active_s, session.only_publishes = time.monotonic(), publishes == len(batch)
+            self._is_skipped = session.reply_mode == "skip"
+            if self._is_skipped:
+                session.reply_mode = "on"
+            if session.is_observed and session.is_authenticated:
+                self._report()
+        return batch
+
+    def finish(self) -> bool:
+        """Note that the batch has run. Return whether the client wants the replies."""
+        session, gateway = self._session, self._session.gateway
+        commands, self._commands = self._commands, []
+        took_s = 0.0 if self.may_block else time.monotonic() - session.active_s
+        if commands and 0 <= gateway.activity.slower_than_us <= took_s * 1e6 and session.is_authenticated:
+            gateway.activity.log_slow(commands[-1][1], int(took_s * 1e6), session.address, session.name)
+        if (tracker := session.tracker) is not None:
+            # An invalidation during the batch has removed the keys, but the replies may have later values.
+            gateway.notifications.tracking.remember(session.id, self._tracked)
+            if session.queue is None and not (commands and commands[0][0].name == "client"):
+                tracker.has_exception = False
+        self.may_block, self._tracked = False, []
+        return session.reply_mode == "on" and not self._is_skipped
+
+    def _next(self, has_earlier: bool) -> list[bytes] | None:
+        request, self._ahead = self._ahead, None
+        try:
+            return request or self._requests.next()
+        except ProtocolFault as fault:
+            self._fault = fault
+            if not has_earlier:
+                raise
+            return None  # Answer the valid requests before it first.
+
+    def _report(self) -> None:
+        session, gateway = self._session, self._session.gateway
+        is_tracking = session.tracker is not None and session.tracker.wants_reads
+        for command, words in self._commands:
+            if "admin" not in command.flags:
+                gateway.activity.show(session.database, session.address, words)
+            if is_tracking:
+                for each in (session.queue or ()) if command.name == "exec" else (words,):
+                    self._tracked += _keys_read(each)
+        gateway.notifications.tracking.remember(session.id, self._tracked)
+
+
+def _keys_read(words: list[bytes]) -> list[bytes]:
+    """Return the keys whose values a client may cache after this request. A script counts as reading its KEYS."""
+    command = find(words[0])
+    if command is None or command.check(words) or not ("readonly" in command.flags or command.group == "scripting"):
+        return []
+    return command.keys_of(words)

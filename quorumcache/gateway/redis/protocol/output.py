@@ -1,0 +1,85 @@
+"""Writes replies and messages to one client, and tells slow clients from those that read a large reply."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from typing import Final
+
+from quorumcache.net.slow_clients import GRACE_S, SlowPeers
+
+_HIGH_BYTES: Final = 1 << 20
+#: Whenever a client has read this much, its time to read starts again.
+_PROGRESS_BYTES: Final = 256 << 10
+
+
+class Output:
+    """The sending side of `transport`. `slow` counts it while its client is behind."""
+
+    def __init__(self, transport: asyncio.Transport, slow: SlowPeers[asyncio.Transport]) -> None:
+        transport.set_write_buffer_limits(high=_HIGH_BYTES)
+        self._transport = transport
+        self._slow = slow
+        #: Ends when the client has caught up. None if the client is not behind.
+        self.drained: asyncio.Future[None] | None = None
+        self._counted_bytes = 0
+        self._timer: asyncio.TimerHandle | None = None
+        #: Data that waits for a future.
+        self._held: deque[tuple[asyncio.Future[None], list[bytes]]] = deque()
+        self._held_bytes = 0
+
+    def write(self, data: bytes) -> None:
+        """Send `data` after all earlier data."""
+        if self._held:
+            self._held[-1][1].append(data)
+            self._held_bytes += len(data)
+            if self._held_bytes > _HIGH_BYTES:
+                self._release(everything=True)
+        else:
+            self._send(data)
+
+    def hold(self, until: asyncio.Future[None]) -> None:
+        """Keep later data back until the future ends, or until there is much of it."""
+        if not self._held or self._held[-1][0] is not until:
+            self._held.append((until, []))
+            until.add_done_callback(lambda _: self._release(everything=False))
+
+    def close(self) -> None:
+        """Close the connection after all data is sent."""
+        self._release(everything=True)
+        self._transport.close()
+
+    def pause(self) -> None:
+        """Note that the client is behind."""
+        self.drained = asyncio.get_running_loop().create_future()
+        self._check_progress()
+
+    def resume(self) -> None:
+        """Note that the client has caught up, or has left."""
+        self._slow.remove(self._transport)
+        if self._timer is not None:
+            self._timer.cancel()
+        drained, self.drained, self._timer = self.drained, None, None
+        if drained is not None and not drained.done():
+            drained.set_result(None)
+
+    def _send(self, data: bytes) -> None:
+        if self.drained is not None:
+            self._counted_bytes += len(data)
+            self._slow.add(self._transport, len(data))
+        if not self._transport.is_closing():
+            self._transport.write(data)
+
+    def _release(self, *, everything: bool) -> None:
+        while self._held and (everything or self._held[0][0].done()):
+            data = b"".join(self._held.popleft()[1])
+            self._held_bytes -= len(data)
+            self._send(data)
+
+    def _check_progress(self) -> None:
+        unread_bytes = self._transport.get_write_buffer_size()
+        if self._timer is None or unread_bytes <= self._counted_bytes - _PROGRESS_BYTES:
+            self._counted_bytes = unread_bytes
+            self._slow.remove(self._transport)
+            self._slow.add(self._transport, unread_bytes)
+        self._timer = asyncio.get_running_loop().call_later(GRACE_S / 4, self._check_progress)

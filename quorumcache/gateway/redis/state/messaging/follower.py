@@ -1,0 +1,198 @@
+"""Follows one namespace: finds the changes by all clients of the cluster, and the keys that expire."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable
+from itertools import islice
+from typing import Final, NamedTuple, cast
+
+from quorumcache.client import Change, Client, Gap
+from quorumcache.client.runtime.outcomes import error_of
+from quorumcache.core.client.outcome import Failed, Found
+from quorumcache.core.model import header_expires_at, header_time
+from quorumcache.errors import QuorumCacheError
+from quorumcache.gateway.redis.database import STRING, Database
+from quorumcache.gateway.redis.state.messaging.background import Background, wait_for
+from quorumcache.gateway.redis.state.messaging.expiries import EXPIRIES_MAX, Expiries
+
+_FOLLOW_INTERVAL_S: Final = 0.02
+_TICK_S: Final = 0.05
+#: A key counts as expired this much later, so that the report of a last deletion can arrive first.
+_LATE_US: Final = 100_000
+_READ_TOGETHER: Final = 64
+_UNREAD_MAX: Final = 1 << 16
+#: Type -> the events for a field or member that is written, and for one that is removed.
+_FIELD_EVENTS: Final = {"hash": (b"hset", b"hdel"), "set": (b"sadd", b"srem")}
+
+
+class Observed(NamedTuple):
+    """A change of a key in the namespace for `kind`. `found` is the entry that a read showed afterwards."""
+
+    database: Database
+    key: bytes
+    kind: str
+    #: Empty if Redis has no name for the change.
+    event: bytes
+    found: Found | None
+
+
+class Follower:
+    """Follows the namespace of `client`, in which `databases` keep their keys of `kind`.
+
+    `report` gets each change. `gap` gets a reason if changes may be missing.
+    """
+
+    def __init__(
+        self,
+        client: Client,
+        kind: str,
+        databases: list[Database],
+        report: Callable[[Observed], None],
+        gap: Callable[[str], None],
+    ) -> None:
+        self._client = client
+        self._kind = kind
+        self._databases = databases
+        self._report = report
+        self._gap = gap
+        self.watch = client.watch(b"", interval=_FOLLOW_INTERVAL_S)
+        #: Set when the expiry times of all older keys are known.
+        self.scanned = asyncio.Event()
+        #: Whether somebody relies on the follower already, and has to hear of keys that expired during a scan.
+        self.is_relied_on = False
+        self._needs_scan = asyncio.Event()
+        self._expiries = Expiries()
+        #: Stored key -> its last change, until a read shows that change. A client that reads earlier may get, and
+        #: cache, the old value.
+        self._unread: dict[bytes, Change] = {}
+        self._has_unread = asyncio.Event()
+
+    def run_in(self, background: Background) -> None:
+        """Start the tasks. The caller opens and closes `watch`."""
+        self._needs_scan.set()
+        for verb, step in (
+            ("watch", self._listen),
+            ("read", self._confirm),
+            ("list", self._scan),
+            ("time", self._expire),
+        ):
+            background.repeat(f"{verb} the keys of {self._client.namespace_name!r} for its subscribers", step)
+
+    async def _listen(self) -> None:
+        try:
+            change = await anext(self.watch)
+        except QuorumCacheError as error:
+            self._gap(str(error))
+            raise
+        if isinstance(change, Gap) or len(self._unread) >= _UNREAD_MAX:
+            self._unread.clear()
+            self._needs_scan.set()
+            self._gap(change.reason if isinstance(change, Gap) else "keys change faster than the gateway can follow")
+            return
+        stored = cast(bytes, change.key)
+        if change.field is not None:
+            self._tell(stored, _FIELD_EVENTS[self._kind][change.deleted])
+        elif self._names(stored):
+            if 0 < self._expiries.times_us.get(stored, 0) <= (change.time_us or 0):
+                self._tell(stored, b"expired")
+            self._expiries.set(stored, 0 if _is_removal(change) else change.expires_at_us)
+            self._unread[stored] = change
+            self._has_unread.set()
+
+    async def _confirm(self) -> None:
+        """Report the changes that reads show."""
+        while not self._unread:
+            self._has_unread.clear()
+            await self._has_unread.wait()
+        changes = dict(islice(self._unread.items(), _READ_TOGETHER))
+        is_stuck = True
+        for stored, found in (await self._read(changes)).items():
+            change = changes[stored]
+            latest = self._unread.pop(stored, change)
+            is_shown = self._is_shown(change, found)
+            if latest is not change or not is_shown:
+                self._unread[stored] = latest
+            if is_shown:
+                is_stuck = False
+                is_deleted = _is_removal(change) and found is None
+                self._tell(stored, b"del" if is_deleted else b"set" if self._kind == STRING else b"", found)
+        if is_stuck:
+            self._has_unread.clear()
+            await wait_for(self._has_unread, _TICK_S)
+
+    def _is_shown(self, change: Change, found: Found | None) -> bool:
+        now_us = self._client.time_us
+        if change.time_us is None or now_us > change.time_us + self._client.configuration.op_time_us:
+            return True
+        if found is None:
+            return change.deleted or 0 < change.expires_at_us <= now_us
+        return header_time(found.header) >= change.time_us
+
+    async def _scan(self) -> None:
+        """Learn the expiry times that the watch has not reported."""
+        await self._needs_scan.wait()
+        cursor = None
+        while True:
+            page = await self._client.scan(b"", 4 * _READ_TOGETHER, cursor)
+            keys = [key for key in cast(list[bytes], page.keys) if self._names(key)]
+            for at in range(0, len(keys), _READ_TOGETHER):
+                for stored, found in (await self._read(keys[at : at + _READ_TOGETHER])).items():
+                    if found is not None and stored not in self._expiries.times_us:
+                        self._expiries.set(stored, header_expires_at(found.header))
+            if (cursor := page.cursor) is None:
+                break
+        self._needs_scan.clear()
+        self.scanned.set()
+        if self.is_relied_on:
+            self._gap("keys may have expired while the gateway read their expiry times")
+
+    async def _expire(self) -> None:
+        """Report the keys whose time has come, if a read confirms that they are gone."""
+        expiries, now_us = self._expiries, self._client.time_us
+        due = expiries.take_due(now_us - _LATE_US, _READ_TOGETHER)
+        if not due:
+            if expiries.dropped_us:
+                self._gap(f"more than {EXPIRIES_MAX} keys have an expiry time")
+                expiries.dropped_us = 0 if expiries.dropped_us < now_us else expiries.dropped_us
+            await asyncio.sleep(1.0 if expiries.dropped_us else _TICK_S)
+            return
+        read: dict[bytes, Found | None] = {}
+        try:
+            read = await self._read(due)
+        finally:
+            for stored, at_us in due.items():
+                if expiries.times_us.get(stored) != at_us:
+                    continue  # The watch has reported a later change.
+                if stored not in read:
+                    expiries.set(stored, at_us)
+                elif (found := read[stored]) is not None:
+                    expiries.set(stored, header_expires_at(found.header))
+                else:
+                    expiries.set(stored, 0)
+                    self._tell(stored, b"expired")
+
+    async def _read(self, keys: Iterable[bytes]) -> dict[bytes, Found | None]:
+        slots = {}
+        for stored in keys:
+            database, key = self._names(stored)[0]
+            slots[stored] = database.string_slot(key) if self._kind == STRING else database.probe_slot(self._kind, key)
+        read = {}
+        for stored, outcome in zip(slots, await self._client._operations.read_many([*slots.values()]), strict=True):
+            if type(outcome) is Failed:
+                raise error_of(outcome)
+            read[stored] = outcome if type(outcome) is Found else None
+        return read
+
+    def _names(self, stored: bytes) -> list[tuple[Database, bytes]]:
+        """Return the databases that show a stored key, each with its name for the key."""
+        return [(each, key) for each in self._databases if (key := each.key_of(stored)) and each.holds(key)]
+
+    def _tell(self, stored: bytes, event: bytes, found: Found | None = None) -> None:
+        for database, key in self._names(stored):
+            self._report(Observed(database, key, self._kind, event, found))
+
+
+def _is_removal(change: Change) -> bool:
+    """Return whether a change is a deletion, or the expired value that a transaction writes in its place."""
+    return change.deleted or change.expires_at_us == 1

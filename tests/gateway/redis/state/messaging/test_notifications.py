@@ -1,0 +1,121 @@
+"""Messages, keyspace events and invalidations reach the clients of all gateways (docs/redis-messages.md)."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from typing import Any
+
+import pytest
+import pytest_asyncio
+from redis.asyncio import Connection, Redis
+
+from quorumcache.client import Client
+from tests.gateway.redis.conftest import WITH_EXACT, Raw, refused, serving, words
+
+pytestmark = pytest.mark.asyncio(loop_scope="module")
+SPACES = WITH_EXACT
+
+
+@pytest_asyncio.fixture(loop_scope="module")
+async def far(client: Client) -> AsyncIterator[Any]:
+    """A client of a second gateway."""
+    async with serving(client) as other, Redis(port=other.port) as r:
+        yield r
+
+
+@pytest_asyncio.fixture(loop_scope="module")
+async def near(client: Client) -> AsyncIterator[Any]:
+    async with serving(client) as own, Redis(port=own.port) as r:
+        yield r
+
+
+@pytest_asyncio.fixture(loop_scope="module")
+async def listener(near: Any) -> AsyncIterator[Connection]:
+    """A connection to the gateway of `near`."""
+    connection = Connection(port=near.get_connection_kwargs()["port"], protocol=2, socket_timeout=30)
+    yield connection
+    await connection.disconnect()
+
+
+async def ask(connection: Connection, *command: Any) -> Any:
+    await connection.send_command(*command)
+    return await connection.read_response()
+
+
+async def heard(connection: Connection, count: int = 1) -> list[Any]:
+    return [(await connection.read_response())[-1] for _ in range(count)]
+
+
+def invalidation(key: bytes) -> bytes:
+    return b">2\r\n$10\r\ninvalidate\r\n" + words(key)
+
+
+async def tracking(raw: Any, options: bytes = b"") -> Raw:
+    connection: Raw = await raw()
+    connection.writer.write(b"HELLO 3\r\nCLIENT TRACKING ON %b\r\n" % options)
+    await connection.reader.readuntil(b"+OK\r\n")
+    return connection
+
+
+async def test_messages_cross_gateways_whole_and_in_order(listener: Connection, far: Any) -> None:
+    assert await far.publish("news", "too early") == 0
+    await ask(listener, "SUBSCRIBE", "news")
+    messages = [b"", bytes(300_000), *(b"%d" % number for number in range(20))]
+    assert [await far.publish("news", message) for message in messages] == [1] * len(messages)
+    assert await heard(listener, len(messages)) == messages
+    assert await far.pubsub_numsub("news") == [(b"news", 1)]
+    assert await far.keys("\0*") == []
+    await ask(listener, "UNSUBSCRIBE")
+    assert await far.publish("news", "too late") == 0
+
+
+async def test_too_many_channels_for_the_directory_still_get_messages(listener: Connection, far: Any) -> None:
+    names = [b"%01000d" % number for number in range(20)]
+    await listener.send_command("SUBSCRIBE", *names)
+    await heard(listener, len(names))
+    await far.publish(names[7], "hello")
+    assert await heard(listener) == [b"hello"]
+
+
+async def test_older_keys_expire_and_deleted_keys_do_not(listener: Connection, near: Any, far: Any) -> None:
+    await far.set("older", "v", px=2500)
+    await near.config_set("notify-keyspace-events", "Ex")
+    await ask(listener, "SUBSCRIBE", "__keyevent@0__:expired", "__keyevent@0__:del")
+    expected = {b"brief", b"older"} if await far.exists("older") else {b"brief"}
+    await far.set("deleted", "v", px=2000)
+    was_deleted = await far.delete("deleted")
+    await far.set("brief", "v", px=500)
+    found: set[bytes] = set()
+    while not expected <= found:
+        found.update(await heard(listener))
+    assert not (was_deleted and b"deleted" in found)
+
+
+async def test_a_tracked_key_is_invalidated_by_any_writer(raw: Any, far: Any, client: Client) -> None:
+    connection = await tracking(raw)
+    await connection.ask(b"GET cached\r\n", b"_\r\n")
+    await far.set("not read", "1")
+    await far.set("cached", "1")
+    await connection.ask(b"", invalidation(b"cached"))
+    await connection.ask(b"GET cached\r\n", b"$1\r\n1\r\n")
+    await client.namespace("exact").delete("cached")
+    await connection.ask(b"", invalidation(b"cached"))
+
+
+async def test_optin_tracks_only_the_command_after_caching_yes(raw: Any, far: Any) -> None:
+    connection = await tracking(raw, b"OPTIN")
+    await connection.ask(b"CLIENT CACHING YES\r\nGET chosen\r\nGET other\r\n", b"+OK\r\n_\r\n_\r\n")
+    await far.set("other", "1")
+    await far.set("chosen", "1")
+    await connection.ask(b"", invalidation(b"chosen"))
+
+
+async def test_a_broadcast_is_redirected_and_includes_expiry(listener: Connection, near: Any, far: Any) -> None:
+    number = await ask(listener, "CLIENT", "ID")
+    await ask(listener, "SUBSCRIBE", "__redis__:invalidate")
+    with refused("requires BCAST"):
+        await near.execute_command("CLIENT", "TRACKING", "ON", "PREFIX", "user:")
+    await near.client_tracking_on(number, ["user:"], bcast=True)
+    await far.set("post:1", "v")
+    await far.set("user:1", "v", px=500)
+    assert await heard(listener, 2) == [[b"user:1"]] * 2
