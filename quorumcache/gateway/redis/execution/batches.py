@@ -68,6 +68,8 @@ class Batches:
         session, gateway = self._session, self._session.gateway
         commands, self._commands = self._commands, []
         took_s = 0.0 if self.may_block else time.monotonic() - session.active_s
+        for command, _ in commands:
+            gateway.timings.add(command.name, took_s)
         if commands and 0 <= gateway.activity.slower_than_us <= took_s * 1e6 and session.is_authenticated:
             gateway.activity.log_slow(commands[-1][1], int(took_s * 1e6), session.address, session.name)
         if (tracker := session.tracker) is not None:

@@ -16,6 +16,7 @@ from quorumcache.gateway.redis.state.deadlines import Deadlines
 from quorumcache.gateway.redis.state.memory import RepliesMemory
 from quorumcache.gateway.redis.state.messaging.channels import Channels
 from quorumcache.gateway.redis.state.messaging.notifications import Notifications
+from quorumcache.telemetry.timings import Timings
 
 if TYPE_CHECKING:
     from quorumcache.gateway.redis.state.session import Session
@@ -33,6 +34,7 @@ class SharedState:
         parts = [part for database in self.databases.values() for _, part in database.parts]
         self.notifications = Notifications(self.channels, parts)
         self.activity = Activity()
+        self.timings = Timings()
         #: CONFIG SET can change these settings.
         self.idle_s, self.connections_max = settings.idle_s, settings.connections_max
         self.cursors = Cursors()
