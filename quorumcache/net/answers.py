@@ -21,6 +21,9 @@ from quorumcache.wire import handshake as h
 SEND_S_MAX: Final = 30.0
 #: The target size of a frame of replies. Other sessions have their turn between two frames.
 REPLIES_BYTES_GOAL: Final = 256 << 10
+#: To save time, only one in `_QUICK_WEIGHT` of the answers that are this quick goes into the histograms.
+_QUICK_NS: Final = 1_000_000
+_QUICK_WEIGHT: Final = 11
 
 
 class Responder(Protocol):
@@ -164,12 +167,19 @@ class Answers:
         # follows with the next replies.
         if stored is not True and (parts or stored is False):
             parts = await self._when_stored(stored, parts)
-        took_s = (time.perf_counter_ns() - self._began_ns) / 1e9
-        for request in self._handled:
-            self._timings.add(type(request).__name__, took_s)
+        self._count_durations()
         if parts:
             await self._send(self._channel.sealer.seal(codec.join(parts)))
         return stored is not False
+
+    def _count_durations(self) -> None:
+        took_ns, weight = time.perf_counter_ns() - self._began_ns, 1
+        if took_ns < _QUICK_NS:
+            if took_ns % _QUICK_WEIGHT:  # The remainder serves as a random number.
+                return
+            weight = _QUICK_WEIGHT
+        for request in self._handled:
+            self._timings.add(type(request).__name__, took_ns / 1e9, weight)
 
     def _completed(self, parts: list[bytes], late: list[tuple[int, Request]]) -> list[bytes]:
         """Load all missing values at once, and return the replies with the completed ones in their places."""

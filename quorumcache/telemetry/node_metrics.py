@@ -71,6 +71,7 @@ def node_metrics(status: dict[str, Any], timings: Timings) -> Metrics:
     by_label("node_peer_lies_total", "Lies of the peer that the node caught.", "peer", lies)
     by_label("node_peer_differing_shards", "Shards that differed at the last comparison.", "peer", status["differing"])
     by_label("node_convicted", "1 for each convicted writer or node whose key is still in use.", "name", convicted)
+    by_label("node_requests_total", "Requests that the node handled.", "operation", status["requests"])
     by_label("node_refusals_total", "Refused writes.", "reason", status["refused"])
     metrics.durations("node_request_duration_seconds", "Time to handle a request and store its effect.", timings)
     number("node_client_sessions", "Open sessions of clients.", sessions["clients"])

@@ -1,9 +1,14 @@
 """A client's operations are counted once, whatever their outcome."""
 
+from concurrent.futures import Future
+
 import pytest
 from prometheus_client import CollectorRegistry, generate_latest
 
 from quorumcache import PrometheusCollector, SyncClient, Unavailable
+from quorumcache.client.runtime import statistics
+from quorumcache.core.client.outcome import Missed
+from quorumcache.core.model import slot_of
 from quorumcache.testing import LocalCluster
 from tests.support.monitoring import series_of
 
@@ -14,7 +19,8 @@ def scraped(collector: PrometheusCollector) -> dict[str, float]:
     return series_of(generate_latest(registry).decode())
 
 
-async def test_outcomes_and_durations_count_each_key() -> None:
+async def test_outcomes_and_durations_count_each_key(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(statistics, "SAMPLE_US_MIN", 0)
     async with LocalCluster(tls=False, grace=2) as cluster:
         client = await cluster.client()
         await client.set_many({f"k{i}": b"v" for i in range(20)})
@@ -29,6 +35,17 @@ async def test_outcomes_and_durations_count_each_key() -> None:
     assert [series[f"client_operation_duration_seconds_count {name}"] for name in ("write", "read")] == [21, 30]
     assert series["client_quorum_margin"] == -1
     assert not client._engine.statistics._timed
+
+
+def test_a_sample_stands_for_the_batches_that_were_skipped() -> None:
+    now_us, token = 0, Future()
+    counted = statistics.Statistics(lambda: now_us)
+    while now_us <= 2 * statistics.SAMPLE_US_MIN:
+        counted.sending("read", 3, lambda _: (slot_of(b"users", b"k"), [token]))
+        now_us += 1000
+        counted.ended([(token, Missed(3))])
+    assert counted.namespaces == {"users": 123}
+    assert counted.timings.histograms["read"].sum_s == pytest.approx(0.123)
 
 
 def test_a_client_before_its_first_call_reports_no_lost_quorum() -> None:

@@ -1,18 +1,22 @@
 """Counts a client's operations, for its metrics and the dashboard.
 
-Every outcome is counted. A clock reading for every operation would cost too much, so one random operation stands for
-its whole batch in the durations and the namespaces.
+Every outcome is counted. Timing every operation would cost too much. So in the durations and the namespaces, one random
+operation of a batch stands for all that were sent since the previous such sample.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from random import Random
 from typing import Final
 
 from quorumcache.core.client import outcome as o
 from quorumcache.telemetry.timings import Timings
+
+#: The shortest time between two samples of one kind of operation.
+SAMPLE_US_MIN: Final = 20_000
 
 _OUTCOME_WORDS: Final[dict[type, str]] = {
     o.Found: "found",
@@ -27,6 +31,12 @@ _OUTCOME_WORDS: Final[dict[type, str]] = {
 }
 
 
+@dataclass(slots=True)
+class _Sampler:
+    next_us: int = 0
+    skipped_count: int = 0
+
+
 class Statistics:
     """The totals of one engine since it began. `now_us` is its monotonic clock."""
 
@@ -39,7 +49,8 @@ class Statistics:
         self._random = Random().random  # The application may rely on the sequence of the global generator.
         self._types: defaultdict[type, int] = defaultdict(int)
         self._failures = dict.fromkeys((o.UNAVAILABLE, o.UNKNOWN, o.NO_PERMISSION, o.MISMATCH), 0)
-        #: Token -> operation, slot, size of the batch, and the time when it was sent.
+        self._samplers: defaultdict[str, _Sampler] = defaultdict(_Sampler)
+        #: Token -> operation, slot, how many operations it stands for, and the time when it was sent.
         self._timed: dict[object, tuple[str, bytes, int, int]] = {}
 
     @property
@@ -51,14 +62,18 @@ class Statistics:
         return counts | self._failures
 
     def sending(self, operation: str, count: int, queued_at: Callable[[int], tuple[bytes, Sequence[object]]]) -> int:
-        """Start to time one of `count` queued operations, and return the time.
+        """Start to time one of `count` queued operations, if a sample is due. Return the time.
 
         `queued_at(index)` returns a slot, and the tokens of the calls that share one operation on it.
         """
-        now_us = self._now_us()
-        slot, tokens = queued_at(int(self._random() * count) if count > 1 else 0)
+        now_us, sampler = self._now_us(), self._samplers[operation]
+        if now_us < sampler.next_us:
+            sampler.skipped_count += count
+            return now_us
+        slot, tokens = queued_at(int(self._random() * count))
         if tokens and hasattr(tokens[0], "set_result"):  # The core's own tokens never come to `ended`.
-            self._timed[tokens[0]] = (operation, slot, count * len(tokens), now_us)
+            self._timed[tokens[0]] = (operation, slot, (sampler.skipped_count + count) * len(tokens), now_us)
+            sampler.next_us, sampler.skipped_count = now_us + SAMPLE_US_MIN, 0
         return now_us
 
     def begins(self, operation: str, slot: bytes, token: object) -> None:
@@ -67,16 +82,17 @@ class Statistics:
 
     def ended(self, done: Sequence[tuple[object, o.Outcome]]) -> None:
         """Count operations that ended: pairs of token and outcome."""
-        types, timed, failed = self._types, self._timed, o.Failed
-        failed_before = types[failed]
+        timed, found, found_count = self._timed, o.Found, 0
         for token, outcome in done:
-            types[type(outcome)] += 1
-            if token in timed:
+            if type(outcome) is found:  # Hits are the cheapest operations, so they get the cheapest count.
+                found_count += 1
+            elif type(outcome) is o.Failed:
+                self._failures[outcome.kind] = self._failures.get(outcome.kind, 0) + 1
+            else:
+                self._types[type(outcome)] += 1
+            if timed and token in timed:
                 operation, slot, count, sent_us = timed.pop(token)
                 namespace = slot[1 : 1 + slot[0]].decode()  # `slot_parts` would check the slot again.
                 self.namespaces[namespace] += count
                 self.timings.add(operation, (self._now_us() - sent_us) / 1e6, count, namespace)
-        if types[failed] > failed_before:
-            for _, outcome in done:
-                if isinstance(outcome, o.Failed):
-                    self._failures[outcome.kind] = self._failures.get(outcome.kind, 0) + 1
+        self._types[found] += found_count

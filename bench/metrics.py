@@ -1,0 +1,97 @@
+"""Measures which share of the processor time goes into metrics, in the client and in the nodes.
+
+Two runs differ by more than that share. So this measures the time inside the counting functions, while they do their
+real work. The nodes are processes, with f = 1 and values of 128 bytes.
+
+    python bench/metrics.py [--seconds S] [--no-tls] [--json PATH]
+"""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+import time
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
+
+from bench.cluster import arguments, processor_s, run_loop, running_cluster, write_json
+from bench.nodes import KEYS, measure
+from quorumcache.client import Client
+from quorumcache.client.runtime.engine import now_us
+from quorumcache.client.runtime.statistics import Statistics
+from quorumcache.core.config import SignedConfiguration
+from quorumcache.net.answers import Answers
+from quorumcache.net.peers import open_http
+from quorumcache.node import RunningNode
+from quorumcache.ops.survey import survey
+from quorumcache.wire.keys import SigningKey
+
+SCRAPES = 50
+spent_s = 0.0
+
+
+def add_stopwatch(kind: type, name: str, without: Callable[..., object] = lambda *_: None) -> None:
+    """Add to `spent_s` how much more processor time each call of a method takes than a call of `without`."""
+    method, clock = getattr(kind, name), time.thread_time
+
+    def timed(*given: Any) -> Any:
+        global spent_s
+        without(*given)
+        clock()  # The first calls are slow, because their code is not in the processor's cache.
+        first_s = clock()
+        without(*given)
+        second_s = clock()
+        result = method(*given)
+        third_s = clock()
+        spent_s += (third_s - second_s) - (second_s - first_s)
+        return result
+
+    setattr(kind, name, timed)
+
+
+async def run(signed: SignedConfiguration, writer: SigningKey, pids: list[int], seconds: float) -> dict[str, float]:
+    """Return the figures by their descriptions."""
+    configuration, figures = signed.configuration, {}
+
+    async def times() -> list[float]:
+        at_nodes_s = sum(report.status["spent_s"] for report in await survey(configuration, timeout_s=10))
+        return [spent_s, time.process_time(), at_nodes_s, processor_s(pids)]
+
+    async with await Client.connect(signed, key=writer) as client, open_http() as http:
+        await client.set_many({f"k{i}": b"v" * 128 for i in range(KEYS)})
+        for name, operation in (("get", client.get), ("set", partial(client.set, value=b"w" * 128))):
+            for tasks in (1, 64):
+                before = await times()
+                await measure(operation, tasks, seconds)
+                used = [after - earlier for earlier, after in zip(before, await times(), strict=True)]
+                figures[f"{name}, {tasks} at a time: % of the client's time"] = 100 * used[0] / used[1]
+                figures[f"{name}, {tasks} at a time: % of the nodes' time"] = 100 * used[2] / used[3]
+        url = f"{'https' if configuration.tls else 'http'}://{configuration.nodes[0].address}/metrics"
+        before_s = processor_s(pids[:1])
+        for _ in range(SCRAPES):
+            async with http.get(url, ssl=False, raise_for_status=True) as page:
+                await page.read()
+        figures["one scrape: ms of a node"] = 1000 * (processor_s(pids[:1]) - before_s) / SCRAPES
+        before_s = processor_s(pids)
+        await asyncio.sleep(seconds)
+        figures["idle, with pings and upkeep: % of a core for a node"] = 25 * (processor_s(pids) - before_s) / seconds
+    return figures
+
+
+if __name__ == "__main__":
+    options = arguments(__doc__).parse_args()
+    add_stopwatch(Statistics, "sending", lambda *_: now_us())  # The engine needs the time in any case.
+    add_stopwatch(Statistics, "ended")
+    with running_cluster(tls=options.tls) as cluster:
+        results = run_loop(run(*cluster, options.seconds))
+    for description, figure in results.items():
+        print(f"{figure:5.2f}  {description}")
+    write_json(options.json, results)
+elif __name__ == "__mp_main__":  # A node's process.
+    add_stopwatch(Answers, "_count_durations")
+    status = RunningNode.status
+    RunningNode.status = lambda node: status(node) | {"spent_s": spent_s}
