@@ -27,6 +27,7 @@ from sim.engine.plan import (
     Step,
     further,
 )
+from sim.engine.transactions import TransactionLoad
 from sim.scripts import SCRIPTS
 from sim.scripts.director import Director
 from sim.settings import SimConfig
@@ -68,6 +69,7 @@ class Engine(Cluster):
             process.on_end = self._op_ended
         self._load(self.plan.steps)
         self.faults.schedule()
+        load = TransactionLoad(self) if self.plan.exact and "transactions" in self.plan.features else None
         if self.director is not None:
             self.director.begin(SCRIPTS[self.plan.drama](self.director))
         start_us = self.world.now_us
@@ -85,6 +87,8 @@ class Engine(Cluster):
             self._heal()
         if not self.world.stopped:
             final_phase.play(self)
+        if load is not None and not self.world.stopped:
+            load.audit()
         if self.world.stuck:
             self.fail("progress", "time stands still: something wakes at one instant for ever")
         if not self.world.stopped:

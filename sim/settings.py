@@ -47,6 +47,7 @@ FEATURES: Final = (
     "rolling",  # all nodes restart without their data, one after another
     "epochs",  # administrators order new epochs, and nodes and clients move there by themselves
     "primary",  # some keys are in a namespace in mode primary
+    "transactions",  # clients change several exact keys in one step. It implies "exact"
 )
 
 

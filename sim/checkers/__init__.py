@@ -32,6 +32,7 @@ from sim.checkers.primary_liveness import PrimaryLiveness
 from sim.checkers.reported_by_nodes import LastEpoch, Listings, Progress
 from sim.checkers.revocation import Revocation
 from sim.checkers.rolling_restart import Lasting, LastingKeys
+from sim.checkers.serializability import Serializability
 from sim.checkers.signatures import NoProofPossible
 from sim.checkers.stamps import OneValuePerStamp
 
@@ -60,6 +61,7 @@ ALL: Final[tuple[type[Checker], ...]] = (
     Lasting,
     LastingKeys,
     Exactness,
+    Serializability,
     NoForgedBallots,
     PrimaryIntegrity,
     PrimaryDurability,

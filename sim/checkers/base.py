@@ -12,7 +12,7 @@ from quorumcache.core import messages as m
 from quorumcache.core.config import Configuration
 from sim.world.field_client import named
 from sim.world.nodes import NodeProcess
-from sim.world.record import Op
+from sim.world.record import Access, Op
 
 Report = Callable[[str, str], None]
 
@@ -43,6 +43,8 @@ class View(Protocol):
     calm: bool
     #: The names of the faults and features that this run uses.
     features: tuple[str, ...]
+    #: The history of the feature "transactions".
+    accesses: list[Access]
     op_time_us: int
     max_skew_us: int
 

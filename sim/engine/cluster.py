@@ -37,7 +37,7 @@ from sim.world.exact_client import EXACT as EXACT_TYPE
 from sim.world.network import Network
 from sim.world.nodes import NodeProcess
 from sim.world.primary import NAMESPACE
-from sim.world.record import MISS, PENDING, Op, Record, Violation
+from sim.world.record import MISS, PENDING, Access, Op, Record, Violation
 
 # The most bytes that an entry takes if it shares its batch with no other: header, value and a few leaves. Each grant of
 # its certificate adds `_GRANT_BYTES`.
@@ -47,6 +47,7 @@ _GRANT_BYTES = GRANT_OVERHEAD_BYTES + 2
 _KEYED_ENTRIES = 16
 # A node also gets room for this many entries for each compare-and-set key, because it never evicts those keys.
 _EXACT_ENTRIES = 3
+TRANSACTION_KEYS_MAX = 5
 #: The groups of operations that a checker can choose from (`Checker.about`).
 ABOUT = ("registers", "keys", "exact", "primary")
 
@@ -84,6 +85,7 @@ class Cluster:
         #: (type, slot of the base) of each key with fields.
         self.keys = [(kind, slot_of(kind.encode(), b"key %d" % i)) for i, kind in enumerate(plan.types)]
         self.exact_slots = [slot_of(EXACT_TYPE.encode(), b"key %d" % i) for i in range(plan.exact)]
+        self.accesses: list[Access] = []
         self.authentic: dict[bytes, list[Op]] = {}
         #: The shrinker can remove the feature "epochs" from a plan. The run then has no spare nodes.
         total = config.nodes + (plan.spares if "epochs" in plan.features else 0)
@@ -105,7 +107,7 @@ class Cluster:
 
         # Overwriting an entry needs room for both, so add one.
         entries = plan.entries_max + 1 + _KEYED_ENTRIES * bool(plan.types) + _EXACT_ENTRIES * plan.exact
-        entries += 2 * plan.primary_keys
+        entries += 2 * plan.primary_keys + _EXACT_ENTRIES * TRANSACTION_KEYS_MAX * ("transactions" in plan.features)
         room = entries * (_ENTRY_BYTES + self.configuration.n * _GRANT_BYTES)
         limits = NodeLimits(
             bytes_max=room if plan.entries_max else 256 << 20,

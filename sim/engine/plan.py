@@ -163,6 +163,7 @@ def lossless(plan: Plan) -> bool:
 
 def _with(features: tuple[str, ...], also: tuple[str, ...]) -> tuple[str, ...]:
     """Return `features` plus `also`. Leave out features that cannot be combined with `also`."""
+    also += ("exact",) if "transactions" in also else ()
     gone: dict[str, tuple[str, ...]] = {
         "primary": ("evict",),
         "exact": ("revoke", "types"),
@@ -186,7 +187,11 @@ def plan_of(config: SimConfig, seed: int) -> Plan:
     needs = SCRIPT_NEEDS.get(script, Needs())
     features: tuple[str, ...]
     if config.features is not None:
-        features = tuple(name for name in FEATURES if name in config.features)
+        features = tuple(
+            name
+            for name in FEATURES
+            if name in config.features or (name == "exact" and "transactions" in config.features)
+        )
         if "revoke" in features:
             features = tuple(name for name in features if name != "exact")  # "revoke" does not cover exact keys.
         if "epochs" in features:

@@ -21,6 +21,7 @@ from sim.mutants import (
     primary,
     proofs,
     recovery,
+    transactions,
 )
 from sim.mutants.base import Mutant, Patches
 from sim.settings import BadSetting
@@ -40,7 +41,10 @@ MUTANTS: Final[dict[str, Mutant]] = {
     **client_primary.catalogue.mutants,
     **epochs.catalogue.mutants,
     **client_epochs.catalogue.mutants,
+    **transactions.catalogue.mutants,
 }
+#: Mutants that the search of transactions catches, each in the world that its aim names.
+SEARCHED: Final = transactions.searched.mutants
 
 
 @contextmanager
@@ -49,9 +53,9 @@ def applied(name: str | None) -> Iterator[None]:
     if name is None:
         yield
         return
-    mutant = MUTANTS.get(name)
+    mutant = MUTANTS.get(name) or SEARCHED.get(name)
     if mutant is None:
-        raise BadSetting(f"there is no mutant {name[:80]!r}; choose from {', '.join(MUTANTS)}")
+        raise BadSetting(f"there is no mutant {name[:80]!r}; choose from {', '.join(MUTANTS | SEARCHED)}")
     patches = Patches()
     try:
         mutant.patch(patches)
@@ -60,4 +64,4 @@ def applied(name: str | None) -> Iterator[None]:
         patches.undo()
 
 
-__all__ = ["MUTANTS", "Mutant", "applied"]
+__all__ = ["MUTANTS", "SEARCHED", "Mutant", "applied"]

@@ -10,6 +10,7 @@ from sim.mutants import applied
 from sim.progress import shown
 from sim.search.exact_explorer import EXACT_PLANS, ExactExplorer
 from sim.search.explorer import PLANS, Bounds, Explorer, Result
+from sim.search.transaction_explorer import WORLDS, TransactionExplorer
 from sim.settings import BadSetting
 
 _RANGES = {
@@ -46,6 +47,15 @@ def add_parser(commands: Any) -> None:
         help=f"write the key by compare-and-set. The Byzantine node then has {len(EXACT_PLANS)} plans, and "
         "--evictions limits how many clients crash",
     )
+    parser.add_argument(
+        "--transactions",
+        nargs="?",
+        const="all",
+        choices=("all", *WORLDS),
+        metavar="WORLD",
+        help=f"search transactions instead, to the end, in all worlds or in one of {', '.join(WORLDS)}. "
+        "Of the other options, only --mutant applies",
+    )
     parser.add_argument("--seconds", type=int, metavar="N", help="end the search after this many seconds")
     parser.add_argument("--mutant", help="put this known bug into the core (see the command mutants)")
     parser.set_defaults(do=run)
@@ -53,6 +63,9 @@ def add_parser(commands: Any) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Search, print the result, and return the exit status."""
+    if options.transactions:
+        with applied(options.mutant):
+            return _search_transactions(list(WORLDS) if options.transactions == "all" else [options.transactions])
     chosen = {}
     for name, (least, most, _) in _RANGES.items():
         value = getattr(options, name)
@@ -77,6 +90,18 @@ def run(options: argparse.Namespace) -> int:
         for number, step in enumerate(result.violation.steps, 1):
             print(f"  {number:3}. {step}")
         return 1
+    return 0
+
+
+def _search_transactions(names: list[str]) -> int:
+    for name in names:
+        explorer = TransactionExplorer(WORLDS[name])
+        with shown("states", None) as tell:
+            trace = explorer.run(lambda states: tell(states, ""))
+        print(f"{name}: {explorer.states:,} states, {'VIOLATION' if trace else 'complete'}", flush=True)
+        if trace:
+            print("".join(f"\n  {line}" for line in trace))
+            return 1
     return 0
 
 

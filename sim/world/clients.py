@@ -258,7 +258,15 @@ class ClientProcess:
         self.core.scan(namespace, b"", start, count, part)
         self._flush_soon()
 
-    def _end(self, op: Op | Part, outcome: Outcome) -> None:
+    def token(self, take: Callable[[Outcome], None]) -> Callable[[Outcome], None]:
+        """Return the token for an operation that the caller gives to `core` at once. `take` gets its outcome."""
+        self._flush_soon()
+        return take
+
+    def _end(self, op: Op | Part | Callable[[Outcome], None], outcome: Outcome) -> None:
+        if callable(op):
+            op(outcome)
+            return
         if isinstance(op, Part):
             op.outcome = outcome
             return

@@ -167,6 +167,15 @@ OP_COLUMNS: Final = (
 )
 
 
+class Access(msgspec.Struct, eq=False):
+    """A transaction, or a plain operation on its keys: values by slot (None: missing). No end: outcome unknown."""
+
+    reads: dict[bytes, bytes | None]
+    writes: dict[bytes, bytes | None]
+    start_us: int
+    end_us: int | None = None
+
+
 class Violation(msgspec.Struct, frozen=True):
     """A broken property: the checker that found it, the true time in microseconds, and what happened."""
 

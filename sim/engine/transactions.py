@@ -1,0 +1,111 @@
+"""The feature "transactions": all clients run transactions, plain reads and plain writes on a few exact keys."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from quorumcache.core.client.exact.draft import Change
+from quorumcache.core.client.outcome import UNKNOWN, Committed, Decided, Failed, Found, Missed, Outcome, Versions
+from quorumcache.core.model import DELETE, PUT, SALT_BYTES, slot_of
+from sim.engine.cluster import TRANSACTION_KEYS_MAX, Cluster
+from sim.world.clients import ClientProcess
+from sim.world.exact_client import EXACT
+from sim.world.record import Access
+
+#: The most operations of a run. The search for a serial order grows faster than their number.
+_ACCESSES_MAX: Final = 400
+_AUDIT_TRIES: Final = 5
+
+
+class TransactionLoad:
+    """Starts the operations at random times, and notes in `cluster.accesses` those that may have taken effect."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self._draw = draw = cluster.world.random("transactions")
+        self._slots = [
+            slot_of(EXACT.encode(), b"account %d" % i) for i in range(draw.choice((2, 3, TRANSACTION_KEYS_MAX)))
+        ]
+        self._values = 0
+        for _ in range(min(cluster.config.operations // 2, _ACCESSES_MAX)):
+            cluster.world.at(cluster.now_us + draw.randrange(cluster.plan.span_us), self._start)
+
+    def audit(self) -> None:
+        """Read and write all keys after the faults. That has to succeed if all nodes are correct and have room."""
+        cluster, plan = self._cluster, self._cluster.plan
+        cluster.wait_for(lambda: not any(client.core.transactions for client in cluster.clients))
+        began_us = cluster.now_us
+        for _ in range(_AUDIT_TRIES):
+            self._transact(cluster.clients[-1], self._slots, self._slots)
+            cluster.wait_for(lambda: not cluster.clients[-1].core.transactions)
+            if any(each.start_us > began_us and each.end_us for each in cluster.accesses):
+                return
+        if cluster.keeps_state and not (plan.byzantine or plan.entries_max or plan.promises_max or cluster.barred):
+            cluster.fail("transactions", "a transaction without rivals keeps failing although the network has healed")
+
+    def _start(self, _first: object, _second: object) -> None:
+        draw = self._draw
+        client, chance = draw.choice(self._cluster.clients), draw.random()
+        slots = draw.sample(self._slots, draw.randint(1, len(self._slots)))
+        if chance < 0.3:
+            self._get(client, slots[0])
+        elif chance < 0.4:
+            self._replace(client, slots[0])
+        else:
+            self._transact(client, slots, slots[: draw.randint(0, 3)])
+
+    def _new_value(self) -> bytes | None:
+        self._values += 1
+        return None if self._draw.random() < 0.15 else b"value %d" % self._values
+
+    def _get(self, client: ClientProcess, slot: bytes) -> None:
+        cluster, start_us = self._cluster, self._cluster.now_us
+
+        def end(outcome: Outcome) -> None:
+            is_absent = isinstance(outcome, Missed) and outcome.vouchers >= client.configuration.q
+            if isinstance(outcome, Found) or is_absent:
+                value = outcome.salted[SALT_BYTES:] if isinstance(outcome, Found) else None
+                cluster.accesses.append(Access({slot: value}, {}, start_us, cluster.now_us))
+
+        client.core.read(slot, client.token(end))
+
+    def _replace(self, client: ClientProcess, slot: bytes) -> None:
+        access = Access({}, {}, self._cluster.now_us)
+        value = self._new_value()
+
+        def change(header: bytes, salted: bytes, _cluster_us: int) -> Change:
+            access.reads, access.writes = {slot: salted[SALT_BYTES:] if header else None}, {slot: value}
+            return change_for(value)
+
+        client.core.exact(slot, change, client.token(self._note(access)))
+
+    def _transact(self, client: ClientProcess, read: list[bytes], written: list[bytes]) -> None:
+        def commit(outcome: Outcome) -> None:
+            if isinstance(outcome, Versions):
+                found, writes = outcome.by_slot, {slot: self._new_value() for slot in written}
+                access = Access({slot: each.value for slot, each in found.items()}, writes, self._cluster.now_us)
+                client.core.transactions.commit(
+                    {slot: each.version for slot, each in found.items()},
+                    {slot: change_for(value) for slot, value in writes.items()},
+                    client.token(self._note(access)),
+                )
+
+        client.core.transactions.read(read, client.token(commit))
+
+    def _note(self, access: Access) -> Callable[[Outcome], None]:
+        """Add `access` to the history, and return the function that takes its outcome."""
+        self._cluster.accesses.append(access)
+
+        def end(outcome: Outcome) -> None:
+            if isinstance(outcome, Committed | Decided):
+                access.end_us = self._cluster.now_us
+            elif not (isinstance(outcome, Failed) and outcome.kind == UNKNOWN):
+                self._cluster.accesses.remove(access)
+
+        return end
+
+
+def change_for(value: bytes | None) -> Change:
+    """Return the change that writes `value`, or deletes the key if that is None."""
+    return Change(DELETE) if value is None else Change(PUT, value)

@@ -1,0 +1,41 @@
+"""Transactions are strictly serialisable in every run of the small worlds, and not with any of their rules broken."""
+
+from __future__ import annotations
+
+import pytest
+
+from sim.checkers.serializability import is_serializable
+from sim.mutants import SEARCHED, applied
+from sim.search.transaction_explorer import WORLDS, TransactionExplorer
+from sim.world.record import Access
+
+LARGE = ("same-anchor", "reader-of-new-keys", "three-keys", "two-helpers", "rivals-with-faults")
+
+
+@pytest.mark.parametrize("name", [pytest.param(name, marks=[pytest.mark.slow] * (name in LARGE)) for name in WORLDS])
+def test_no_run_of_a_world_breaks_a_promise(name: str) -> None:
+    assert TransactionExplorer(WORLDS[name]).run() == []
+
+
+@pytest.mark.parametrize("name", SEARCHED)
+def test_the_search_catches_each_mutant(name: str) -> None:
+    with applied(name):
+        assert TransactionExplorer(WORLDS[SEARCHED[name].aim["world"]]).run()
+
+
+@pytest.mark.parametrize(
+    ("end_us", "a", "b", "is_valid"),
+    [
+        (1, b"1", b"1", True),
+        (1, None, None, False),
+        (9, None, None, True),
+        (None, None, None, True),
+        (None, b"1", b"1", True),
+        (None, b"1", None, False),
+    ],
+)
+def test_the_checker_wants_all_or_nothing_in_the_order_of_time(
+    end_us: int | None, a: bytes | None, b: bytes | None, is_valid: bool
+) -> None:
+    history = [Access({}, {b"a": b"1", b"b": b"1"}, 0, end_us), Access({b"a": a, b"b": b}, {}, 2, 3)]
+    assert is_serializable(history, {}) == is_valid
