@@ -95,6 +95,8 @@ class _Reader:
             if not isinstance(found, Found):
                 operations.check_miss(found, strict=not operations.configuration.is_primary(slot))
                 return []
+            if found.entry is None and operations.is_exact:
+                raise Unavailable("an unfinished transaction holds a key: run the backup with a key that may write it")
             entry = found.entry or await self._base_of_large_key(found)
             if entry is None:
                 continue

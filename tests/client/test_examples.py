@@ -112,6 +112,12 @@ def test_the_examples_of_the_manual_run(heading: str, directory: Path, monkeypat
                 value.close()
 
 
+def test_the_examples_of_transactions_run(directory: Path) -> None:
+    page, cluster = DOCS / "transactions.md", directory / "mycluster"
+    with SyncClient(cluster, key=cluster / "keys" / "writer-default.key") as cache:
+        exec(compile(_code_of(page), page, "exec"), {"cache": cache})
+
+
 @pytest.mark.parametrize(
     "name", [node.name for node in ast.parse(_code_of(DATABASES)).body if isinstance(node, ast.AsyncFunctionDef)]
 )

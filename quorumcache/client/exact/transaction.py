@@ -31,9 +31,13 @@ _PAUSE_S_MAX: Final = 0.25
 async def read_versions(operations: Operations, slots: Iterable[bytes]) -> dict[bytes, Versioned]:
     """Return the stored bytes and version of each exact slot. Only a commit confirms that they are of one moment."""
     wanted = list(slots)
-    outcome = await operations.runner.one(
-        lambda token: operations.engine.core.transactions.read(wanted, token), is_write=False
-    )
+
+    def begin(token: Token) -> None:
+        operations.engine.core.transactions.read(wanted, token)
+        if wanted:
+            operations.engine.statistics.begins("read", wanted[0], token)
+
+    outcome = await operations.runner.one(begin, is_write=False)
     if not isinstance(outcome, Versions):
         raise error_of(outcome)
     return outcome.by_slot
@@ -53,6 +57,8 @@ async def commit(
             engine.loads.overtake(slot)
         engine.window.weigh(token, sum(EXACT_BYTES + len(change.value) for change in writes.values()))
         engine.core.transactions.commit(dict(expected), writes, token)
+        if writes:
+            engine.statistics.begins("commit", next(iter(writes)), token)
 
     outcome = await operations.runner.one(begin, is_write=bool(writes))
     if not isinstance(outcome, Committed | Conflict):
