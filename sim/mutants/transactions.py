@@ -16,7 +16,7 @@ from quorumcache.core.client.transaction.steps import Actor
 from sim.mutants.base import Catalogue, Patches
 
 catalogue, searched = Catalogue(), Catalogue()
-_AIM: Final[dict[str, Any]] = {"features": ("exact", "transactions", "client_crash")}
+_WITH_TRANSACTIONS: Final[dict[str, Any]] = {"features": ("exact", "transactions", "client_crash")}
 
 
 def _returning(result: object) -> Any:
@@ -36,17 +36,17 @@ def _ignoring_the_result(program: Any) -> Any:
     return mutant
 
 
-@catalogue.add("18, rule 1: a transaction compares the versions that it read", fast=True, **_AIM)
+@catalogue.add("18, rule 1: a transaction compares the versions that it read", fast=True, **_WITH_TRANSACTIONS)
 def _versions_not_compared(patches: Patches) -> None:
     patches.set(Commit, "_conflict", lambda self, seen: Conflict({}))
 
 
-@catalogue.add("18, rule 7: reads do not return a mark", **_AIM)
+@catalogue.add("18, rule 7: reads do not return a mark", **_WITH_TRANSACTIONS)
 def _read_returns_a_mark(patches: Patches) -> None:
     patches.set(coordinator, "header_is_mark", lambda header: False)
 
 
-@catalogue.add("18, rule 7: only swaps replace a mark", **_AIM)
+@catalogue.add("18, rule 7: only swaps replace a mark", **_WITH_TRANSACTIONS)
 def _write_replaces_a_mark(patches: Patches) -> None:
     patches.set(draft, "header_is_mark", lambda header: False)
 

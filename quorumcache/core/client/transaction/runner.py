@@ -27,12 +27,13 @@ from quorumcache.core.client.transaction import resolve
 from quorumcache.core.client.transaction.commit import Commit
 from quorumcache.core.client.transaction.marks import WRITES_MAX, Seen, seen_in, version_of
 from quorumcache.core.client.transaction.steps import Actor, Pause, Program, Reads, Stop
+from quorumcache.core.client.transaction.streaks import Streaks
 from quorumcache.core.config import Configuration
 from quorumcache.core.config.rights import DELETE_ROLE, WRITE
 from quorumcache.core.model import DELETE, slot_parts
 
 #: The most slots that one transaction reads or writes, and the most bytes of its new values.
-SLOTS_MAX: Final = 16_384
+_TRANSACTION_SLOTS_MAX: Final = 16_384
 WRITTEN_BYTES_MAX: Final = 32 << 20
 
 
@@ -70,6 +71,7 @@ class _Job(msgspec.Struct, eq=False):
     holds: Collection[bytes]
     reads_in_full: bool = False
     queued_us: int | None = None
+    started_us: int | None = None
     #: The outcomes of the current step so far, and how many are missing. None before the first step.
     outcomes: dict[bytes, Outcome] | None = None
     missing: int = 0
@@ -86,6 +88,7 @@ class Transactions:
         self._held: dict[bytes, list[_Job]] = {}
         self._paused: list[tuple[int, int, _Job]] = []
         self._pause_count = 0
+        self._streaks = Streaks()
         #: Jobs that end the same transaction share their equal swaps.
         self._swapping: dict[tuple[bytes, Swap], list[_Job]] = {}
 
@@ -116,7 +119,7 @@ class Transactions:
 
     def _refusal(self, slots: list[bytes], writes: Mapping[bytes, Change]) -> Failed | None:
         for count, most, what in (
-            (len(slots), SLOTS_MAX, "keys"),
+            (len(slots), _TRANSACTION_SLOTS_MAX, "keys"),
             (len(writes), WRITES_MAX, "writes"),
             (sum(len(change.value) for change in writes.values()), WRITTEN_BYTES_MAX, "bytes of new values"),
         ):
@@ -178,8 +181,11 @@ class Transactions:
                 actor = job.actor
                 actor.configuration, actor.cluster_us = host.configuration, host.clock.time_us(now_us)
                 actor.spent_us = now_us - job.queued_us
-                if job.outcomes is not None or self._admit(job):
-                    self._step(job, now_us)
+                if job.started_us is not None:
+                    self._step(job, job.started_us, now_us)
+                elif self._admit(job):
+                    job.started_us = self._streaks.start_us(job.holds, now_us)
+                    self._continue_at(job, job.started_us, now_us)
 
     def abandon(self) -> None:
         """End all programs where they are. Other clients remove their marks."""
@@ -216,10 +222,21 @@ class Transactions:
             self._end(job, Failed(UNAVAILABLE, detail))
         return slot is None
 
-    def _step(self, job: _Job, now_us: int) -> None:
+    def _continue_at(self, job: _Job, due_us: int, now_us: int) -> None:
+        if due_us <= now_us:
+            self._ready.append(job)
+        else:
+            self._pause_count += 1
+            heapq.heappush(self._paused, (due_us, self._pause_count, job))
+
+    def _step(self, job: _Job, started_us: int, now_us: int) -> None:
         try:
             step = next(job.program) if job.outcomes is None else job.program.send(job.outcomes)
         except StopIteration as end:
+            if isinstance(end.value, Committed):
+                self._streaks.committed(job.holds, started_us, now_us)
+            elif isinstance(end.value, Conflict):
+                self._streaks.conflicted(now_us)
             self._end(job, end.value)
             return
         except Stop as stop:
@@ -227,8 +244,7 @@ class Transactions:
             return
         job.outcomes = {}
         if isinstance(step, Pause):
-            self._pause_count += 1
-            heapq.heappush(self._paused, (now_us + step.length_us, self._pause_count, job))
+            self._continue_at(job, now_us + step.length_us, now_us)
         elif isinstance(step, Reads):
             job.missing = len(step.slots)
             for slot in step.slots:

@@ -18,9 +18,9 @@ from quorumcache.core.config import Configuration
 from quorumcache.core.config.rights import DELETE_ROLE
 from quorumcache.core.model import slot_parts
 
-#: A pause has a random length. Its upper limit doubles with each pause, from `_POLL_US` to `_POLL_US_MAX`.
-_POLL_US: Final = 4_000
-_POLL_US_MAX: Final = 32_000
+#: A pause has a random length. Its upper limit doubles with each pause, from `MARK_POLL_US` to `MARK_POLL_US_MAX`.
+MARK_POLL_US: Final = 4_000
+MARK_POLL_US_MAX: Final = 32_000
 
 
 class Reads(msgspec.Struct, frozen=True):
@@ -64,7 +64,7 @@ class Actor:
         self.spent_us = 0
         #: The outcome to report if the program stops here. None as long as it has had no effect.
         self.outcome: Outcome | None = None
-        self._pause_us = _POLL_US
+        self._pause_us = MARK_POLL_US
 
     def may(self, role: str, slot: bytes) -> bool:
         """Return whether the client has the right `role` for `slot`."""
@@ -75,7 +75,7 @@ class Actor:
         if self.spent_us >= self.configuration.op_time_us:
             raise Stop(Failed(UNAVAILABLE, why))
         yield Pause(1 + int.from_bytes(self.random_bytes(4), "big") % self._pause_us)
-        self._pause_us = min(2 * self._pause_us, _POLL_US_MAX)
+        self._pause_us = min(2 * self._pause_us, MARK_POLL_US_MAX)
 
     def read(self, slots: Iterable[bytes]) -> Program[dict[bytes, Seen]]:
         """Return the entries of `slots`. Raises Stop."""

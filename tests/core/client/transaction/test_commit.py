@@ -96,3 +96,15 @@ def test_full_nodes_refuse_a_transaction_but_end_others_and_take_deletions() -> 
     assert value_of(client, "a") == bytes(30_000)
     assert not marks_in(cluster)
     assert isinstance(outcome_of(client, begin(client, {f"{count - 1}": None})), Committed)
+
+
+def test_a_client_rests_once_after_a_streak_of_commits() -> None:
+    cluster = Cluster(configuration=exact_configuration())
+    client, rests = cluster.client(), []
+    for _ in range(8):
+        token = begin(client, {"a": b"1", "b": b"1"})
+        rests.append(not play(client, 1))
+        cluster.now_us += 250_000
+        client.core.wake(cluster.now_us)
+        assert isinstance(outcome_of(client, token), Committed)
+    assert rests == [False] * 5 + [True, False, False]
