@@ -30,6 +30,7 @@ SUBCOMMANDS: Final[dict[str, tuple[str, str, str]]] = {
     "keys": (_USE, "quorumcache.cli.keys", "keys"),
     "watch": (_USE, "quorumcache.cli.watch", "watch"),
     "status": (_USE, "quorumcache.cli.status", "status"),
+    "dashboard": (_USE, "quorumcache.cli.dashboard", "dashboard"),
     "verify": (_USE, "quorumcache.cli.verify", "verify"),
     "audit": (_USE, "quorumcache.cli.audit", "audit"),
     "evidence": (_USE, "quorumcache.cli.evidence", "evidence"),

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, Final
+from typing import TYPE_CHECKING, Annotated, Any, TypeAlias
 
 import typer
 
@@ -16,19 +16,21 @@ if TYPE_CHECKING:
     from quorumcache.core.config import Configuration
     from quorumcache.ops.divergence import Divergence
     from quorumcache.ops.examination import Examination
-    from quorumcache.ops.health import Kind, Problem
+    from quorumcache.ops.health import Health, Problem
     from quorumcache.ops.spot_check import SpotCheck
     from quorumcache.ops.survey import NodeReport
 
-#: The column "state" shows the kind of a node's gravest problem, or these words for it.
-_STATES: Final[dict[Kind, str]] = {
-    "left": "has left the cluster",
-    "sealed": "ended its epoch, waits for others",
-    "configuration": "another configuration",
-    "mute": "answers no reads",
-    "disk": "takes no writes: its disk is full or fails",
-    "clock": "wrong clock",
-}
+ReaderKeyOption: TypeAlias = Annotated[
+    Path | None, typer.Option("--key", "-k", help="A writer's key file, for namespaces that not everybody may read.")
+]
+EvidenceOption: TypeAlias = Annotated[
+    Path | None, typer.Option(help="A directory from quorumcache audit --out. Its convictions count too.")
+]
+TrustWriterOption: TypeAlias = Annotated[
+    list[str] | None,
+    typer.Option(metavar="NAME", help="A writer whose word alone is enough to accuse a node. May be repeated."),
+]
+NodeTimeoutOption: TypeAlias = Annotated[float, typer.Option(min=0.1, max=600, help="Seconds to wait for each node.")]
 
 
 def status(
@@ -37,22 +39,18 @@ def status(
     deep: Annotated[
         bool, typer.Option("--deep", help="Also compare the nodes' data, and verify their answers to some reads.")
     ] = False,
-    key: Annotated[
-        Path | None,
-        typer.Option("--key", "-k", help="A writer's key file, for namespaces that not everybody may read."),
-    ] = None,
-    evidence: Annotated[
-        Path | None, typer.Option(help="A directory from quorumcache audit --out. Its convictions count too.")
-    ] = None,
-    timeout: Annotated[float, typer.Option(min=0.1, max=600, help="Seconds to wait for each node.")] = 2.0,
+    key: ReaderKeyOption = None,
+    evidence: EvidenceOption = None,
+    timeout: NodeTimeoutOption = 2.0,
+    trust_writer: TrustWriterOption = None,
 ) -> None:
     """Show the state of each node, how many more failures the cluster survives, and what to do next.
 
-    A node counts as failed if it is down, lags, takes no writes, has a wrong clock, lies or is convicted. Exit status 0
-    if at most f nodes of each group have failed, otherwise 3. With --deep also 3 if the nodes' data differs, and 6 if a
-    node lies.
+    A node counts as failed if it is down, lags, takes no writes, has a wrong clock, lies, or is accused or convicted.
+    Exit status 0 if at most f nodes of each group have failed, otherwise 3. With --deep also 3 if the nodes' data
+    differs, and 6 if this command catches a node lying.
 
-    Without --deep, the command relies on the nodes' own reports. A lying node can report that it is well.
+    A node is accused if more than f other nodes have signed that they caught it lying.
 
     Example: [bold]quorumcache status --cluster my-cluster[/bold]
     """
@@ -63,7 +61,16 @@ def status(
 
     trusted = read_cluster_file(cluster_path(cluster)).configuration
     convictions = [] if evidence is None else convictions_in(evidence)
-    found = run_loop(examine(trusted, timeout_s=timeout, key=read_key(key), deep=deep, convictions=convictions))
+    found = run_loop(
+        examine(
+            trusted,
+            timeout_s=timeout,
+            key=read_key(key),
+            deep=deep,
+            convictions=convictions,
+            trusted_writers=trust_writer or (),
+        )
+    )
     note_epochs(trusted.epoch, found.configuration.epoch)
     if as_json:
         _print_json(found)
@@ -84,7 +91,12 @@ def status(
 def _print_json(found: Examination) -> None:
     import json
 
+    import msgspec
+
     from quorumcache.core.config import warnings_of
+
+    def described(problems: tuple[Problem, ...]) -> list[dict[str, str]]:
+        return [{"node": x.node, "kind": x.kind, "detail": x.detail, "remedy": x.remedy} for x in problems]
 
     configuration, reports, divergence = found.configuration, found.reports, found.divergence
     nodes = [
@@ -106,9 +118,9 @@ def _print_json(found: Examination) -> None:
         "f": configuration.f,
         "works": found.health.works,
         "failures_left": found.health.failures_left,
-        "problems": [
-            {"node": x.node, "kind": x.kind, "detail": x.detail, "remedy": x.remedy} for x in found.health.problems
-        ],
+        "problems": described(found.health.problems),
+        "notes": described(found.health.notes),
+        "accusations": msgspec.to_builtins(found.health.cases),
         "convicted_writers": found.convicted_writers,
         "warnings": warnings_of(configuration),
         "nodes": nodes,
@@ -169,7 +181,7 @@ def _print_table(found: Examination) -> None:
         table.add_column(title, justify="right", no_wrap=True)
     for report in found.reports:
         node = report.node
-        state = _state(report, found.health.gravest(node.name))
+        state = _state(report, found.health)
         table.add_row(escape(node.name), escape(node.address or "-"), state, *_figures(report))
     Console(highlight=False).print(table)
 
@@ -202,6 +214,8 @@ def _print_verdict(found: Examination) -> None:
     console, configuration, reports, health = console_of(), found.configuration, found.reports, found.health
     for problem in health.problems:
         console.print(f"[red]{problem.node}:[/red] {escape(printable(problem.detail[:300]))}\n  {problem.remedy}")
+    for note in health.notes:
+        console.print(f"{note.node} (not counted as a failure): {note.detail}\n  {note.remedy}")
     for name in found.convicted_writers:
         console.print(f"[red]Writer {name} is convicted.[/red]\n  Revoke it: quorumcache admin revoke-writer {name}")
     answering = sum(report.status is not None for report in reports)
@@ -211,25 +225,18 @@ def _print_verdict(found: Examination) -> None:
         f"{configuration.q} of them have to work."
     )
     left = health.failures_left
-    if left > 0:
-        console.print(f"[green]It works.[/green] It survives {left} more failure{'s' if left > 1 else ''}.")
-    elif left == 0:
-        console.print("[green]It works.[/green] [yellow]One more failure stops it.[/yellow]")
-    else:
-        names = ", ".join(name for name in min(health.groups, key=health.groups.__getitem__) if health.gravest(name))
-        console.print(
-            f"[red]It does not work reliably:[/red] {names} count as failed, and their group tolerates "
-            f"{configuration.f}."
-        )
+    console.print(health.verdict, style="green" if left > 0 else "yellow" if left == 0 else "red")
     for warning in warnings_of(configuration):
         console.print(f"[yellow]Warning:[/yellow] {escape(warning)}")
 
 
-def _state(report: NodeReport, problem: Problem | None) -> str:
+def _state(report: NodeReport, health: Health) -> str:
     from quorumcache.ops.health import unconfirmed_writes
 
-    if problem is not None:
-        return f"[red]{_STATES.get(problem.kind, problem.kind)}[/red]"
+    if (problem := health.gravest(report.node.name)) is not None:
+        return f"[red]{problem.state}[/red]"
+    if any((note.node, note.kind) == (report.node.name, "slow") for note in health.notes):
+        return "[yellow]slow[/yellow]"
     if count := max(unconfirmed_writes(report).values(), default=0):
         return f"[yellow]others lack {count_text(count)} of its writes[/yellow]"
     if (report.status or {}).get("evidence"):

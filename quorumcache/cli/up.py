@@ -6,6 +6,7 @@ if they end.
 
 from __future__ import annotations
 
+import itertools
 import shlex
 import shutil
 import sys
@@ -46,7 +47,8 @@ def up(
         typer.Option(
             min=1,
             max=65000,
-            help="The first node's port. The other nodes, HTTP and Redis get the next ones. Default: free ports.",
+            help="The first node's port. The other nodes, HTTP, Redis and the dashboard get the next ones. "
+            "Default: free ports.",
         ),
     ] = None,
     key_file: Annotated[
@@ -76,6 +78,9 @@ def up(
             metavar="process|power", help="Entries in sqlite survive the end of the process, or a power cut too."
         ),
     ] = "process",
+    with_dashboard: Annotated[
+        bool, typer.Option("--dashboard/--no-dashboard", help="Serve the dashboard too, for a browser.")
+    ] = True,
 ) -> None:
     """Run a cluster on this machine until Ctrl-C: at least 3f+1 node processes, on loopback.
 
@@ -93,14 +98,15 @@ def up(
     kept = ["--storage", storage, "--durability", durability]
     # Check these options here. Otherwise every node process would report the same mistake.
     storage_of(storage, None if storage == "memory" else Path(), durability)
-    gateways = [name for name, is_wanted in (("http", with_http), ("gateway", with_redis)) if is_wanted]
+    wanted = {"http": with_http, "gateway": with_redis, "dashboard": with_dashboard}
+    servers = [name for name, is_wanted in wanted.items() if is_wanted]
     if directory is not None:
-        run_loop(_up(directory.resolve(), f, (nodes, zones), base_port, gateways, tls, kept, key_file))
+        run_loop(_up(directory.resolve(), f, (nodes, zones), base_port, servers, tls, kept, key_file))
         return
     if key_file is not None:
         raise Misuse("--key needs --directory: without it, the cluster is new and has new keys")
     with tempfile.TemporaryDirectory(prefix="quorumcache-", ignore_cleanup_errors=True) as temporary:
-        run_loop(_up(Path(temporary).resolve(), f, (nodes, zones), base_port, gateways, tls, kept))
+        run_loop(_up(Path(temporary).resolve(), f, (nodes, zones), base_port, servers, tls, kept))
 
 
 def _cluster_in(
@@ -184,7 +190,7 @@ async def _up(
     f: int,
     size: tuple[int | None, int],
     base_port: int | None,
-    gateways: list[str],
+    servers: list[str],
     tls: bool,
     kept: list[str],
     key_file: Path | None = None,
@@ -208,7 +214,7 @@ async def _up(
     children = Children(directory / "logs")
     told = asyncio.create_task(end.wait(), name="told to end")
     troubled = asyncio.create_task(children.troubled.wait(), name="a child fails")
-    writable = asyncio.create_task(_write_once(signed, writer, "gateway" in gateways), name="first write")
+    writable = asyncio.create_task(_write_once(signed, writer, "gateway" in servers), name="first write")
     tasks = [told, troubled, writable]
     try:
         typer.secho(f"Starting {len(nodes)} nodes ...", dim=True, err=True)
@@ -221,12 +227,13 @@ async def _up(
         elif troubled.done():
             raise Misuse(f"the cluster did not start: {', '.join(children.given_up)} failed. See the messages above")
         if not told.done():
-            ports: dict[str, int] = {}
-            for offset, name in enumerate(gateways, len(nodes)):
-                ports[name] = base_port + offset if base_port is not None else free_ports(1)[0]
+            numbers = free_ports(len(servers)) if base_port is None else itertools.count(base_port + len(nodes))
+            ports = dict(zip(servers, numbers, strict=False))
+            for name in servers:
                 arguments = ["--cluster", str(cluster), "--key", str(writer), "--port", str(ports[name])]
                 await children.start(name, [name, *arguments])
-                await _listening(ports[name], children)
+            for port in ports.values():
+                await _listening(port, children)
             _explain(directory, cluster, writer, signed, ports)
             await told
         typer.echo("Stopping.", err=True)
@@ -339,6 +346,8 @@ def _explain(directory: Path, cluster: Path, writer: Path, signed: SignedConfigu
         console.print(f"  HTTP  [dim]http://[/dim]127.0.0.1:{http_port}[dim]/v1/NAMESPACE/KEY[/dim]")
     if redis_port:
         console.print(f"  Redis [dim]redis://[/dim]127.0.0.1:{redis_port}")
+    if "dashboard" in ports:
+        console.print(f"\n[bold]Dashboard[/bold]  http://127.0.0.1:{ports['dashboard']}/")
     console.print("\n[bold]Python[/bold]  (in Jupyter too)\n")
     snippet = f"""from quorumcache.client import SyncClient
 

@@ -10,7 +10,7 @@ import asyncio
 import contextlib
 import os
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from typing import Any, Final, Protocol
 
 import aiohttp
@@ -151,14 +151,15 @@ class NodeServer:
             "broken": self.sessions_broken_count,
         }
 
-    async def start(self) -> None:
-        """Start to listen. Raises OSError if the address is not available."""
+    async def start(self, routes: Iterable[web.RouteDef] = ()) -> None:
+        """Start to listen, and serve `routes` too. Raises OSError if the address is not available."""
         app = web.Application(client_max_size=1 << 16, middlewares=[self._in_turn])
         app.router.add_get(SESSION_PATH, self._session)
         app.router.add_get("/v1/status", self._status)
         app.router.add_get("/healthz", self._health)
         app.router.add_get("/readyz", self._ready)
         app.router.add_get("/metrics", self._metrics)
+        app.add_routes(routes)
         await self._listener.start(app)
 
     def moved(self, configuration: Configuration) -> None:

@@ -15,6 +15,7 @@ from quorumcache.core.config import NodeInfo
 from quorumcache.core.node.membership import Membership
 from quorumcache.net.peers import Peers
 from quorumcache.net.reachability import PeerLog, quorum_margin
+from quorumcache.node.peer_checks import PeerChecks
 from quorumcache.wire.keys import SigningKey
 
 PING_S: Final = 1.0
@@ -32,9 +33,20 @@ class _Peer:
 
 
 class PeerWatch:
-    """Watches the peers of the node that has `membership` and `key`, in each of its epochs."""
+    """Watches the peers of the node that has `membership` and `key`, in each of its epochs.
 
-    def __init__(self, membership: Membership, key: SigningKey, clock_us: Callable[[], int]) -> None:
+    `on_lie` receives a peer that failed a cross-check, and its offence.
+    """
+
+    def __init__(
+        self,
+        membership: Membership,
+        key: SigningKey,
+        clock_us: Callable[[], int],
+        on_lie: Callable[[NodeInfo, str], None],
+    ) -> None:
+        self._on_lie = on_lie
+        self._checks: PeerChecks | None = None
         self._membership = membership
         self._key = key
         self._clock_us = clock_us
@@ -48,6 +60,7 @@ class PeerWatch:
         away = {index for index, peer in self._peers.items() if not peer.is_reachable}
         return {
             "quorum_margin": quorum_margin(self._configuration, away, self._index),
+            "peer_checks": {} if self._checks is None else self._checks.status(),
             "peers": {
                 peer.info.name: {"reachable": peer.is_reachable, "clock_offset_s": peer.clock_offset_us / 1e6}
                 for peer in self._peers.values()
@@ -62,8 +75,10 @@ class PeerWatch:
             self._enter_epoch()
             async with Peers(self._configuration, list(self._peers), self._key) as sessions:
                 sessions.on_reply = self._receive
+                self._checks = PeerChecks(membership.node, sessions, self._on_lie)
                 while membership.node.configuration is self._configuration and not membership.has_left:
                     self._round(sessions)
+                    self._checks.round()
                     await asyncio.sleep(PING_S)
 
     def _enter_epoch(self) -> None:
@@ -93,6 +108,8 @@ class PeerWatch:
         peer = self._peers[index]
         peer.is_reachable, peer.unanswered_count = True, 0
         self._log.reached(peer.info)
+        if self._checks is not None:
+            self._checks.receive(index, reply)
         trip_us = self._clock_us() - self._ping_us
         # The error is up to half the round trip, so a slow answer says too little about the clock.
         if reply.id == self._ping_id and peer.has_session and trip_us < self._configuration.max_skew_us:

@@ -23,6 +23,8 @@ from quorumcache.core.node.store.values import Values
 from quorumcache.errors import DiskFailed
 from quorumcache.net.held_answers import HeldAnswers
 from quorumcache.net.server import NodeServer
+from quorumcache.net.testimonies import routes_of
+from quorumcache.node.accusations import Accusations
 from quorumcache.node.convictions import Convictions
 from quorumcache.node.job_tasks import JobTasks
 from quorumcache.node.no_record import Unrecorded
@@ -109,7 +111,8 @@ class RunningNode:
         )
         self.server.epochs = self.membership
         self._tasks = JobTasks(self.lifecycle, key, self.clock_us, self._after_job_step)
-        self._peer_watch = PeerWatch(self.membership, key, self.clock_us)
+        self._accusations = Accusations(key, lambda: self.configuration, self.clock_us)
+        self._peer_watch = PeerWatch(self.membership, key, self.clock_us, self._accusations.note_lie)
         self._background: asyncio.Task[None] | None = None
         #: Requests of watches that wait for a change. `_is_telling` is True if `_tell_of_changes` is scheduled.
         self._waiting: HeldWatches[HeldAnswers] = HeldWatches()
@@ -245,7 +248,8 @@ class RunningNode:
 
     def status(self) -> dict[str, Any]:
         """Return the node's status for operators, ready for JSON."""
-        return status_of(self.lifecycle, self.storage, self._peer_watch, self.started_us, self.clock_us())
+        status = status_of(self.lifecycle, self.storage, self._peer_watch, self.started_us, self.clock_us())
+        return status | self._accusations.status()
 
     # --- start and stop ---
 
@@ -260,7 +264,7 @@ class RunningNode:
             self.lifecycle.start(self.started_us)
             self._journal = self.node.slots.journal
             self._convictions.load(self.node)
-            await self.server.start()
+            await self.server.start(routes_of(self._accusations.take, self._accusations.held))
         except BaseException:
             self.storage.close()
             raise
@@ -282,10 +286,12 @@ class RunningNode:
 
     async def _run(self) -> None:
         watching = asyncio.create_task(self._peer_watch.run(), name=f"peers of {self.info.name}")
+        testifying = asyncio.create_task(self._accusations.run(), name=f"testimonies of {self.info.name}")
         try:
             while True:
-                if watching.done():
-                    watching.result()
+                for task in (watching, testifying):
+                    if task.done():
+                        task.result()
                 if self.node.slots.frozen:
                     self._thaw()
                 self.lifecycle.tick(self.clock_us())
@@ -308,7 +314,8 @@ class RunningNode:
             raise
         finally:
             watching.cancel()
-            await asyncio.wait([watching])
+            testifying.cancel()
+            await asyncio.wait([watching, testifying])
 
     # --- storage ---
 

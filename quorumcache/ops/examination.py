@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+import contextlib
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from typing import Final
 
 from quorumcache.core.config import Configuration
+from quorumcache.errors import Misuse
+from quorumcache.net.testimonies import fetch_testimonies
 from quorumcache.ops.audit import Auditor
 from quorumcache.ops.divergence import Divergence, diverging
 from quorumcache.ops.health import Health, Problem, judge
@@ -18,6 +21,8 @@ from quorumcache.wire.keys import SigningKey
 
 #: A node needs longer to hash its shards than to report its status.
 DEEP_TIMEOUT_S_MIN: Final = 10.0
+#: Collecting proofs may take this many timeouts. A lying node could otherwise delay the verdict with endless pages.
+AUDIT_TIMEOUTS_MAX: Final = 4
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,18 +46,26 @@ async def examine(
     key: SigningKey | None = None,
     deep: bool = False,
     convictions: Sequence[Conviction] = (),
+    trusted_writers: Collection[str] = (),
 ) -> Examination:
     """Examine the cluster of the configuration `trusted`, which may be of an earlier epoch.
 
     `key` gives the right to read closed namespaces. `deep` also compares and verifies the nodes' data. `convictions`
-    come from evidence files, and count like the proofs that nodes hold.
+    come from evidence files, and count like the proofs that nodes hold. The word of one of `trusted_writers` is enough
+    to accuse a node. Raises Misuse if the cluster has no such writer.
     """
     chain, reports = await survey_latest(trusted, timeout_s=timeout_s)
     configuration = chain[-1].configuration if chain else trusted
+    for name in sorted(set(trusted_writers) - {x.name for x in configuration.writers}):
+        raise Misuse(f"cannot trust {name!r}: cluster {configuration.cluster_id} has no writer of this name")
+    answering = [report.node for report in reports if report.status is not None]
+    testimonies = await fetch_testimonies(configuration, answering, timeout_s=timeout_s)
     offences = {x.key: x.offence for x in convictions}
     if any(number_of(report.status or {}, "evidence") for report in reports):
-        findings = await Auditor(configuration, key, timeout_s=timeout_s).run()
-        offences |= {verdict.key: verdict.offence for verdict, _ in findings.proofs}
+        auditor = Auditor(configuration, key, timeout_s=timeout_s)
+        with contextlib.suppress(TimeoutError):  # The proofs that have arrived count.
+            await asyncio.wait_for(auditor.run(), AUDIT_TIMEOUTS_MAX * timeout_s)
+        offences |= {verdict.key: verdict.offence for verdict, _ in auditor.findings.proofs}
     known = [Problem(x.name, "convicted", f"it {offences[x.key]}") for x in configuration.nodes if x.key in offences]
     writers = [x.name for x in configuration.writers if x.key in offences and x.status != "revoked"]
     divergence = sample = None
@@ -65,4 +78,5 @@ async def examine(
         # lied.
         plain = judge(configuration, reports)
         known += [x for x in sample.problems if x.kind == "lies" or plain.gravest(x.node) is None]
-    return Examination(configuration, reports, judge(configuration, reports, known), writers, divergence, sample)
+    health = judge(configuration, reports, known, testimonies=testimonies, trusted_writers=trusted_writers)
+    return Examination(configuration, reports, health, writers, divergence, sample)

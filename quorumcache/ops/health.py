@@ -5,26 +5,49 @@ A group tolerates f failed nodes, whatever is wrong with them. So all kinds of p
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+import base64
+import contextlib
+import statistics
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final, Literal
 
 from quorumcache.core.config import Configuration
-from quorumcache.ops.survey import NodeReport, number_of
+from quorumcache.core.model import Malformed
+from quorumcache.core.testimony import Board, Case, Testimony, cases_in, has_correct_node, open_testimony
+from quorumcache.ops.survey import NodeReport, number_of, table_of
+from quorumcache.wire.keys import verify
 
 #: In mode primary, a node lags if forwarded writes have waited for it so long.
 FORWARD_LAG_S_MIN: Final = 1.0
+#: A node is mute if it has failed this many checks of its peers in a row, and slow if each answer takes this long.
+MUTE_CHECKS_MIN: Final = 2
+SLOW_ANSWER_S_MIN: Final = 0.25
 
 Kind = Literal[
-    "convicted", "lies", "down", "left", "sealed", "configuration", "mute", "disk", "clock", "recovering", "lagging"
+    "convicted",
+    "lies",
+    "accused",
+    "down",
+    "left",
+    "sealed",
+    "configuration",
+    "mute",
+    "disk",
+    "clock",
+    "loss",
+    "recovering",
+    "lagging",
+    "slow",
+    "reported",
 ]
 
 _REPLACE: Final = "quorumcache admin replace-node {name} NEW_PUBLIC_KEY --address HOST:PORT"
-#: The operator's next step for each kind of problem. The gravest kind is first.
+#: The operator's next step for each kind of problem. The gravest kind is first. A command has to come last.
 REMEDIES: Final[dict[Kind, str]] = {
     "convicted": f"Replace it: {_REPLACE}",
     "lies": f"Replace it: {_REPLACE}",
+    "accused": f"Replace it: {_REPLACE}",
     "down": "Start it. If its machine is gone: quorumcache admin replace-node {name} NEW_PUBLIC_KEY",
     "left": "Update your cluster file: quorumcache admin fetch",
     "sealed": "Start the nodes that are not running, so that the change can end.",
@@ -32,18 +55,39 @@ REMEDIES: Final[dict[Kind, str]] = {
     "mute": f"Restart it. If that does not help, replace it: {_REPLACE}",
     "disk": "Make room on its disk. Its log says more.",
     "clock": "Correct its clock, and check NTP on its machine.",
-    "recovering": "Wait: quorumcache admin wait --ready",
+    "loss": (
+        "More than f nodes lost their memory. Start all nodes that you can. To go on with the values that are left: "
+        "quorumcache admin accept-loss"
+    ),
+    "recovering": "Wait, and see docs/lost-memory.md if this does not end: quorumcache admin wait --ready",
     "lagging": f"Check its network and its log. If this lasts for minutes, replace it: {_REPLACE}",
+    "slow": "Check the load and the network of its machine.",
+    "reported": "Either the node or these witnesses lie. Check it yourself: quorumcache status --deep",
+}
+#: The state of a node is the kind of its gravest problem, or these words for it.
+_STATES: Final[dict[Kind, str]] = {
+    "left": "has left the cluster",
+    "sealed": "ended its epoch, waits for others",
+    "configuration": "another configuration",
+    "mute": "answers no reads",
+    "disk": "takes no writes: its disk is full or fails",
+    "clock": "wrong clock",
+    "loss": "lost exact keys",
 }
 
 
 @dataclass(frozen=True, slots=True)
 class Problem:
-    """One reason why the node with the name `node` counts as failed. `detail` describes it for people."""
+    """One thing that is wrong with the node of the name `node`. `detail` describes it for people."""
 
     node: str
     kind: Kind
     detail: str
+
+    @property
+    def state(self) -> str:
+        """Return the kind in a few words."""
+        return _STATES.get(self.kind, self.kind)
 
     @property
     def remedy(self) -> str:
@@ -59,6 +103,12 @@ class Health:
     problems: tuple[Problem, ...]
     #: The names of a group's nodes -> how many more of them may fail. Negative if more than f have failed.
     groups: dict[tuple[str, ...], int]
+    #: Problems that do not count against f: slow nodes, and reports of lies that may all be false.
+    notes: tuple[Problem, ...] = ()
+    #: The verified testimonies, the cases that they make, and the median of the nodes' clocks.
+    testimonies: tuple[Testimony, ...] = ()
+    cases: tuple[Case, ...] = ()
+    now_us: int = 0
 
     @property
     def failures_left(self) -> int:
@@ -70,21 +120,79 @@ class Health:
         """Return whether at most f nodes of each group have failed."""
         return self.failures_left >= 0
 
+    @property
+    def verdict(self) -> str:
+        """Return whether the cluster works and how many more failures it survives, for people."""
+        left = self.failures_left
+        if left > 0:
+            return f"It works. It survives {left} more failure{'s' if left > 1 else ''}."
+        if left == 0:
+            return "It works. One more failure stops it."
+        failed = [name for name in min(self.groups, key=self.groups.__getitem__) if self.gravest(name)]
+        return (
+            f"It does not work reliably: {', '.join(failed)} count as failed, and their group tolerates "
+            f"{len(failed) + left}."
+        )
+
     def gravest(self, node: str) -> Problem | None:
         """Return the gravest problem of the node with this name, or None if it has none."""
         return next((problem for problem in self.problems if problem.node == node), None)
 
 
-def judge(configuration: Configuration, reports: Sequence[NodeReport], known: Iterable[Problem] = ()) -> Health:
-    """Return the verdict on the nodes' `reports`. `known` adds problems from other sources, such as convictions."""
+def judge(
+    configuration: Configuration,
+    reports: Sequence[NodeReport],
+    known: Iterable[Problem] = (),
+    *,
+    testimonies: Collection[bytes] = (),
+    trusted_writers: Collection[str] = (),
+) -> Health:
+    """Return the verdict on the nodes' `reports`. `known` adds problems from other sources, such as convictions.
+
+    `testimonies` adds signed ones to those in the reports. The word of one of `trusted_writers` accuses a node.
+    """
+    clocks = [int(number_of(x.status, "clock_us")) for x in reports if x.status is not None]
+    now_us = statistics.median_low(clocks or [0])
+    verified = _verified(configuration, reports, testimonies, now_us)
+    cases = tuple(cases_in(configuration, verified, now_us, trusted_writers))
     found = [problem for report in reports for problem in _own_problems(configuration, report)]
-    found += [*_wrong_clocks(configuration, reports), *_lagging(configuration, reports), *known]
+    # A node that is down or between two epochs fails its peers' checks too.
+    explained = {problem.node for problem in found}
+    mute = _by_peers(configuration, reports, "peer_checks", "unanswered", MUTE_CHECKS_MIN)
+    slow = _by_peers(configuration, reports, "peer_checks", "answer_s", SLOW_ANSWER_S_MIN)
+    late = _by_peers(configuration, reports, "forward_lag", "oldest_s", FORWARD_LAG_S_MIN)
+    for name, claims in mute.items():
+        if name not in explained:
+            found.append(Problem(name, "mute", f"it reports its status, but answers no reads of {len(claims)} nodes"))
+    for name, claims in late.items():
+        found.append(Problem(name, "lagging", f"it does not confirm the writes that {len(claims)} nodes forward to it"))
+    found += [Problem(case.node, "accused", case.summary) for case in cases if case.is_accused]
+    found += [*_wrong_clocks(configuration, reports), *_losses(configuration, reports), *known]
+    notes = [Problem(name, "slow", f"it needs {1000 * min(x):.0f} ms to answer a read") for name, x in slow.items()]
+    notes += [Problem(case.node, "reported", case.summary) for case in cases if not case.is_accused]
     first: dict[tuple[str, Kind], Problem] = {}
     for problem in sorted(found, key=lambda problem: list(REMEDIES).index(problem.kind)):
         first.setdefault((problem.node, problem.kind), problem)
     failed = {problem.node for problem in found}
     groups = (tuple(configuration.nodes[i].name for i in group.members) for group in configuration.groups.values())
-    return Health(tuple(first.values()), {names: configuration.f - len(failed.intersection(names)) for names in groups})
+    left = {names: configuration.f - len(failed.intersection(names)) for names in groups}
+    return Health(tuple(first.values()), left, tuple(notes), verified, cases, now_us)
+
+
+def _verified(
+    configuration: Configuration, reports: Sequence[NodeReport], more: Collection[bytes], now_us: int
+) -> tuple[Testimony, ...]:
+    """Return the latest valid testimony of each process. Leave out invalid ones: a node may send anything."""
+    offered = set(more)
+    for report in reports:
+        if isinstance(own := (report.status or {}).get("testimony"), str):
+            with contextlib.suppress(ValueError):
+                offered.add(base64.b64decode(own))
+    board = Board(len(offered))
+    for signed in sorted(offered):
+        with contextlib.suppress(Malformed):
+            board.add(open_testimony(configuration, signed, verify), signed)
+    return tuple(board.current(now_us).values())
 
 
 def _own_problems(configuration: Configuration, report: NodeReport) -> Iterator[Problem]:
@@ -133,13 +241,30 @@ def _wrong_clocks(configuration: Configuration, reports: Sequence[NodeReport]) -
             )
 
 
-def _lagging(configuration: Configuration, reports: Sequence[NodeReport]) -> Iterator[Problem]:
-    """Yield the nodes that more than f peers wait for. Fewer peers could all be lying."""
-    waiting = Counter(name for report in reports for name in unconfirmed_writes(report))
+def _losses(configuration: Configuration, reports: Sequence[NodeReport]) -> Iterator[Problem]:
+    """Yield the nodes that cannot recover exact keys, if a group has more than f. Fewer could all be lying."""
+    counts = {x.node.index: count for x in reports if (count := number_of(x.status or {}, "keys_blocked"))}
+    for group in configuration.groups.values():
+        if len(blocked := counts.keys() & group.members) > configuration.f:
+            for index in sorted(blocked):
+                detail = f"it cannot recover {counts[index]:g} exact keys, so nobody can write them"
+                yield Problem(configuration.nodes[index].name, "loss", detail)
+
+
+def _by_peers(
+    configuration: Configuration, reports: Sequence[NodeReport], table: str, figure: str, least: float
+) -> dict[str, list[float]]:
+    """Return the running nodes for which peers report a `figure` of `least` or more in `table`, with those figures.
+
+    A node is left out if these peers could all be lying.
+    """
+    claims: dict[str, dict[int, float]] = {x.node.name: {} for x in reports if x.status is not None}
     for report in reports:
-        name = report.node.name
-        if report.status is not None and waiting[name] > configuration.f:
-            yield Problem(name, "lagging", f"it does not confirm the writes that {waiting[name]} nodes forward to it")
+        peers = table_of(report.status or {}, table)
+        for name in claims.keys() & peers.keys():
+            if (value := number_of(table_of(peers, name), figure)) >= least:
+                claims[name][report.node.index] = value
+    return {name: list(by.values()) for name, by in claims.items() if by and has_correct_node(configuration, by)}
 
 
 def unconfirmed_writes(report: NodeReport) -> dict[str, float]:

@@ -13,8 +13,10 @@ from dataclasses import dataclass, field
 from quorumcache.core import messages as m
 from quorumcache.core.config import Configuration, Group
 from quorumcache.core.config.rights import READ
-from quorumcache.core.model import ABSENT_DIGEST, HASH_BYTES, Entry, Malformed, header_time, slot_of
+from quorumcache.core.cross_check import UNANSWERED, cross_check, forgery_in
+from quorumcache.core.model import ABSENT_DIGEST, HASH_BYTES, header_time, slot_of
 from quorumcache.core.proofs.certificate import Verifier
+from quorumcache.core.testimony import OFFENCES
 from quorumcache.ops.divergence import PAUSE_S
 from quorumcache.ops.health import Kind, Problem
 from quorumcache.ops.sessions import Sessions, open_sessions
@@ -22,8 +24,8 @@ from quorumcache.wire.keys import SigningKey
 
 #: A node's answers for one slot: the digest from a fast read, and the header from a full read.
 _Answer = tuple[bytes, bytes]
-#: A node that disagrees with most of its group: the node, its answer, and the majority's answer.
-_Dissent = tuple[int, _Answer, _Answer]
+#: A node that disagrees with most of its group: the node, the slot, its answer, and the majority's answer.
+_Dissent = tuple[int, bytes, _Answer, _Answer]
 
 
 @dataclass(slots=True)
@@ -69,8 +71,11 @@ class _Checker:
         if doubts:
             await asyncio.sleep(PAUSE_S)  # A write that was under way reaches all nodes meanwhile.
         for group, slots, dissents in doubts:
-            for node, _, _ in dissents & await self._read(group, slots):
-                self._note(node, "lagging", "it keeps answering reads differently from the rest of its group")
+            for node, slot, _, _ in dissents & await self._read(group, slots):
+                if offence := OFFENCES.get(await self._cross_check(node, slot)):
+                    self._note(node, "lies", f"it {offence}")
+                else:
+                    self._note(node, "lagging", "it keeps answering reads differently from the rest of its group")
         return self._result
 
     async def _sample(self, group: Group, namespace: bytes) -> list[bytes]:
@@ -99,7 +104,7 @@ class _Checker:
             answers: dict[int, _Answer] = {}
             for node, reply in full.items():
                 entry = reply.answers[at].entry
-                if entry is not None and (fault := self._fault(entry, slot)):
+                if entry is not None and (fault := forgery_in(self._configuration, self._verifier, entry, slot)):
                     self._note(node, "lies", f"it answered a read with a forged or damaged entry ({fault})")
                 else:
                     named = fast[node].digests[at * HASH_BYTES : (at + 1) * HASH_BYTES]
@@ -112,19 +117,19 @@ class _Checker:
                         usual[1]
                     )
                     if answer != usual and not is_evicted:
-                        dissents.add((node, answer, usual))
+                        dissents.add((node, slot, answer, usual))
         return dissents
 
-    def _fault(self, entry: Entry, slot: bytes) -> str:
-        """Return why no correct node holds `entry` in `slot`, or an empty string."""
-        chain = self._verifier.chain
-        lacks_epochs = min(each.epoch for each in chain.values()) > self._configuration.oldest_epoch
-        if lacks_epochs and entry.certificate.configuration not in chain:
-            return ""  # The entry may be from an epoch whose configuration no node has sent.
+    async def _cross_check(self, node: int, slot: bytes) -> str:
+        sessions = self._sessions
+        steps = cross_check(self._configuration, self._verifier, sessions.new_id, slot)
         try:
-            return "" if self._verifier.check_entry(entry).slot == slot else "it belongs to another key"
-        except Malformed as fault:
-            return str(fault)
+            request = next(steps)
+            while replies := await sessions.ask({node: request}):
+                request = steps.send(replies[node])
+        except StopIteration as end:
+            return str(end.value)
+        return UNANSWERED
 
     def _note_missing(self, group: Group, answered: set[int]) -> None:
         for node in sorted(set(group.members) - answered):

@@ -66,6 +66,12 @@ def number_of(status: dict[str, Any], name: str) -> float:
     return value if isinstance(value, int | float) and abs(value) < 1e18 else 0
 
 
+def table_of(status: dict[str, Any], name: str) -> dict[str, Any]:
+    """Return a dict from a node's status, or an empty one if the node sent anything else."""
+    value = status.get(name)
+    return value if isinstance(value, dict) else {}
+
+
 async def _ask(http: Http, configuration: Configuration, node: NodeInfo, timeout_s: float) -> NodeReport:
     if not node.address:
         return NodeReport(node, None, "the cluster file has no address for it")

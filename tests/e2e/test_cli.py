@@ -74,7 +74,7 @@ def up(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Up]:
     process = started(directory)
     children = children_of(process)
     try:
-        assert len(children) == 6  # Four nodes, HTTP, and Redis.
+        assert len(children) == 7  # Four nodes, HTTP, Redis, and the dashboard.
         yield Up(directory, process)
         process.send_signal(signal.SIGTERM)
         assert process.wait(WAIT_S_MAX) == 0
@@ -221,7 +221,7 @@ def test_redis_clients_count_in_a_new_cluster_as_soon_as_it_is_up(tmp_path: Path
 def test_no_child_outlives_an_up_that_dies(tmp_path: Path) -> None:
     process = started(tmp_path)
     children = children_of(process)
-    assert len(children) == 6
+    assert len(children) == 7
     process.kill()
     process.communicate()
     wait_for_end(children)

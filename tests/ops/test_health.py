@@ -1,14 +1,18 @@
 """All kinds of failed nodes count together against f, and no single node can blame another."""
 
+import base64
 from dataclasses import replace
 from typing import Any
 
 import pytest
 
 from quorumcache.core.config import Configuration
+from quorumcache.core.testimony import sign_testimony
 from quorumcache.ops.health import Problem, judge, unconfirmed_writes
 from quorumcache.ops.survey import NodeReport
 from quorumcache.wire.founding import found_cluster
+from tests.support.cluster import START_US, configuration_of, key_of
+from tests.support.testimonies import claim, signed_claim
 
 FOUR = found_cluster().configuration
 
@@ -74,3 +78,25 @@ def test_a_node_lags_only_if_more_than_f_peers_say_so() -> None:
 )
 def test_short_lags_and_invalid_reports_of_lag_are_ignored(lag: object, count: int) -> None:
     assert sum(unconfirmed_writes(_healthy(forward_lag=lag)[0]).values()) == count
+
+
+@pytest.mark.parametrize(("figure", "left", "kind"), [("unanswered", 0, "mute"), ("answer_s", 1, "slow")])
+def test_a_mute_node_counts_as_failed_and_a_slow_one_does_not(figure: str, left: int, kind: str) -> None:
+    checked = _healthy(peer_checks={"n3": {figure: 2}, "n2": "nonsense", "nobody": {figure: 2}})
+    assert judge(FOUR, checked[:1] + _healthy()[1:]) == judge(FOUR, _healthy())
+    health = judge(FOUR, checked[:2] + _healthy()[2:])
+    assert [(x.node, x.kind) for x in health.problems + health.notes] == [("n3", kind)]
+    assert health.failures_left == left
+
+
+def test_a_lying_node_can_neither_invent_nor_end_an_accusation() -> None:
+    four = configuration_of()
+    reports = _healthy(four, clock_us=START_US)
+    reports[2] = _healthy(four, clock_us=2 * START_US, accused=["n0"], testimony="\ud800")[2]
+    reports[1] = _healthy(four, clock_us=START_US, testimony=base64.b64encode(signed_claim("node 1")).decode())[1]
+    forged = sign_testimony(four, claim("node 3", 0), key_of("node 2").sign)
+    slander = [forged, b"junk", *(signed_claim(liar, 0) for liar in ("node 2", "w1", "w2", "w3"))]
+    health = judge(four, reports, testimonies=[signed_claim("node 0"), *slander])
+    assert [(x.node, x.kind) for x in health.problems] == [("n2", "accused")]
+    assert [(x.node, x.kind) for x in health.notes] == [("n0", "reported")]
+    assert health.verdict == "It works. One more failure stops it."

@@ -17,6 +17,7 @@ from quorumcache.client.runtime.pacing import Pace
 from quorumcache.client.runtime.single_flight import SingleFlight
 from quorumcache.client.runtime.statistics import Statistics
 from quorumcache.client.runtime.window import Window
+from quorumcache.client.runtime.witness import Witness
 from quorumcache.core.client.coordinator import Coordinator
 from quorumcache.core.client.epoch_change import move_to_epoch
 from quorumcache.core.client.outcome import Outcome
@@ -119,6 +120,7 @@ class Engine:
         self._stopping: asyncio.Task[None] | None = None
         self._compress = compress
         self._http: Http | None = None
+        self._witness: Witness | None = None
         self._flushing = False
         self._timer: asyncio.TimerHandle | None = None
         self._timer_us = 0
@@ -145,6 +147,8 @@ class Engine:
         for info in self.configuration.nodes:
             self._connect(info)
         self._clean()
+        if self.key is not None:
+            self._witness = Witness(self.key, self.statistics, self._http, now_us())
 
     def renewed(self, signed: SignedConfiguration | None = None) -> Engine:
         """Return an unstarted engine with the same settings, for `signed` or else the current configuration."""
@@ -237,6 +241,8 @@ class Engine:
         self._stop_timers()
         for link in self.links.values():
             link.abandon()
+        if self._witness is not None:
+            self._witness.abandon()
         if self._http is not None:
             self._http.detach()
 
@@ -254,6 +260,8 @@ class Engine:
         self.core.abandon(now_us())
         self._collect()
         self.window.close()
+        if self._witness is not None:
+            await self._witness.stop(self.core, self.links.values(), now_us())
         await asyncio.gather(*(link.stop() for link in self.links.values()), *self._leaving)
         if self._http is not None:
             await self._http.close()
@@ -346,6 +354,9 @@ class Engine:
         if self.loop.time() >= self._look_at_s:
             self._look_at_s = self.loop.time() + LOOK_AGAIN_S
             self.look(rounds=LOOK_ROUNDS)
+        if self._witness is not None:
+            self._witness.tick(self.core, self.links.values(), now_us())
+            self._after_step()
         self._cleaner = self.loop.call_later(CLEAN_S, self._clean)
 
     # --- events from the links ---

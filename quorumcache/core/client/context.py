@@ -6,19 +6,21 @@ Operations import this module. The coordinator extends `Context` and starts them
 from __future__ import annotations
 
 import heapq
+from collections import Counter
 from collections.abc import Callable
 from typing import Final
 
 from quorumcache.core import messages as m
 from quorumcache.core.client.clock import ClusterClock
 from quorumcache.core.client.operation import NEVER_US, Operation
-from quorumcache.core.client.ranking import LIE_WEIGHT, Ranking
+from quorumcache.core.client.ranking import LIE_WEIGHT, WITHHELD_WEIGHT, Ranking
 from quorumcache.core.client.write_queue import WriteQueue
 from quorumcache.core.config import Configuration, Group
 from quorumcache.core.model import Entry, Malformed, Sign
 from quorumcache.core.proofs.certificate import Verifier
 from quorumcache.core.proofs.evidence import DoubleGrant, Equivocation, proofs_of
 from quorumcache.core.round_trips import HedgeBudget, RoundTrips
+from quorumcache.core.testimony import FORGED_ENTRY, INVALID_REPLY, WITHHELD_VALUE
 
 _EVIDENCE_MAX: Final = 1000
 
@@ -60,6 +62,9 @@ class Context(WriteQueue):
         self.round_us = 0
         #: The proofs of misbehaviour that this client found, by the public key that each convicts.
         self.evidence: dict[bytes, Equivocation | DoubleGrant] = {}
+        #: The counts of lies by node and offence, and for each outvoted node a slot to check. The driver empties both.
+        self.lies: Counter[tuple[int, str]] = Counter()
+        self.outvoted: dict[int, bytes] = {}
         self.trips = RoundTrips(len(configuration.nodes), configuration.f, configuration.op_time_us)
         self.ranking = Ranking(len(configuration.nodes), self.trips)
         self._hedges = HedgeBudget(first_id)
@@ -152,9 +157,13 @@ class Context(WriteQueue):
         """Return whether a request may be sent only because an answer is late, and count it."""
         return self._hedges.take(self._next_id)
 
-    def note_lie(self, node: int, weight: float = LIE_WEIGHT) -> None:
-        """Count a lie of `node`. This changes which nodes are asked first, but never an outcome (protocol 8)."""
+    def note_lie(self, node: int, weight: float = LIE_WEIGHT, *, offence: str = INVALID_REPLY) -> None:
+        """Count a lie of `node`. This changes which nodes are asked first, but never an outcome (protocol 8).
+
+        The client accuses the node. So call this only for answers that no correct node gives, however late it is.
+        """
         self.counts["lies_rejected"] += 1
+        self.lies[node, WITHHELD_VALUE if weight == WITHHELD_WEIGHT else offence] += 1
         self.ranking.suspect(node, weight)
 
     def check_entry(self, node: int, entry: Entry, slot: bytes) -> bool:
@@ -164,7 +173,7 @@ class Context(WriteQueue):
         except Malformed:
             is_valid = False
         if not is_valid:
-            self.note_lie(node)
+            self.note_lie(node, offence=FORGED_ENTRY)
         return is_valid
 
     def keep_evidence(self, first: Entry, second: Entry) -> None:

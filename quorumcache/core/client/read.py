@@ -237,6 +237,7 @@ class ReadBatch(Operation):
                     if self._tally.answers[node][i << 5 : (i + 1) << 5] != digests[i]:
                         # The node is behind, or lying. Prefer others for values (protocol 8).
                         context.ranking.suspect(node, BEHIND_WEIGHT)
+                        context.outvoted[node] = self._slots[i]
                     continue
                 states[i] = _DONE
                 delivered += 1

@@ -1,0 +1,93 @@
+"""Renders the dashboard's page from page.html. Jinja escapes every value, so a node's text stays text."""
+
+from __future__ import annotations
+
+import shlex
+import statistics
+from collections import defaultdict
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+import jinja2
+
+from quorumcache.core.config import Configuration, warnings_of
+from quorumcache.core.config.succession import changes
+from quorumcache.dashboard.figures import Sample
+from quorumcache.dashboard.plots import plots_of
+from quorumcache.errors import ConfigurationError
+from quorumcache.net.link import printable
+from quorumcache.ops.examination import Examination
+from quorumcache.ops.survey import NodeReport, number_of, table_of
+from quorumcache.wire.signing import read_draft
+
+_templates: Final = jinja2.Environment(
+    loader=jinja2.PackageLoader("quorumcache", "dashboard"),
+    autoescape=True,
+    undefined=jinja2.StrictUndefined,
+    trim_blocks=True,
+    lstrip_blocks=True,
+)
+_templates.filters["text"] = lambda value: printable(str(value)[:300])
+_templates.filters["quoted"] = lambda path: shlex.quote(printable(str(path)))
+_templates.filters["number"] = lambda value: f"{value:,.1f}".removesuffix(".0") if value < 100 else f"{value:,.0f}"
+
+
+@dataclass(frozen=True, slots=True)
+class Draft:
+    """A change of the configuration that is not applied yet. If `fault` is set, the file could not be read."""
+
+    file: Path
+    changes: tuple[str, ...] = ()
+    signatures_count: int = 0
+    fault: str = ""
+
+
+def draft_in(file: Path, configuration: Configuration) -> Draft | None:
+    """Return the draft in `file`, or None if there is no draft that would follow `configuration`."""
+    if not file.exists():
+        return None
+    try:
+        draft = read_draft(file)
+    except ConfigurationError as fault:
+        return Draft(file, fault=str(fault))
+    if draft.configuration.previous != configuration.digest:
+        return None
+    return Draft(file, changes(draft.configuration, configuration), len(draft.signatures))
+
+
+class _Node:
+    """One node for the template. `numbers` has a number for every field of its status, whatever it has sent."""
+
+    def __init__(self, found: Examination, report: NodeReport, usual_offset_us: int) -> None:
+        status = report.status or {}
+        self.numbers = defaultdict(float, {field: number_of(status, field) for field in status})
+        self.info = report.node
+        self.answers = report.status is not None
+        # An unconfirmed report must not change a node's state, because any writer can make one.
+        about = (*found.health.problems, *(x for x in found.health.notes if x.kind != "reported"))
+        self.problems = [x for x in about if x.node == report.node.name]
+        self.has_failed = found.health.gravest(report.node.name) is not None
+        self.digest = printable(str(status.get("configuration"))[:8])
+        self.is_current = status.get("configuration") == found.configuration.digest.hex()
+        self.offset_ms = round((report.clock_offset_us - usual_offset_us) / 1000)
+        differing = table_of(status, "differing")
+        self.shards_differing = max((number_of(differing, peer) for peer in differing), default=0)
+
+
+def render(found: Examination, samples: Sequence[Sample], draft: Draft | None) -> str:
+    """Return the page about `found`, whose figures are the last of `samples`."""
+    answering = {x.node.name: x.clock_offset_us for x in found.reports if x.status is not None}
+    usual_offset_us = statistics.median_low(answering.values() or [0])
+    return _templates.get_template("page.html").render(
+        configuration=found.configuration,
+        health=found.health,
+        convicted_writers=found.convicted_writers,
+        nodes=[_Node(found, report, usual_offset_us) for report in found.reports],
+        fewest_answering=min(len(answering.keys() & names) for names in found.health.groups),
+        sample=samples[-1],
+        plots=plots_of(samples),
+        draft=draft,
+        warnings=warnings_of(found.configuration),
+    )

@@ -1,0 +1,90 @@
+"""Examines a cluster regularly, and serves the dashboard on loopback."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable
+from importlib import resources
+from pathlib import Path
+from typing import Final
+
+from aiohttp import web
+
+from quorumcache.core.config import Configuration
+from quorumcache.dashboard.figures import History
+from quorumcache.dashboard.page import draft_in, render
+from quorumcache.gateway.http import refusal_of_web_page
+from quorumcache.net.http_server import Listener
+from quorumcache.ops.examination import Examination
+
+EXAMINE_S: Final = 5.0
+_FILES: Final = {"/page.css": "text/css", "/page.js": "text/javascript"}
+_PAGE_HEADERS: Final = {
+    "Content-Security-Policy": "default-src 'self'; img-src data:; base-uri 'none'; frame-ancestors 'none'",
+    "X-Content-Type-Options": "nosniff",
+    "Cache-Control": "no-store",
+}
+
+
+class Dashboard:
+    """Serves the page about the cluster of `trusted` at 127.0.0.1:`port`. Port 0 chooses a free one.
+
+    `examine` examines the cluster of a configuration. `draft_file` is the place of a pending change. The nodes' work
+    does not depend on the number of open pages.
+    """
+
+    def __init__(
+        self,
+        trusted: Configuration,
+        examine: Callable[[Configuration], Awaitable[Examination]],
+        *,
+        port: int,
+        draft_file: Path,
+    ) -> None:
+        self._trusted = trusted
+        self._examine = examine
+        self._draft_file = draft_file
+        self._listener = Listener("127.0.0.1", port)
+        self._history = History()
+        self._found: Examination | None = None
+
+    @property
+    def url(self) -> str:
+        """The address of the page, after `start`."""
+        return f"http://{self._listener.host}:{self._listener.port}/"
+
+    async def start(self) -> None:
+        """Examine the cluster once, and start to listen. Raises OSError if the port is not available."""
+        await self.refresh()
+        app = web.Application()
+        app.add_routes(web.get(path, self._answer) for path in ("/", *_FILES))
+        await self._listener.start(app)
+
+    async def run(self) -> None:
+        """Keep the page up to date until the task is cancelled."""
+        while True:
+            await asyncio.sleep(EXAMINE_S)
+            await self.refresh()
+
+    async def refresh(self) -> None:
+        """Examine the cluster. The next examination begins at the epoch that this one found."""
+        self._found = await self._examine(self._trusted)
+        self._trusted = self._found.configuration
+        self._history.add(self._found, time.monotonic())
+
+    async def stop(self) -> None:
+        """Stop listening."""
+        await self._listener.stop()
+
+    async def _answer(self, request: web.Request) -> web.Response:
+        if (refusal := refusal_of_web_page(request)) is not None:
+            return refusal
+        if request.path in _FILES:
+            body = (resources.files("quorumcache.dashboard") / request.path[1:]).read_bytes()
+            return web.Response(body=body, content_type=_FILES[request.path], headers=_PAGE_HEADERS)
+        assert self._found is not None
+        samples = self._history.samples
+        page = render(self._found, samples, draft_in(self._draft_file, self._trusted))
+        age = {"Age": str(int(time.monotonic() - samples[-1].time_s))}
+        return web.Response(text=page, content_type="text/html", headers=_PAGE_HEADERS | age)

@@ -1,0 +1,98 @@
+"""The page has the right figures, and nothing that a node sends can break it."""
+
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from quorumcache.core.config import Configuration, SignedConfiguration, amend
+from quorumcache.dashboard.figures import History, client_figures
+from quorumcache.dashboard.page import Draft, draft_in, render
+from quorumcache.dashboard.server import Dashboard
+from quorumcache.net.peers import open_http
+from quorumcache.ops.examination import Examination
+from quorumcache.ops.health import Problem, judge
+from quorumcache.ops.survey import NodeReport
+from quorumcache.wire.signing import write_draft
+from tests.support.cluster import START_US, configuration_of
+from tests.support.testimonies import signed_claim
+
+FOUR = configuration_of()
+WELL = {"configuration": FOUR.digest.hex(), "clock_us": START_US}
+
+
+def _found(*testimonies: bytes, first: dict[str, Any] | None = WELL, rest: dict[str, Any] | None = WELL) -> Examination:
+    reports = [NodeReport(node, rest if node.index else first, "<img src=x>\ud800") for node in FOUR.nodes]
+    return Examination(FOUR, reports, judge(FOUR, reports, testimonies=testimonies), [], None, None)
+
+
+def _page(found: Examination, draft: Draft | None = None) -> str:
+    history = History()
+    history.add(_found(), 0)
+    history.add(found, 5)
+    return render(found, history.samples, draft).encode().decode()
+
+
+def test_each_client_process_counts_once_with_its_latest_figures() -> None:
+    found = _found(
+        signed_claim("w1", None, at_us=START_US - 1, counts={"reads_fast": 1000}),
+        signed_claim("w1", None, counts={"reads_fast": 75}, latencies_us={1000: 98}, namespaces={"test": 7, "<b>": 9}),
+        signed_claim("w1", None, process=1, counts={"reads_settled": 25}, latencies_us={5000: 1, 9000: 1}),
+        signed_claim("w2", at_us=START_US - 60_000_000, counts={"reads_fast": 1000}),
+    )
+    figures = client_figures(found)
+    assert (figures.processes_count, figures.full_reads_percent, figures.p99_ms) == (2, 25, 5)
+    assert figures.namespaces == {"test": 7}
+    assert "25 full, 75 fast" in _page(found)
+
+
+def test_rates_survive_a_restart_and_samples_end_after_an_hour() -> None:
+    history = History()
+    for time_s, evicted in ((0, 500), (30, 520), (60, 3), (95, 4)):
+        history.add(_found(first=WELL | {"evicted": evicted}), time_s)
+    assert [x.most("evicted") for x in history.samples] == [0, 20, 23, 4]
+    history.add(_found(), 3670)
+    assert [x.time_s for x in history.samples] == [95, 3670]
+
+
+@pytest.mark.parametrize("junk", ["<img src=x>\ud800", None, -1e17, 1e-300, float("nan"), 10**30, [1], {"FULL": "x"}])
+def test_any_status_is_shown_as_text(junk: object) -> None:
+    fields = "configuration epoch clock_us bytes_used bytes_max evicted refused differing disk_bytes disk_free_bytes"
+    page = _page(_found(first=dict.fromkeys(fields.split(), junk)))
+    assert "One more failure stops it" in page
+    assert "<img" not in page
+
+
+def test_the_page_works_if_no_node_answers() -> None:
+    page = _page(_found(first=None, rest=None))
+    assert "No node answers" in page
+    assert "&lt;img src=x&gt;" in page
+
+
+def test_convictions_and_drafts_come_with_their_commands(tmp_path: Path) -> None:
+    file, after, found = tmp_path / "next.toml", amend.retire_writer(FOUR, "w3"), _found()
+    write_draft(file, SignedConfiguration(after))
+    health = judge(FOUR, found.reports, [Problem("n1", "convicted", "")])
+    page = _page(replace(found, health=health, convicted_writers=["w2"]), draft_in(file, FOUR))
+    for text in ("n1, w2", "admin replace-node n1", "admin revoke-writer w2", f"admin sign {file}", "w3"):
+        assert text in page
+    assert draft_in(file, after) is None
+    file.write_text("[")
+    assert str(file) in _page(found, draft_in(file, FOUR))
+
+
+async def test_other_sites_cannot_read_the_page(tmp_path: Path) -> None:
+    async def examine(_trusted: Configuration) -> Examination:
+        return _found()
+
+    dashboard = Dashboard(FOUR, examine, port=0, draft_file=tmp_path / "next.toml")
+    await dashboard.start()
+    try:
+        async with open_http() as http:
+            for headers, status in (({}, 200), ({"Host": "other.test"}, 421), ({"Sec-Fetch-Site": "cross-site"}, 403)):
+                for path in ("", "page.js", "page.css"):
+                    async with http.get(dashboard.url + path, headers=headers) as response:
+                        assert response.status == status
+    finally:
+        await dashboard.stop()

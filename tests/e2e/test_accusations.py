@@ -1,0 +1,95 @@
+"""Nodes and clients catch a liar on real sockets, and the operator learns its name."""
+
+import asyncio
+import time
+from collections.abc import Callable
+
+import pytest
+
+from quorumcache.client import Client
+from quorumcache.client.runtime import engine, witness
+from quorumcache.core import testimony as t
+from quorumcache.dashboard.figures import client_figures
+from quorumcache.errors import Misuse
+from quorumcache.net.peers import open_http
+from quorumcache.net.testimonies import TESTIMONIES_PATH, post_testimony
+from quorumcache.node import peer_watch
+from quorumcache.ops.examination import Examination, examine
+from quorumcache.testing import LocalCluster
+
+
+@pytest.fixture(autouse=True)
+def _hurry(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(peer_watch, "PING_S", 0.1)
+    monkeypatch.setattr(engine, "CLEAN_S", 0.1)
+
+
+async def _until(cluster: LocalCluster, client: Client, is_there: Callable[[Examination], object]) -> Examination:
+    async with asyncio.timeout(60):
+        for round_ in range(1000):
+            await client.set("k", b"%d" % round_)
+            for _ in range(4):
+                await client.get("k")
+            await asyncio.sleep(0.3)
+            if is_there(found := await examine(cluster.configuration, timeout_s=10)):
+                break
+    return found
+
+
+@pytest.mark.attack
+async def test_a_forger_is_accused_and_logged(
+    caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(witness, "TESTIFY_US", 500_000)
+
+    def is_known(found: Examination) -> bool:
+        is_logged = found.reports[0].status["accused"]
+        return is_logged and any(x.is_accused and x.by_writers for x in found.health.cases)
+
+    async with LocalCluster(byzantine={2: "forged-value"}) as cluster, await cluster.client() as client:
+        found = await _until(cluster, client, is_known)
+    assert [(x.node, x.kind) for x in found.health.problems] == [("n2", "accused")]
+    assert [x.offences for x in found.health.cases] == [[t.FORGED_ENTRY]]
+    assert {x.peer for x in caplog.records if getattr(x, "event", "") == "peer_accused"} == {"n2"}
+    figures = client_figures(found)
+    assert figures.counts["operations"] == figures.counts["found"] + figures.counts["written"] > 0
+    assert (figures.processes_count, list(figures.namespaces)) == (1, ["default"])
+
+
+@pytest.mark.attack
+async def test_writers_and_junk_accuse_nobody() -> None:
+    async with LocalCluster(writers=("a", "b"), tls=False) as cluster, open_http() as http:
+        four, now_us = cluster.configuration, time.time_ns() // 1000
+        for key in cluster.writers.values():
+            claim = t.Testimony(key.public, 0, now_us, [t.Accusation(four.nodes[1].key, t.FALSE_READ, now_us, 9)])
+            await post_testimony(http, four, four.nodes, t.sign_testimony(four, claim, key.sign), 10)
+        for junk in ("", "A", "é", "A" * 8000):
+            url = f"http://{four.nodes[0].address}{TESTIMONIES_PATH}"
+            async with http.post(url, headers={"Testimony": junk}) as response:
+                assert response.status == 400
+        health = (await examine(four, timeout_s=10)).health
+        assert (health.failures_left, [x.by_writers for x in health.cases]) == (1, [["a", "b"]])
+        assert (await examine(four, timeout_s=10, trusted_writers=["a"])).health.failures_left == 0
+        with pytest.raises(Misuse, match="no writer of this name"):
+            await examine(four, timeout_s=10, trusted_writers=["c"])
+
+
+async def test_a_closing_client_reports_its_last_lies(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(witness, "LAST_POST_S_MAX", 10)
+    async with LocalCluster(byzantine={0: "equivocating-grants"}, tls=False) as cluster:
+        async with await cluster.client() as client:
+            while not client.counts["lies_rejected"]:
+                await client.set("k", b"v")
+        [case] = (await examine(cluster.configuration, timeout_s=10)).health.cases
+    assert (case.node, case.by_writers, case.offences) == ("n0", ["default"], [t.INVALID_REPLY])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("behaviour", "kind"),
+    [("stale", "accused"), ("silent", "mute"), ("garbage-frames", "mute"), ("refuses-everything", "mute")],
+)
+async def test_a_node_whose_status_looks_well_counts_as_failed(behaviour: str, kind: str) -> None:
+    async with LocalCluster(byzantine={2: behaviour}, tls=False) as cluster, await cluster.client() as client:
+        found = await _until(cluster, client, lambda found: found.health.problems)
+    assert [(x.node, x.kind) for x in found.health.problems] == [("n2", kind)]
