@@ -44,8 +44,8 @@ def gateway(
         typer.Option(
             metavar="N=STRINGS[,HASHES[,SETS]]",
             help="A database and its namespaces. STRINGS has type exact, or register: faster, but without INCR, NX and "
-            "the like, and full nodes evict keys. HASHES has type map, and SETS type set. Repeat the option for more "
-            "databases. Default: databases 0 to 15 share the cluster's first namespace of each type.",
+            "the like. HASHES has type map, and SETS type set: with them, replies about hashes and sets are not exact. "
+            "Repeat the option for more databases. Default: databases 0 to 15 share the first exact namespace.",
             show_default=False,
         ),
     ] = None,
@@ -83,6 +83,17 @@ def gateway(
     idle: Annotated[
         float, typer.Option(min=0, help="Close a connection after this many idle seconds; 0 for never.")
     ] = 0.0,
+    maxmemory_policy: Annotated[
+        str,
+        typer.Option(
+            metavar="POLICY",
+            help="Which exact keys to delete when the nodes are full: allkeys-lru, volatile-lru (only keys with a time "
+            "to live), or noeviction (for queues).",
+        ),
+    ] = "allkeys-lru",
+    strict: Annotated[
+        bool, typer.Option("--strict", help="Answer with an error instead of a miss that too few nodes confirm.")
+    ] = False,
     data_keys: DataKeysOption = None,
     timeout: TimeoutOption = 10.0,
     metrics_listen: MetricsListenOption = None,
@@ -110,12 +121,13 @@ def gateway(
             databases=each_once("--database", map(_database, database or ())),
             prefixes=each_once("--prefix", map(_prefix, prefix or ())),
             idle_s=idle,
+            maxmemory_policy=maxmemory_policy,
             connections_max=connections_max,
         )
         metrics = listen_address("--metrics-listen", metrics_listen)
         path = cluster_path(cluster)
         writer = None if read_only else read_key(key_path(path, key_file))
-        connect = {"key": writer, "data_keys": read_data(data_keys), "timeout": timeout}
+        connect = {"key": writer, "data_keys": read_data(data_keys), "timeout": timeout, "strict": strict}
         run_loop(_serve(path, connect, settings, watch_stdin, metrics, log_format))
 
 
@@ -251,8 +263,10 @@ async def _serve(
         first = gateway.databases[0]
         places = [("strings", first.strings), ("hashes", first.hashes), ("sets", first.sets)]
         where = ", ".join(f"{what} in {part.namespace_name}" for what, part in places if part is not None)
+        if first.is_exact and not first.is_by_fields:
+            where = f"all types in {first.strings.namespace_name}"
         # Say this, because keys that `quorumcache get` finds in other namespaces would otherwise seem to be missing.
-        announce(log_format, f"Namespaces of database 0: {where}{', hashes and sets too' if first.is_whole else ''}")
+        announce(log_format, f"Namespaces of database 0: {where}")
         keep_what_is_there()
         await end.wait()
         await gateway.stop()

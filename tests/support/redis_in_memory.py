@@ -10,9 +10,11 @@ from quorumcache.gateway.redis import commands
 from quorumcache.gateway.redis.database import Database
 from quorumcache.gateway.redis.execution.table import Call, find
 from quorumcache.gateway.redis.keyspace.keys import Blocked, Keys
-from quorumcache.gateway.redis.keyspace.records import Record
 from quorumcache.gateway.redis.keyspace.view import NotLoaded, Snapshot, View
 from quorumcache.gateway.redis.protocol.errors import Fault, unknown_command
+from quorumcache.gateway.redis.protocol.globs import Glob
+from quorumcache.gateway.redis.records import Record
+from quorumcache.gateway.redis.state.cursors import Cursors
 
 assert commands.LOADED
 
@@ -32,10 +34,11 @@ class InMemory:
             namespace_name="exact",
             time_us=0,
             check_ttl=lambda ttl: None,
-            configuration=SimpleNamespace(group_of=lambda slot: 0),
         )
         self.database = Database(0, cast(Any, client), None, None, shared=True)
-        self.session: Any = SimpleNamespace(resp3=resp3, id=1, gateway=SimpleNamespace(databases={0: self.database}))
+        self.session: Any = SimpleNamespace(
+            resp3=resp3, id=1, gateway=SimpleNamespace(databases={0: self.database}, cursors=Cursors())
+        )
         self.now_ms = 1_800_000_000_000
         self.roots: dict[bytes, Record] = {}
         #: Pages of deleted keys stay here, because a gateway frees them in the background.
@@ -54,7 +57,7 @@ class InMemory:
         if fault := command.check(arguments):
             return fault
         now_us = self.now_ms * 1000
-        snapshot = Snapshot(lambda slot, value_id: None)
+        snapshot = Snapshot(lambda slot: None)
         snapshot.roots = {slot: root for slot, root in self.roots.items() if not 0 < root.expires_at_us <= now_us}
         self._seed += 1
         self.runs = 0
@@ -75,13 +78,13 @@ class InMemory:
     def _load(self, snapshot: Snapshot) -> None:
         snapshot.pages.update({slot: self.pages.get(slot) for slot in self.view.missing_pages})
         for listing in self.view.missing_listings:
-            stored = [slot_parts(slot)[1] for slot in (self.pages if listing.is_hidden else snapshot.roots)]
-            snapshot.listings[listing] = [key for key in stored if key.startswith(listing.prefix)]
+            stored = [slot_parts(slot)[1] for slot in snapshot.roots]
+            snapshot.listings[listing] = [key for key in stored if Glob(listing.key).fits(key)]
 
     def _commit(self, snapshot: Snapshot) -> None:
         self.roots = {slot: root for slot, root in (snapshot.roots | self.view.roots).items() if root.data is not None}
         for slot, page in self.view.pages.items():
             if page.content is None:
-                del self.pages[slot]
+                self.pages.pop(slot, None)
             else:
                 self.pages[slot] = page.content

@@ -1,26 +1,28 @@
-"""One Redis database: keys of several types, stored in namespaces of one type each.
+"""One Redis database, and the namespaces that store its keys.
 
-A key is stored in the namespace of its type. If concurrent commands left a key in more than one namespace, its type is
-the first of string, hash, set.
+An exact database has all types in one exact namespace (records.py). A plain one has each type in a namespace of its
+own. If a key is in more than one namespace, the first of these counts: the strings', the hashes', the sets'.
 """
 
 from __future__ import annotations
 
 from collections.abc import Container, Generator, Iterable, Mapping, Sequence
+from dataclasses import replace
 from typing import Any, Final, NamedTuple, TypeGuard
 
 from quorumcache.client import Client
-from quorumcache.client.pipeline import Operation, ReadSlot, WriteSlot
+from quorumcache.client.pipeline import Operation, ReadSlot, WriteSlot, run_pipeline
 from quorumcache.client.runtime.outcomes import error_of
 from quorumcache.client.values.envelope import MAGIC, parse
-from quorumcache.core.client.outcome import Failed, Found, Outcome, Written
-from quorumcache.core.model import DELETE, KEY_BYTES_MAX, PUT, SALT_BYTES, header_expires_at, header_slot
+from quorumcache.core.client.outcome import Found, Outcome, Written
+from quorumcache.core.model import DELETE, KEY_BYTES_MAX, PUT, SALT_BYTES, header_slot
 from quorumcache.core.types.base import NAME_BYTES_MAX, field_name, field_of, field_slot, name_field
 from quorumcache.core.types.ranges import COUNT
 from quorumcache.errors import Misuse, QuorumCacheError
 from quorumcache.gateway.redis.protocol.errors import WRONG_TYPE, Fault, fault_of
+from quorumcache.gateway.redis.records import HIDDEN, kind_in
 from quorumcache.gateway.redis.settings import DATABASES, DatabaseNames, Settings
-from quorumcache.gateway.redis.whole_values import HASH, SET, kind_of, unpack
+from quorumcache.gateway.redis.whole_values import HASH, SET
 
 STRING: Final = "string"
 #: Reading any one name, even one that does not exist, tells cheaply whether a hash or set exists.
@@ -64,7 +66,14 @@ class Database:
     """
 
     def __init__(
-        self, number: int, strings: Client, hashes: Client | None, sets: Client | None, *, shared: bool
+        self,
+        number: int,
+        strings: Client,
+        hashes: Client | None,
+        sets: Client | None,
+        *,
+        shared: bool,
+        adopts: bool = False,
     ) -> None:
         self.number = number
         self.strings = strings
@@ -80,9 +89,9 @@ class Database:
         self._root = self
         #: Whether strings can be changed depending on their present value, by compare-and-set (docs/redis.md).
         self.is_exact = strings._operations.type == "exact"
-        #: Whether hashes and sets are stored as whole values, in the namespace of the strings
-        #: (gateway/redis/whole_values.py). This is so if strings are exact and the database has no other namespace.
-        self.is_whole = self.is_exact and not self.collections
+        #: Whether commands write hashes and sets to `collections`, field by field. With `adopts` they only read them
+        #: there, and the first change moves a key to the exact namespace.
+        self.is_by_fields = bool(self.collections) and not adopts
 
     # --- parts ---
 
@@ -93,20 +102,20 @@ class Database:
             part._root = self
 
     def part_of(self, key: bytes) -> Database:
-        """Return the part that stores the key: by its longest matching prefix, or this database if none matches."""
-        for prefix, part in self.routes:
+        """Return the part that stores the key: by its longest matching prefix, or the main part if none matches."""
+        for prefix, part in self._root.routes:
             if key.startswith(prefix):
                 return part
-        return self
+        return self._root
 
     def holds(self, key: bytes) -> bool:
         """Return whether this part stores the key."""
-        return self._root.part_of(key) is self
+        return self.part_of(key) is self
 
     @property
     def parts(self) -> list[tuple[bytes, Database]]:
         """All parts, each with the prefix of its keys."""
-        return [(b"", self), *self.routes]
+        return [(b"", self._root), *self._root.routes]
 
     # --- keys ---
 
@@ -122,7 +131,11 @@ class Database:
             return stored[2:] if stored.startswith(self._prefix) else None
         if self._marks and stored[:1] == b"\0":
             return stored[2:] if stored[1:2] == b"\0" else None
-        return stored
+        return None if self.is_exact and stored[:2] in HIDDEN else stored
+
+    def keys_among(self, stored: Iterable[bytes]) -> list[bytes]:
+        """Return the clients' keys for those stored keys that belong to this part."""
+        return [key for key in map(self.key_of, stored) if key is not None and self.holds(key)]
 
     def stored_prefix(self, prefix: bytes) -> bytes:
         """Return the prefix of the stored forms of all keys that begin with `prefix`."""
@@ -135,17 +148,12 @@ class Database:
     def exact_slot(self, key: bytes) -> bytes:
         """Return the slot of a key for an atomic command. Raises Fault if the key is invalid or not exact."""
         if not self.is_exact:
-            raise Fault("ERR this command needs exact keys, but --prefix puts one of its keys in a plain namespace")
+            raise needs_exact("this command")
         return self.string_slot(key)
 
     def hidden_slot(self, stored: bytes) -> bytes:
         """Return the slot of a record that clients do not see, such as a page."""
         return self._string_slot(stored)
-
-    def are_together(self, slot: bytes, other: bytes) -> bool:
-        """Return whether one group of nodes stores both slots."""
-        group_of = self.strings.configuration.group_of
-        return group_of(slot) == group_of(other)
 
     def check_size(self, size: int) -> None:
         """Raise Fault if the namespace of the strings takes no value of `size` bytes."""
@@ -175,6 +183,8 @@ class Database:
         if not key:
             raise Fault("ERR an empty key: keys need at least one byte here")
         stored = self.stored_key(key)
+        if not stored[0] and self.is_exact and stored[:2] in HIDDEN:
+            raise Fault("ERR keys that begin with the bytes 0 and 254, or 0 and 255, are reserved in this database")
         if len(stored) > KEY_BYTES_MAX:
             raise Fault(f"ERR a key of {len(key)} bytes: keys have at most {KEY_BYTES_MAX - len(stored) + len(key)}")
         return stored
@@ -184,11 +194,11 @@ class Database:
     def string_in(self, slot: bytes, outcome: Outcome) -> bytes | None:
         """Return the string in the outcome of a read, or None if there is none. Raises Fault if the read failed."""
         if type(outcome) is not Found:
-            check_missed(outcome)
+            self._check_miss(outcome, None)
             return None
         client = self.strings
         data = client._operations.bytes_of(slot, outcome)
-        if self.is_whole and kind_of(data) is not None:
+        if self.is_exact and kind_in(data) is not None:
             return None
         if data[:4] != MAGIC:
             return data
@@ -198,29 +208,9 @@ class Database:
             return None
         return envelope.data or b""
 
-    def kind_in(self, stored: bytes) -> str | None:
-        """Return the type of a stored value: hash, set, or None for a string.
-
-        The result is always None unless `is_whole` is set.
-        """
-        return kind_of(stored) if self.is_whole else None
-
-    def whole_in(self, outcome: Outcome) -> str | None:
-        """Return the type of the whole hash or set that a read found. Return None for a string or if it found none."""
-        return self.kind_in(outcome.salted[SALT_BYTES:]) if type(outcome) is Found else None
-
-    def items_in(self, kind: str, outcome: Outcome) -> dict[bytes, bytes]:
-        """Return the fields or members in the outcome of a read of a whole hash or set.
-
-        The result is empty if the key does not exist. Raises Fault if the key has another type or the read failed.
-        """
-        if type(outcome) is not Found:
-            check_missed(outcome)
-            return {}
-        stored = outcome.salted[SALT_BYTES:]
-        if kind_of(stored) != kind:
-            raise Fault(WRONG_TYPE)
-        return unpack(kind, stored)
+    def other_kind_in(self, outcome: Outcome) -> str | None:
+        """Return the type that the read of a string's slot found, or None for a string or a miss."""
+        return kind_in(outcome.salted[SALT_BYTES:]) if self.is_exact and type(outcome) is Found else None
 
     def is_there(self, outcome: Outcome) -> TypeGuard[Found]:
         """Return whether the read of a hash or set, or of a part of it, found the key.
@@ -229,11 +219,14 @@ class Database:
         """
         if type(outcome) is Found:
             return True
+        self._check_miss(outcome, True)
+        return False
+
+    def _check_miss(self, outcome: Outcome, strict: bool | None) -> None:
         try:
-            self.strings._operations.check_miss(outcome, True)
+            self.strings._operations.check_miss(outcome, strict)
         except QuorumCacheError as error:
             raise fault_of(error) from None
-        return False
 
     def names_in(self, outcome: Outcome) -> dict[bytes, Entry]:
         """Return the fields or members in the outcome of a hash's or set's read, by name.
@@ -264,8 +257,6 @@ class Database:
 
     def value_of(self, kind: str, entry: Entry) -> bytes:
         """Return the value of a field."""
-        if self.is_whole:
-            return entry[1]
         return self.collections[kind]._operations.decrypt(header_slot(entry[0]), *entry)
 
     def expires_at_us(self, at_ms: int) -> int:
@@ -326,7 +317,7 @@ class Database:
         outcomes = yield [ReadSlot(slot) for slot in slots]
         seen: list[Lookup] = []
         for slot, outcome in zip(slots, outcomes, strict=True):
-            kind = STRING if self.string_in(slot, outcome) is not None else self.whole_in(outcome)
+            kind = STRING if self.string_in(slot, outcome) is not None else self.other_kind_in(outcome)
             if kind is None:
                 seen.append(NOTHING)
             else:
@@ -392,7 +383,7 @@ class Database:
 
         `string` is the outcome of a read of the key's string, and `others` those of `probes(key, but=kind)`.
         """
-        if self.string_in(self.string_slot(key), string) is not None:
+        if self.string_in(self.string_slot(key), string) is not None or self.other_kind_in(string):
             raise Fault(WRONG_TYPE)
         rivals = [other for other in self.collections if other != kind]
         there = [(other, key) for other, outcome in zip(rivals, others, strict=True) if self.is_there(outcome)]
@@ -406,10 +397,31 @@ def check_name(name: bytes) -> None:
         raise Fault(f"ERR a field or member has at most {NAME_BYTES_MAX} bytes, not {len(name)}")
 
 
-def check_missed(outcome: Outcome) -> None:
-    """Raise Fault if the operation failed."""
-    if type(outcome) is Failed:
-        raise fault_of(error_of(outcome))
+def needs_exact(what: str) -> Fault:
+    """Return the error for a command that a plain database cannot run."""
+    return Fault(
+        f"ERR {what} needs compare-and-set: SELECT a database whose strings are in a namespace of type exact. Start "
+        "the gateway with --database N=NAMESPACE to have one"
+    )
+
+
+def needs_exact_fields(what: str) -> Fault:
+    """Return the error for a command that needs hashes and sets in the exact namespace."""
+    return Fault(
+        f"ERR {what} needs compare-and-set: SELECT a database that has only a namespace of type exact. Start the "
+        "gateway without --database, or with --database N=NAMESPACE, to have one"
+    )
+
+
+async def run_steps(client: Client, steps: Steps) -> Any:
+    """Run a generator of operations that belongs to no command, and return its result. Raises Fault."""
+    outcomes: Any = None
+    while True:
+        try:
+            wanted = steps.send(outcomes)
+        except StopIteration as end:
+            return end.value
+        outcomes = await run_pipeline(client, wanted)
 
 
 def check_written(outcomes: Iterable[Outcome]) -> None:
@@ -429,30 +441,23 @@ def check_written(outcomes: Iterable[Outcome]) -> None:
         raise Fault(f"{word} {len(failed)} of {len(outcomes)} writes failed. One of the errors: {text}")
 
 
-def left_ms(found: Found, now_ms: int) -> int:
-    """Return the milliseconds until an entry expires, or -1 if it never does."""
-    expires_at_us = header_expires_at(found.header)
-    return max(0, expires_at_us // 1000 - now_ms) if expires_at_us else -1
-
-
 def databases_of(client: Client, settings: Settings) -> dict[int, Database]:
     """Return the databases of the settings by number. Raises Misuse if their namespaces do not fit."""
     types = {info.name: info.type for info in client.configuration.namespaces}
-    named = settings.databases or dict.fromkeys(range(DATABASES), _default_names(types))
+    named = settings.databases or dict.fromkeys(range(DATABASES), _default_names(client, types))
     if 0 not in named:
         raise Misuse("each connection begins in database 0: name its namespaces too")
-    found: dict[int, Database] = {}
-    for number, names in named.items():
-        found[number] = _database_of(client, types, number, names)
-    if settings.prefixes:
-        base = named[0]
-        taken = {base.strings, base.hashes, base.sets}
-        routes = {}
-        for prefix, names in settings.prefixes.items():
-            if {names.strings, names.hashes, names.sets}.difference((None,)) & taken:
-                raise Misuse(f"keys that begin with {prefix!r} need namespaces of their own, not those of database 0")
-            routes[prefix] = _database_of(client, types, 0, names)
-        found[0].route(routes)
+    uses = [*named.items(), *((0, names) for names in settings.prefixes.values())]
+
+    def database_of(number: int, names: DatabaseNames) -> Database:
+        is_shared = any(other != number and names.namespaces & theirs.namespaces for other, theirs in uses)
+        return _database_of(client, types, number, replace(names, shared=names.shared or is_shared))
+
+    found = {number: database_of(number, names) for number, names in named.items()}
+    for prefix, names in settings.prefixes.items():
+        if names.namespaces & named[0].namespaces:
+            raise Misuse(f"keys that begin with {prefix!r} need namespaces of their own, not those of database 0")
+    found[0].route({prefix: database_of(0, names) for prefix, names in settings.prefixes.items()})
     return found
 
 
@@ -469,10 +474,10 @@ def _database_of(client: Client, types: dict[str, str], number: int, names: Data
         clients.append(client.namespace(name, serializer="bytes") if name is not None else None)
     strings, hashes, sets = clients
     assert strings is not None
-    return Database(number, strings, hashes, sets, shared=names.shared)
+    return Database(number, strings, hashes, sets, shared=names.shared, adopts=names.adopts and is_exact)
 
 
-def _default_names(types: dict[str, str]) -> DatabaseNames:
+def _default_names(client: Client, types: dict[str, str]) -> DatabaseNames:
     """Return the namespaces of all databases if the settings name none: the first of each type.
 
     Strings use an exact namespace if there is one, because clients expect that of Redis. Raises Misuse if there is none
@@ -482,4 +487,7 @@ def _default_names(types: dict[str, str]) -> DatabaseNames:
     strings = first.get("exact") or first.get("register")
     if strings is None:
         raise Misuse("the cluster has no namespace for strings, which have to be in one of type exact or register")
-    return DatabaseNames(strings, first.get("map"), first.get("set"), shared=True)
+    names = DatabaseNames(strings, first.get("map"), first.get("set"), shared=True)
+    # Exact namespaces are not encrypted, so encrypted hashes and sets have to stay where they are.
+    is_secret = any(client.namespace(name)._operations._encryption is not None for name in names.namespaces)
+    return replace(names, adopts=not is_secret)

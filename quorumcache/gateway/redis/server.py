@@ -58,6 +58,7 @@ class RedisGateway(SharedState):
             ssl_shutdown_timeout=tls.SHUTDOWN_S_MAX if context is not None else None,
         )
         self.port = self._server.sockets[0].getsockname()[1]
+        self.executor.start()
         self._sweep()
 
     async def stop(self) -> None:
@@ -69,6 +70,7 @@ class RedisGateway(SharedState):
         for connection in list(self.connections):
             connection.abort()
         await asyncio.sleep(0)
+        await self.executor.stop()
         await self.notifications.stop()
         self.deadlines.stop()
         if self._server is not None:

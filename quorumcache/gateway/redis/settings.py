@@ -12,6 +12,8 @@ from quorumcache.errors import Misuse
 
 #: Databases 0 to 15, as in Redis without configuration.
 DATABASES: Final = 16
+#: Which keys of exact databases are deleted when the nodes are full: any, those with a time to live, or none.
+POLICIES: Final = ("allkeys-lru", "volatile-lru", "noeviction")
 
 
 @dataclass(frozen=True)
@@ -19,7 +21,7 @@ class DatabaseNames:
     """The namespaces of one database.
 
     If `hashes` and `sets` are None, the result depends on the type of the strings' namespace. With type register, the
-    database has strings only, which is faster. With type exact, it has hashes and sets too, each stored as one value.
+    database has strings only, which is faster. With type exact, it has all types.
     """
 
     #: Of type register or exact.
@@ -28,8 +30,15 @@ class DatabaseNames:
     hashes: str | None = None
     #: Of type set.
     sets: str | None = None
-    #: Whether other databases use the same namespaces.
+    #: Whether stored keys have the database's number. They always have it if another database uses the namespaces.
     shared: bool = False
+    #: Whether `hashes` and `sets` are only read. The first change of a key moves it to the exact `strings`.
+    adopts: bool = False
+
+    @property
+    def namespaces(self) -> set[str]:
+        """The names of all its namespaces."""
+        return {name for name in (self.strings, self.hashes, self.sets) if name is not None}
 
 
 @dataclass(frozen=True)
@@ -62,8 +71,12 @@ class Settings:
     replies_bytes_max: int = 256 << 20
     #: How long a client may read nothing while replies wait for it.
     output_s_max: float = 60.0
+    #: One of `POLICIES`.
+    maxmemory_policy: str = POLICIES[0]
 
     def __post_init__(self) -> None:
+        if self.maxmemory_policy not in POLICIES:
+            raise Misuse(f"there is no policy {self.maxmemory_policy[:80]!r}: choose one of {', '.join(POLICIES)}")
         if self.password == "":
             raise Misuse("an empty password is not allowed: give another, or leave it out")
         if not is_loopback(self.host) and (self.password is None or self.tls is None):

@@ -187,7 +187,7 @@ async def test_listings(r: Any) -> None:
     assert await r.dbsize() == 27
     assert await r.randomkey() in await r.keys("*")
     with refused("invalid cursor"):
-        await r.scan(12345)
+        await r.scan("x")
     assert await r.flushdb() is True
     assert (await r.dbsize(), await r.randomkey()) == (0, None)
 
@@ -249,7 +249,7 @@ async def test_commands_that_need_compare_and_set_are_refused_and_change_nothing
         with refused(f"{words_[0]}.* needs compare-and-set"):
             await r.execute_command(*words_)
     assert (await r.get("k"), await r.ttl("k"), await r.keys("*")) == (b"1", -1, [b"k"])
-    with refused("MSETNX is not supported"):
+    with refused("MSETNX needs compare-and-set"):
         await r.msetnx({"k": "1"})
 
 

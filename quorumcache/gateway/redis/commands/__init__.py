@@ -8,14 +8,16 @@ from quorumcache.gateway.redis.commands import (
     clients,
     config,
     connection,
-    exact,
+    counters,
+    field_expiry,
     hashes,
     hyperloglog,
     info,
     keys,
     listing,
     lists,
-    members,
+    objects,
+    plain,
     pubsub,
     renaming,
     scripts,
@@ -28,7 +30,7 @@ from quorumcache.gateway.redis.commands import (
 
 LOADED: Final = (
     *(admin, clients, config),
-    *(connection, exact, hashes, info, keys, listing, members),
+    *(connection, counters, field_expiry, hashes, info, keys, listing, objects, plain),
     *(pubsub, renaming, scripts, sets, strings, transactions),
     *(bitmaps, hyperloglog, lists, sorted_sets, streams),
 )

@@ -1,270 +1,254 @@
-"""Hash commands, and functions that set commands share.
-
-If hashes have a namespace of type map, each field is written by itself, so concurrent writes of other fields are kept.
-"""
+"""Hash commands. field_expiry.py has those for the time to live of fields."""
 
 from __future__ import annotations
 
-import random
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+from typing import Annotated, Final
 
-from quorumcache.client.pipeline import ReadSlot, WriteSlot
-from quorumcache.core.model import DELETE
-from quorumcache.core.types.ranges import COUNT, Range
-from quorumcache.gateway.redis.database import Database, Entry, Steps, check_name, check_written
-from quorumcache.gateway.redis.execution.compare_and_set import edit_items
-from quorumcache.gateway.redis.execution.table import ALL_FIELDS, ONE_FIELD, ONE_KEY, PAIRS, Call, command
-from quorumcache.gateway.redis.protocol.encoding import OK
-from quorumcache.gateway.redis.protocol.errors import SYNTAX, Fault, wrong_arguments
-from quorumcache.gateway.redis.protocol.numbers import integer
+import msgspec
+
+from quorumcache.core.model import TIME_US_MAX
+from quorumcache.gateway.redis.commands.counters import as_float, checked_sum, float_words
+from quorumcache.gateway.redis.commands.paged import store
+from quorumcache.gateway.redis.commands.picking import cursor_of, random_positions, scan_items, scan_options
+from quorumcache.gateway.redis.commands.strings import pairs_of
+from quorumcache.gateway.redis.execution.table import (
+    ONE_KEY,
+    Call,
+    atomic,
+)
+from quorumcache.gateway.redis.keyspace.keys import Keys, Value
+from quorumcache.gateway.redis.protocol.encoding import OK, Pairs
+from quorumcache.gateway.redis.protocol.errors import (
+    SYNTAX,
+    Fault,
+)
+from quorumcache.gateway.redis.protocol.numbers import (
+    integer,
+    negatable,
+)
+from quorumcache.gateway.redis.structures.section import Section
+from quorumcache.gateway.redis.structures.tree import PagedMap, decoded
 from quorumcache.gateway.redis.whole_values import HASH
 
-#: The limit of results of HRANDFIELD and SRANDMEMBER with repetitions.
-RANDOM_MAX = 65_536
+_TIME_BYTES: Final = 8
+_hash: Final = partial(atomic, keys=ONE_KEY, group="hash")
 
 
-def check_collections(database: Database, kind: str) -> None:
-    """Raise Fault if the database cannot store this type."""
-    if kind not in database.collections and not database.is_whole:
-        what = "hashes" if kind == HASH else "sets"
-        raise Fault(f"ERR database {database.number} has no namespace for {what}")
+class Field(msgspec.Struct, array_like=True):
+    """A stored field."""
+
+    value: bytes
+    #: The hash's revision when the field was added, and its number then. Replies have the fields in this order.
+    order: tuple[int, int]
+    #: 0 for never.
+    expires_at_ms: Annotated[int, msgspec.Meta(ge=0, le=TIME_US_MAX // 1000)] = 0
 
 
-def read_names(database: Database, kind: str, key: bytes, names: list[bytes]) -> Steps:
-    """Return the entry of each named field or member, or None if it does not exist. Raises Fault WRONGTYPE."""
-    check_collections(database, kind)
-    if database.is_whole:
-        (outcome,) = yield [ReadSlot(database.string_slot(key))]
-        items = database.items_in(kind, outcome)
-        return [(b"", items[name]) if name in items else None for name in names]
-    wanted = list(dict.fromkeys(names))
-    probes = database.probes(key, but=kind)
-    outcomes = yield [
-        ReadSlot(database.string_slot(key)),
-        *probes,
-        *(ReadSlot(database.name_slot(kind, key, name)) for name in wanted),
-    ]
-    others = 1 + len(probes)
-    yield from database.refuse_others(key, kind, outcomes[0], outcomes[1:others])
-    found = {name: database.entry_in(outcome) for name, outcome in zip(wanted, outcomes[others:], strict=True)}
-    return [found[name] for name in names]
+_DECODER: Final = msgspec.msgpack.Decoder(Field)
 
 
-def read_all(database: Database, kind: str, key: bytes) -> Steps:
-    """Return all fields or members by name. Raises Fault WRONGTYPE."""
-    check_collections(database, kind)
-    if database.is_whole:
-        return (yield from _items(database, kind, key))
-    found = database.names_in((yield from _read(database, kind, key, database.base_slot(kind, key))))
-    return {name: found[name] for name in sorted(found)}
+class Hash:
+    """A hash without its expired fields. Its tree has the fields by name, and their expiry times in order."""
+
+    def __init__(self, keys: Keys, value: Value) -> None:
+        self._keys = keys
+        self._value = value
+        self.tree = PagedMap(value.pages, value.body)
+        self.fields = Section(self.tree, b"f")
+        self._deadlines = Section(self.tree, b"d")
+        self._added = 0
+        for name, content in (value.items or {}).items():
+            self.set(name, content)
+        if expired := self._deadlines.rank((keys.now_ms + 1).to_bytes(_TIME_BYTES)):
+            names = [deadline[_TIME_BYTES:] for deadline, _ in self._deadlines.items(0, expired)]
+            self.fields.prefetch(names)
+            for name in names:
+                self.delete(name)
+
+    def field(self, name: bytes) -> Field | None:
+        """Return a field, or None."""
+        stored = self.fields.get(name)
+        return None if stored is None else decoded(_DECODER, stored)
+
+    def get(self, name: bytes) -> bytes | None:
+        """Return the value of a field, or None."""
+        return field.value if (field := self.field(name)) else None
+
+    def set(self, name: bytes, value: bytes, expires_at_ms: int = 0) -> bool:
+        """Set a field and its expiry time. Return whether the field is new."""
+        old = self.field(name)
+        self._added += 1
+        order = old.order if old else (self._value.pages.head.revision, self._added)
+        self.fields.put(name, msgspec.msgpack.encode(Field(value, order, expires_at_ms)))
+        self._drop_deadline(name, old)
+        if expires_at_ms:
+            self._deadlines.put(expires_at_ms.to_bytes(_TIME_BYTES) + name)
+        return old is None
+
+    def delete(self, name: bytes) -> bool:
+        """Delete a field. Return whether it existed."""
+        self._drop_deadline(name, self.field(name))
+        return self.fields.pop(name) is not None
+
+    def store(self, event: str) -> None:
+        """Save the changes. If all fields expire, the key expires with the last one."""
+        count = self.tree.rank(b"f")
+        last = self._deadlines.items(count - 1) if count and 2 * count == len(self.tree) else []
+        self._value.ends_at_us = min(1000 * int.from_bytes(last[0][0][:_TIME_BYTES]), TIME_US_MAX) if last else 0
+        store(self._keys, self._value, self.tree, event)
+
+    def _drop_deadline(self, name: bytes, field: Field | None) -> None:
+        if field and field.expires_at_ms:
+            self._deadlines.pop(field.expires_at_ms.to_bytes(_TIME_BYTES) + name)
 
 
-def count_all(database: Database, kind: str, key: bytes) -> Steps:
-    """Return the number of fields or members, without reading them. Raises Fault WRONGTYPE."""
-    check_collections(database, kind)
-    if database.is_whole:
-        return len((yield from _items(database, kind, key)))
-    outcome = yield from _read(database, kind, key, COUNT.slot(database.base_slot(kind, key)))
-    if database.is_there(outcome) and outcome.fields is None:
-        (outcome,) = yield [ReadSlot(database.base_slot(kind, key))]  # Nodes of an earlier version do not count.
-    return outcome.count if database.is_there(outcome) else 0
+def open_hash(keys: Keys, key: bytes, names: Iterable[bytes] = ()) -> Hash:
+    """Return the hash under `key`, or an empty one, with the pages of the fields `names`."""
+    found = Hash(keys, keys.open(key, HASH))
+    found.fields.prefetch(names)
+    return found
 
 
-def read_page(call: Call, kind: str, limit: int) -> Steps:
-    """Return the next cursor and some fields or members by name, for HSCAN and SSCAN. Raises Fault."""
-    database, key, word = call.database, call.arguments[1], call.arguments[2]
-    if database.is_whole:
-        if word != b"0":
-            raise Fault("ERR invalid cursor")
-        return b"0", (yield from _items(database, kind, key))
-    if word == b"0":
-        here = Range.first_page((yield from count_all(database, kind, key)), limit)
-    else:
-        try:
-            here = Range.at(integer(word))
-        except ValueError:
-            raise Fault("ERR invalid cursor") from None
-    outcome = yield from _read(database, kind, key, here.slot(database.base_slot(kind, key)))
-    if database.is_there(outcome) and outcome.fields is None:
-        return b"0", (yield from read_all(database, kind, key))
-    return b"%d" % here.cursor, database.names_in(outcome)
+def field_of(keys: Keys, key: bytes, name: bytes) -> bytes | None:
+    """Return the value of a field, or None."""
+    return open_hash(keys, key).get(name)
 
 
-def _items(database: Database, kind: str, key: bytes) -> Steps:
-    (outcome,) = yield [ReadSlot(database.string_slot(key))]
-    return {name: (b"", value) for name, value in database.items_in(kind, outcome).items()}
+def _in_order(items: list[tuple[bytes, bytes]]) -> dict[bytes, bytes]:
+    fields = [(name, decoded(_DECODER, stored)) for name, stored in items]
+    return {name: field.value for name, field in sorted(fields, key=lambda item: item[1].order)}
 
 
-def _read(database: Database, kind: str, key: bytes, slot: bytes) -> Steps:
-    """Read a hash or set, or a range of it. Raises Fault WRONGTYPE if the key has another type."""
-    probes = database.probes(key, but=kind)
-    string, *others, outcome = yield [ReadSlot(database.string_slot(key)), *probes, ReadSlot(slot)]
-    yield from database.refuse_others(key, kind, string, others)
-    return outcome
+def _all(call: Call, keys: Keys) -> dict[bytes, bytes]:
+    return _in_order(open_hash(keys, call.arguments[1]).fields.items())
 
 
-def put_names(call: Call, kind: str, items: dict[bytes, bytes]) -> Steps:
-    """Write fields or members of the key. Return how many did not exist when they were read."""
-    database, key = call.database, call.arguments[1]
-    check_collections(database, kind)
-    if database.is_whole:
-        return (yield from _put_exactly(call, kind, items))
-    writes = [database.put_name(kind, key, name, value) for name, value in items.items()]
-    before = yield from read_names(database, kind, key, list(items))
-    check_written((yield writes))
-    return before.count(None)
+@_hash("hset", -4, "write denyoom fast", summary="Sets the values of fields.")
+@_hash("hmset", -4, "write denyoom fast", summary="Sets the values of fields.")
+def hset(call: Call, keys: Keys) -> object:
+    items = dict(pairs_of(call, 2))
+    found = open_hash(keys, call.arguments[1], items)
+    added = sum(found.set(name, value) for name, value in items.items())
+    found.store("hset")
+    return added if call.command.name == "hset" else OK
 
 
-def _put_exactly(call: Call, kind: str, items: dict[bytes, bytes]) -> Steps:
-    for name in items:
-        check_name(name)
-    new = [0]
-
-    def make(found: dict[bytes, bytes]) -> dict[bytes, bytes] | None:
-        new[0] = sum(name not in found for name in items)
-        after = {**found, **items}
-        return after if after != found else None
-
-    yield from edit_items(call, call.arguments[1], kind, make)
-    return new[0]
+@_hash("hsetnx", 4, "write denyoom fast", summary="Sets a field that does not exist.")
+def hsetnx(call: Call, keys: Keys) -> object:
+    _, key, name, value = call.arguments
+    found = open_hash(keys, key)
+    if is_new := found.set(name, value):
+        found.store("hset")
+    return int(is_new)
 
 
-def _remove_exactly(call: Call, kind: str, names: list[bytes]) -> Steps:
-    gone = [0]
-
-    def make(found: dict[bytes, bytes]) -> dict[bytes, bytes] | None:
-        left = {name: value for name, value in found.items() if name not in names}
-        gone[0] = len(found) - len(left)
-        return left if gone[0] else None
-
-    yield from edit_items(call, call.arguments[1], kind, make)
-    return gone[0]
+@_hash("hincrby", 4, "write denyoom fast", summary="Increments the integer value of a field.")
+def hincrby(call: Call, keys: Keys) -> object:
+    by = integer(call.arguments[3])
+    return int(
+        _change(call, keys, lambda old: b"%d" % checked_sum(integer(old, "ERR hash value is not an integer"), by))
+    )
 
 
-def remove_names(call: Call, kind: str, names: list[bytes]) -> Steps:
-    """Remove fields or members of the key. Return how many existed when they were read."""
-    database, key = call.database, call.arguments[1]
-    wanted = list(dict.fromkeys(names))
-    if database.is_whole:
-        return (yield from _remove_exactly(call, kind, wanted))
-    before = yield from read_names(database, kind, key, wanted)
-    client = database.collections[kind]
-    outcomes = yield [
-        WriteSlot(client, database.name_slot(kind, key, name), DELETE)
-        for name, entry in zip(wanted, before, strict=True)
-        if entry is not None
-    ]
-    check_written(outcomes)
-    return len(wanted) - before.count(None)
+@_hash("hincrbyfloat", 4, "write denyoom fast", summary="Increments a field's decimal value.")
+def hincrbyfloat(call: Call, keys: Keys) -> object:
+    by = as_float(call.arguments[3])
+    return _change(call, keys, lambda old: float_words(as_float(old, "ERR hash value is not a float"), by))
 
 
-def chosen(names: list[bytes], count: int) -> list[bytes]:
-    """Return random names: `count` different ones, or, if `count` is negative, that many with repetitions.
-
-    Raises Fault.
-    """
-    if count >= 0:
-        return random.sample(names, min(count, len(names)))
-    if count < -RANDOM_MAX:
-        raise Fault(f"ERR value is out of range: with repetitions, the limit is {RANDOM_MAX}")
-    return random.choices(names, k=-count) if names else []
+def _change(call: Call, keys: Keys, add: Callable[[bytes], bytes]) -> bytes:
+    found, name = open_hash(keys, call.arguments[1]), call.arguments[2]
+    old = found.field(name)
+    total = add(old.value if old else b"0")
+    found.set(name, total, old.expires_at_ms if old else 0)
+    found.store(call.command.name)
+    return total
 
 
-def _pairs(call: Call) -> dict[bytes, bytes]:
-    words = call.arguments[2:]
-    if len(words) % 2:
-        raise wrong_arguments(call.command.name)
-    return dict(zip(words[::2], words[1::2], strict=True))
+@_hash("hdel", -3, "write fast", summary="Removes fields.")
+def hdel(call: Call, keys: Keys) -> object:
+    _, key, *names = call.arguments
+    found = open_hash(keys, key, names)
+    if removed := sum(map(found.delete, names)):
+        found.store("hdel")
+    return removed
 
 
-def _value(database: Database, entry: Entry | None) -> bytes | None:
-    return None if entry is None else database.value_of(HASH, entry)
+@_hash("hget", 3, "readonly fast", summary="Returns the value of a field.")
+def hget(call: Call, keys: Keys) -> object:
+    return field_of(keys, *call.arguments[1:])
 
 
-@command("hset", -4, "write denyoom fast", ONE_KEY, group="hash", summary="Sets the values of fields.", fields=PAIRS)
-def hset(call: Call) -> Steps:
-    return (yield from put_names(call, HASH, _pairs(call)))
+@_hash("hmget", -3, "readonly fast", summary="Returns the values of fields.")
+def hmget(call: Call, keys: Keys) -> object:
+    _, key, *names = call.arguments
+    found = open_hash(keys, key, names)
+    values = {name: found.get(name) for name in set(names)}
+    return [values[name] for name in names]
 
 
-@command("hmset", -4, "write denyoom fast", ONE_KEY, group="hash", summary="Sets the values of fields.", fields=PAIRS)
-def hmset(call: Call) -> Steps:
-    yield from put_names(call, HASH, _pairs(call))
-    return OK
+@_hash("hexists", 3, "readonly fast", summary="Tells whether a field exists.")
+def hexists(call: Call, keys: Keys) -> object:
+    return int(field_of(keys, *call.arguments[1:]) is not None)
 
 
-@command("hget", 3, "readonly fast", ONE_KEY, group="hash", summary="Returns the value of a field.", fields=ONE_FIELD)
-def hget(call: Call) -> Steps:
-    (entry,) = yield from read_names(call.database, HASH, call.arguments[1], call.arguments[2:])
-    return _value(call.database, entry)
+@_hash("hstrlen", 3, "readonly fast", summary="Returns the length of a field's value.")
+def hstrlen(call: Call, keys: Keys) -> object:
+    return len(field_of(keys, *call.arguments[1:]) or b"")
 
 
-@command(
-    "hmget", -3, "readonly fast", ONE_KEY, group="hash", summary="Returns the values of fields.", fields=ALL_FIELDS
-)
-def hmget(call: Call) -> Steps:
-    entries = yield from read_names(call.database, HASH, call.arguments[1], call.arguments[2:])
-    return [_value(call.database, entry) for entry in entries]
+@_hash("hlen", 2, "readonly fast", summary="Returns the number of fields.")
+def hlen(call: Call, keys: Keys) -> object:
+    return len(open_hash(keys, call.arguments[1]).fields)
 
 
-@command("hgetall", 2, "readonly", ONE_KEY, group="hash", summary="Returns all fields and values.")
-def hgetall(call: Call) -> Steps:
-    found = yield from read_all(call.database, HASH, call.arguments[1])
-    return {name: _value(call.database, entry) for name, entry in found.items()}
+@_hash("hgetall", 2, "readonly", summary="Returns all fields and values.")
+def hgetall(call: Call, keys: Keys) -> object:
+    return _all(call, keys)
 
 
-@command("hkeys", 2, "readonly", ONE_KEY, group="hash", summary="Returns all fields.")
-def hkeys(call: Call) -> Steps:
-    return list((yield from read_all(call.database, HASH, call.arguments[1])))
+@_hash("hkeys", 2, "readonly", summary="Returns all fields.")
+def hkeys(call: Call, keys: Keys) -> object:
+    return list(_all(call, keys))
 
 
-@command("hvals", 2, "readonly", ONE_KEY, group="hash", summary="Returns all values.")
-def hvals(call: Call) -> Steps:
-    found = yield from read_all(call.database, HASH, call.arguments[1])
-    return [_value(call.database, entry) for entry in found.values()]
+@_hash("hvals", 2, "readonly", summary="Returns all values.")
+def hvals(call: Call, keys: Keys) -> object:
+    return list(_all(call, keys).values())
 
 
-@command("hlen", 2, "readonly fast", ONE_KEY, group="hash", summary="Returns the number of fields.")
-def hlen(call: Call) -> Steps:
-    return (yield from count_all(call.database, HASH, call.arguments[1]))
-
-
-@command(
-    "hexists", 3, "readonly fast", ONE_KEY, group="hash", summary="Tells whether a field exists.", fields=ONE_FIELD
-)
-def hexists(call: Call) -> Steps:
-    (entry,) = yield from read_names(call.database, HASH, call.arguments[1], call.arguments[2:])
-    return int(entry is not None)
-
-
-@command(
-    "hstrlen",
-    3,
-    "readonly fast",
-    ONE_KEY,
-    group="hash",
-    summary="Returns the length of a field's value.",
-    fields=ONE_FIELD,
-)
-def hstrlen(call: Call) -> Steps:
-    (entry,) = yield from read_names(call.database, HASH, call.arguments[1], call.arguments[2:])
-    return len(_value(call.database, entry) or b"")
-
-
-@command("hdel", -3, "write fast", ONE_KEY, group="hash", summary="Removes fields.", fields=ALL_FIELDS)
-def hdel(call: Call) -> Steps:
-    return (yield from remove_names(call, HASH, call.arguments[2:]))
-
-
-@command("hrandfield", -2, "readonly", ONE_KEY, group="hash", summary="Returns random fields.")
-def hrandfield(call: Call) -> Steps:
-    options = call.arguments[2:]
-    if len(options) > 2 or (len(options) == 2 and options[1].upper() != b"WITHVALUES"):
+def random_count(options: list[bytes]) -> int:
+    """Parse the options of HRANDFIELD, and return how many fields they ask for."""
+    count = negatable(options[0]) if options else 1
+    if [option.upper() for option in options[1:]] not in ([], [b"WITHVALUES"]):
         raise Fault(SYNTAX)
-    count = integer(options[0]) if options else 1
-    found = yield from read_all(call.database, HASH, call.arguments[1])
-    names = chosen(list(found), count)
+    return count
+
+
+def random_reply(options: list[bytes], items: Sequence[tuple[bytes, bytes | None]]) -> object:
+    """Return the reply of HRANDFIELD for the fields that were picked."""
     if not options:
-        return names[0] if names else None
-    if len(options) == 1:
-        return names
-    pairs = [[name, _value(call.database, found[name])] for name in names]
-    return pairs if call.session.resp3 else [word for pair in pairs for word in pair]
+        return items[0][0] if items else None
+    return Pairs(items) if len(options) > 1 else [name for name, _ in items]
+
+
+@_hash("hrandfield", -2, "readonly", summary="Returns random fields.")
+def hrandfield(call: Call, keys: Keys) -> object:
+    _, key, *options = call.arguments
+    count, fields = random_count(options), open_hash(keys, key).fields
+    picked = fields.items_at(random_positions(keys.random, len(fields), count))
+    values = _in_order(list(set(picked)))
+    return random_reply(options, [(name, values[name]) for name, _ in picked])
+
+
+@_hash("hscan", -3, "readonly", summary="Lists fields and values page by page.")
+def hscan(call: Call, keys: Keys) -> object:
+    cursor_of(call.arguments[2])
+    found = open_hash(keys, call.arguments[1])
+    if not found.tree:
+        return [b"0", []]
+    options = scan_options(call.arguments[3:], b"NOVALUES")
+    cursor, items = scan_items(call, found.fields, options)
+    return [cursor, [word for item in _in_order(items).items() for word in item[: 1 + options.has_values]]]

@@ -1,113 +1,109 @@
-"""RENAME and RENAMENX: write the new key, then delete the old one if it has not changed meanwhile.
-
-Both steps are compare-and-set. For a moment both keys exist, but there is no moment without either.
-"""
+"""RENAME, COPY and MOVE. Pages belong to one key, so all of these commands copy the pages of a large value."""
 
 from __future__ import annotations
 
 from typing import Final
 
-from quorumcache.client.pipeline import ReadSlot
-from quorumcache.core.client.outcome import Found
-from quorumcache.core.model import SALT_BYTES, header_expires_at
-from quorumcache.gateway.redis.database import Database, Steps, check_missed
-from quorumcache.gateway.redis.execution.compare_and_set import (
-    ANY,
-    Edit,
-    KeyState,
-    Put,
-    edit,
-    needs_whole_values,
-    refuse,
+from quorumcache.gateway.redis.commands.hashes import Hash
+from quorumcache.gateway.redis.commands.paged import TWO_KEYS
+from quorumcache.gateway.redis.commands.sets import members_in
+from quorumcache.gateway.redis.database import STRING, Database
+from quorumcache.gateway.redis.execution.table import (
+    ONE_KEY,
+    Call,
+    atomic,
 )
-from quorumcache.gateway.redis.execution.table import Call, command
+from quorumcache.gateway.redis.keyspace.keys import Keys
 from quorumcache.gateway.redis.protocol.encoding import OK
-from quorumcache.gateway.redis.protocol.errors import Fault
+from quorumcache.gateway.redis.protocol.errors import (
+    NO_SUCH_KEY,
+    SYNTAX,
+    Fault,
+)
+from quorumcache.gateway.redis.protocol.numbers import (
+    integer,
+)
+from quorumcache.gateway.redis.records import Record
+from quorumcache.gateway.redis.whole_values import HASH
 
-_BOTH: Final = (1, 2, 1)
-#: How often the old key may change before the command gives up.
-_TRIES_MAX: Final = 16
-
-
-class _Copy:
-    """Writes the new key of a rename.
-
-    With `over`, the first write replaces any present value. A later write replaces only this object's previous write.
-    """
-
-    def __init__(self, over: bool) -> None:
-        self._over = over
-        self._put: Put | None = None
-        self.is_taken = False
-
-    @property
-    def is_written(self) -> bool:
-        """Whether the new key was written."""
-        return self._put is not None
-
-    def write(self, call: Call, put: Put) -> Steps:
-        """Write the new key. Sets `is_taken` if the key has another value that must stay."""
-        before = self._put
-
-        def make(state: KeyState) -> Put | None:
-            if before is None:
-                self.is_taken = not self._over and bool(state.header)
-            else:
-                self.is_taken = state.stored != before.value
-            return None if self.is_taken else put
-
-        yield from edit(call, call.arguments[2], make, kind=ANY)
-        if not self.is_taken:
-            self._put = put
+_SAME: Final = "ERR source and destination objects are the same"
 
 
-def _away_if(header: bytes) -> Edit:
-    """Return a change that deletes the key if its entry has this header."""
-    return lambda state: Put(None) if state.header == header else None
+def _copy(source: Keys, old: bytes, target: Keys, new: bytes) -> None:
+    kind, record = source.kind(old), source.record(old)
+    assert kind is not None
+    if kind == STRING:
+        target.view.put_root(target.slot(new), Record(record.data, record.expires_at_us))
+        return
+    value, copy = source.open(old, kind), target.create(new, kind)
+    copy.expires_at_us, copy.ends_at_us, copy.items = value.expires_at_us, value.ends_at_us, value.items
+    if value.items is None:
+        copy.body = value.body
+        copy.pages.copy_from(value.pages, value.body)
+    else:
+        copy.body = (Hash(target, copy).tree if kind == HASH else members_in(copy)).save()
+    target.save(copy)
 
 
-def _is_elsewhere(database: Database, key: bytes) -> Steps:
-    """Return whether the key is a hash or set with its own namespace."""
-    (other,) = yield from database.look_up_collections([key], (yield database.probes(key)))
-    return other.kind is not None
+def database_of(call: Call, word: bytes) -> Database:
+    """Return the database whose number is `word`."""
+    database = call.session.gateway.databases.get(integer(word))
+    if database is None:
+        raise Fault("ERR DB index is out of range")
+    return database
 
 
-def _move(call: Call, over: bool) -> Steps:
-    """Rename a key and return True. If the new key exists and `over` is False, change nothing and return False."""
-    database, (_, old, new) = call.database, call.arguments
-    if not database.is_exact:
-        raise refuse(call.command.name.upper())
-    copy = _Copy(over)
-    try:
-        for _ in range(_TRIES_MAX):
-            (found,) = yield [ReadSlot(database.string_slot(old))]
-            if not isinstance(found, Found):
-                check_missed(found)
-                if (yield from _is_elsewhere(database, old)):
-                    raise needs_whole_values(f"{call.command.name.upper()} of a hash or set")
-                raise Fault("ERR no such key")
-            if old == new:
-                return over
-            yield from copy.write(call, Put(found.salted[SALT_BYTES:], header_expires_at(found.header), is_stored=True))
-            if copy.is_taken and not copy.is_written:
-                return False
-            if copy.is_taken:
-                raise Fault("ERR another client wrote the new key meanwhile")
-            if (yield from edit(call, old, _away_if(found.header), kind=ANY)):
-                return True
-        raise Fault("ERR the old key changes too often")
-    except Fault as fault:
-        if not copy.is_written:
-            raise
-        raise Fault(f"OUTCOMEUNKNOWN the new key is written, and the old one may still be there: {fault}") from None
-
-
-@command("rename", 3, "write", _BOTH, group="generic", summary="Renames a key. For a moment, both names exist.")
-def rename(call: Call) -> Steps:
-    yield from _move(call, over=True)
+@atomic("rename", 3, "write", TWO_KEYS, group="generic", summary="Renames a key.")
+def rename(call: Call, keys: Keys) -> object:
+    _, old, new = call.arguments
+    if not keys.kind(old):
+        raise Fault(NO_SUCH_KEY)
+    if old != new:
+        _copy(keys, old, keys, new)
+        keys.delete(old)
+        keys.notify("rename_from", old)
+        keys.notify("rename_to", new)
     return OK
 
 
-@command("renamenx", 3, "write fast", _BOTH, group="generic", summary="Renames a key if the new name is free.")
-def renamenx(call: Call) -> Steps:
-    return int((yield from _move(call, over=False)))
+@atomic("renamenx", 3, "write fast", TWO_KEYS, group="generic", summary="Renames a key if the new name is free.")
+def renamenx(call: Call, keys: Keys) -> object:
+    if all(map(keys.kind, call.arguments[1:])):
+        return 0
+    rename(call, keys)
+    return 1
+
+
+@atomic("copy", -3, "write denyoom", TWO_KEYS, group="generic", summary="Copies a key.")
+def copy(call: Call, keys: Keys) -> object:
+    _, old, new, *words = call.arguments
+    target, replaces, rest = keys, False, iter(words)
+    for word in rest:
+        if word.upper() == b"REPLACE":
+            replaces = True
+        elif word.upper() == b"DB" and (number := next(rest, None)) is not None:
+            target = keys.of(database_of(call, number))
+        else:
+            raise Fault(SYNTAX)
+    if keys.slot(old) == target.slot(new):
+        raise Fault(_SAME)
+    if not keys.kind(old) or (not replaces and target.kind(new)):
+        return 0
+    _copy(keys, old, target, new)
+    target.notify("copy_to", new)
+    return 1
+
+
+@atomic("move", 3, "write fast", ONE_KEY, group="generic", summary="Moves a key to another database.")
+def move(call: Call, keys: Keys) -> object:
+    _, key, number = call.arguments
+    target = keys.of(database_of(call, number))
+    if keys.slot(key) == target.slot(key):
+        raise Fault(_SAME)
+    if not keys.kind(key) or target.kind(key):
+        return 0
+    _copy(keys, key, target, key)
+    keys.delete(key)
+    keys.notify("move_from", key)
+    target.notify("move_to", key)
+    return 1

@@ -1,34 +1,60 @@
-"""EVAL, EVALSHA and SCRIPT. A script runs on the value of one key, and its result is written by compare-and-set.
-
-So a script takes effect as a whole or not at all. gateway/redis/lua/scripting.py runs the Lua code.
-"""
+"""EVAL and SCRIPT. A script is one atomic command, and may use any keys. lua/scripting.py runs its code."""
 
 from __future__ import annotations
 
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
-from quorumcache.gateway.redis.database import Steps
-from quorumcache.gateway.redis.execution.compare_and_set import ANY, KeyState, Put, edit, needs_whole_values
-from quorumcache.gateway.redis.execution.in_memory import KeyInMemory
-from quorumcache.gateway.redis.execution.table import Call, command, find
+from quorumcache.gateway.redis.commands.pubsub import publish_after
+from quorumcache.gateway.redis.commands.renaming import database_of
+from quorumcache.gateway.redis.database import needs_exact_fields
+from quorumcache.gateway.redis.execution.jobs import run_inside
+from quorumcache.gateway.redis.execution.table import (
+    Call,
+    atomic,
+    command,
+    counted_keys,
+    find,
+)
+from quorumcache.gateway.redis.keyspace.keys import Keys
 from quorumcache.gateway.redis.lua.scripting import run
 from quorumcache.gateway.redis.protocol.encoding import OK
-from quorumcache.gateway.redis.protocol.errors import NOT_AN_INTEGER, Fault, unknown_subcommand, wrong_arguments
+from quorumcache.gateway.redis.protocol.errors import (
+    Fault,
+    unknown_subcommand,
+    wrong_arguments,
+)
+from quorumcache.gateway.redis.protocol.numbers import (
+    integer,
+)
+from quorumcache.gateway.redis.whole_values import HASH, SET
 
-_ONE_KEY_ONLY = "ERR a script may use one key only, KEYS[1], because the cluster has no transactions over several keys"
-_THIRD = (3, 3, 1)
+#: The commands that a script may run although they are not atomic.
+_WITHOUT_KEYS: Final = ("select", "publish", "ping", "echo", "time", "info")
+_script: Final = partial(atomic, arity=-3, keys=counted_keys(2), group="scripting")
 
 
-@command("eval", -3, "write no_script", _THIRD, group="scripting", summary="Runs a script on one key.")
-def eval_(call: Call) -> Steps:
-    call.session.gateway.scripts.load(call.arguments[1])
-    return (yield from _run(call, call.arguments[1]))
-
-
-@command("evalsha", -3, "write no_script", _THIRD, group="scripting", summary="Runs a loaded script.")
-def evalsha(call: Call) -> Steps:
-    return (yield from _run(call, call.session.gateway.scripts.get(call.arguments[1])))
+@_script("eval", flags="write no_script", summary="Runs a script.")
+@_script("eval_ro", flags="readonly no_script", summary="Runs a script that only reads.")
+@_script("evalsha", flags="write no_script", summary="Runs a loaded script.")
+@_script("evalsha_ro", flags="readonly no_script", summary="Runs a loaded script that only reads.")
+def eval_(call: Call, keys: Keys) -> object:
+    _, source, word, *words = call.arguments
+    scripts, count = call.session.gateway.scripts, integer(word)
+    if count < 0:
+        raise Fault("ERR Number of keys can't be negative")
+    if count > len(words):
+        raise Fault("ERR Number of keys can't be greater than number of args")
+    if call.command.name.startswith("evalsha"):
+        source = scripts.get(source)
+    else:
+        scripts.load(source)
+    undo = keys.view.checkpoint()
+    try:
+        return run(source, words[:count], words[count:], _Commands(call, keys).answer)
+    except Fault:
+        undo()
+        raise
 
 
 @command("script", -2, "no_script", group="scripting", summary="Manages loaded scripts: LOAD, EXISTS, FLUSH.")
@@ -51,45 +77,40 @@ def script(call: Call) -> object:
     raise unknown_subcommand("SCRIPT", call.arguments[1])
 
 
-def _run(call: Call, source: bytes) -> Steps:
-    try:
-        count = int(call.arguments[2])
-    except ValueError:
-        raise Fault(NOT_AN_INTEGER) from None
-    if count < 0:
-        raise Fault("ERR Number of keys can't be negative")
-    if count > len(call.arguments) - 3:
-        raise Fault("ERR Number of keys can't be greater than number of args")
-    if count > 1:
-        raise Fault(_ONE_KEY_ONLY)
-    keys, argv = call.arguments[3 : 3 + count], call.arguments[3 + count :]
-    if not keys:
-        return run(source, keys, argv, partial(_answer, call, None, b""))
-    replies: list[Any] = []
-    slot = call.database.string_slot(keys[0])
+class _Commands:
+    """Runs the commands of one script."""
 
-    def make(state: KeyState) -> Put | None:
-        if state.slots:
-            raise needs_whole_values("a script for a hash or set")
-        in_memory = KeyInMemory(slot, state)
-        replies[:] = [run(source, keys, argv, partial(_answer, call, in_memory, keys[0]))]
-        return in_memory.put
+    def __init__(self, script: Call, keys: Keys) -> None:
+        self._script = script
+        self._keys = keys
 
-    yield from edit(call, keys[0], make, kind=ANY)
-    return replies[0]
+    def answer(self, words: list[bytes]) -> Any:
+        """Return the reply to a command. Raises Fault and NotLoaded."""
+        call, keys = self._call_of(words), self._keys
+        session, found = call.session, call.command
+        if session.is_observed:
+            keys.after_commit(partial(session.ran_in_script, words))
+        if found.name == "select":
+            self._keys = keys.of(database_of(call, words[1]))
+            return OK
+        if found.name == "publish":
+            return publish_after(call, keys.after_commit)
+        if keys.database.is_by_fields and found.is_write and found.group in (HASH, SET):
+            raise needs_exact_fields(f"{found.name.upper()} in a script")
+        if found.atomic is not None:
+            return run_inside(call, keys)
+        return found.run(call)
 
-
-def _answer(call: Call, in_memory: KeyInMemory | None, key: bytes, words: list[bytes]) -> Any:
-    """Return the reply to a command of the script. Raises Fault."""
-    if not words:
-        raise Fault("ERR Please specify at least one argument for this redis.call() call")
-    found = find(words[0])
-    if found is None:
-        raise Fault("ERR Unknown Redis command called from script")
-    if fault := found.check(words):
-        raise fault
-    if found.kind != "steps" or "no_script" in found.flags or not (named := found.keys_of(words)):
-        raise Fault("ERR This Redis command is not allowed from script")
-    if in_memory is None or any(each != key for each in named):
-        raise Fault(_ONE_KEY_ONLY)
-    return in_memory.run(Call(found, words, call.session, call.database))
+    def _call_of(self, words: list[bytes]) -> Call:
+        if not words:
+            raise Fault("ERR Please specify at least one argument for this redis lib call")
+        found = find(words[0])
+        if found is None:
+            raise Fault("ERR Unknown Redis command called from script")
+        if found.check(words):
+            raise Fault("ERR Wrong number of args calling Redis command from script")
+        if "no_script" in found.flags or (found.atomic is None and found.name not in _WITHOUT_KEYS):
+            raise Fault("ERR This Redis command is not allowed from script")
+        if found.is_write and not self._script.command.is_write:
+            raise Fault("ERR Write commands are not allowed from read-only scripts.")
+        return Call(found, words, self._script.session, self._keys.database)

@@ -1,92 +1,207 @@
-"""Set commands. If sets have a namespace of type set, each member is added and removed by itself."""
+"""Set commands. A set is a tree whose keys are the members."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Iterable
+from functools import partial
+from typing import Final
 
-from quorumcache.gateway.redis.commands.hashes import (
-    check_collections,
-    chosen,
-    count_all,
-    put_names,
-    read_all,
-    read_names,
-    remove_names,
+from quorumcache.gateway.redis.commands.paged import TWO_KEYS, store, store_result
+from quorumcache.gateway.redis.commands.picking import cursor_of, random_positions, scan_items, scan_options
+from quorumcache.gateway.redis.execution.table import (
+    ALL_KEYS,
+    ONE_KEY,
+    Call,
+    atomic,
+    counted_keys,
 )
-from quorumcache.gateway.redis.database import Steps
-from quorumcache.gateway.redis.execution.table import ALL_FIELDS, ALL_KEYS, ONE_FIELD, ONE_KEY, Call, command
-from quorumcache.gateway.redis.protocol.errors import SYNTAX, Fault
-from quorumcache.gateway.redis.protocol.numbers import integer
+from quorumcache.gateway.redis.keyspace.keys import Keys, Value
+from quorumcache.gateway.redis.protocol.errors import (
+    NOT_POSITIVE,
+    SYNTAX,
+    Fault,
+)
+from quorumcache.gateway.redis.protocol.numbers import (
+    at_least,
+    integer,
+    negatable,
+)
+from quorumcache.gateway.redis.structures.tree import PagedMap
 from quorumcache.gateway.redis.whole_values import SET
 
-
-@command("sadd", -3, "write denyoom fast", ONE_KEY, group="set", summary="Adds members.", fields=ALL_FIELDS)
-def sadd(call: Call) -> Steps:
-    members = dict.fromkeys(call.arguments[2:], b"")
-    return (yield from put_names(call, SET, members))
+_set: Final = partial(atomic, group="set")
 
 
-@command("srem", -3, "write fast", ONE_KEY, group="set", summary="Removes members.", fields=ALL_FIELDS)
-def srem(call: Call) -> Steps:
-    return (yield from remove_names(call, SET, call.arguments[2:]))
+def members_in(value: Value) -> PagedMap:
+    """Return the tree of a set."""
+    tree = PagedMap(value.pages, value.body)
+    for member in value.items or ():
+        tree.put(member)
+    return tree
 
 
-@command("smembers", 2, "readonly", ONE_KEY, group="set", summary="Returns all members.")
-def smembers(call: Call) -> Steps:
-    return set((yield from read_all(call.database, SET, call.arguments[1])))
+def members_of(keys: Keys, key: bytes) -> list[bytes]:
+    """Return all members of a set, or none if the key does not exist."""
+    return _open(keys, key)[1].keys()
 
 
-@command("scard", 2, "readonly fast", ONE_KEY, group="set", summary="Returns the number of members.")
-def scard(call: Call) -> Steps:
-    return (yield from count_all(call.database, SET, call.arguments[1]))
+def are_integers(words: Iterable[bytes]) -> bool:
+    """Return whether all `words` are 64-bit integers."""
+    try:
+        for word in words:
+            integer(word)
+    except Fault:
+        return False
+    return True
 
 
-@command(
-    "sismember", 3, "readonly fast", ONE_KEY, group="set", summary="Tells whether a member exists.", fields=ONE_FIELD
-)
-def sismember(call: Call) -> Steps:
-    (entry,) = yield from read_names(call.database, SET, call.arguments[1], call.arguments[2:])
-    return int(entry is not None)
+def _open(keys: Keys, key: bytes, members: Iterable[bytes] = ()) -> tuple[Value, PagedMap]:
+    value = keys.open(key, SET)
+    tree = members_in(value)
+    tree.prefetch(members)
+    return value, tree
 
 
-@command(
-    "smismember", -3, "readonly fast", ONE_KEY, group="set", summary="Tells which members exist.", fields=ALL_FIELDS
-)
-def smismember(call: Call) -> Steps:
-    entries = yield from read_names(call.database, SET, call.arguments[1], call.arguments[2:])
-    return [int(entry is not None) for entry in entries]
+@_set("sadd", -3, "write denyoom fast", ONE_KEY, summary="Adds members.")
+def sadd(call: Call, keys: Keys) -> object:
+    _, key, *members = call.arguments
+    value, tree = _open(keys, key, members)
+    if added := sum(tree.put(member) is None for member in sorted(members)):
+        store(keys, value, tree, "sadd")
+    return added
 
 
-@command("srandmember", -2, "readonly", ONE_KEY, group="set", summary="Returns random members.")
-def srandmember(call: Call) -> Steps:
-    options = call.arguments[2:]
+@_set("srem", -3, "write fast", ONE_KEY, summary="Removes members.")
+def srem(call: Call, keys: Keys) -> object:
+    _, key, *members = call.arguments
+    value, tree = _open(keys, key, members)
+    if removed := sum(tree.pop(member) is not None for member in members):
+        store(keys, value, tree, "srem")
+    return removed
+
+
+@_set("smove", 4, "write fast", TWO_KEYS, summary="Moves a member to another set.")
+def smove(call: Call, keys: Keys) -> object:
+    _, old, new, member = call.arguments
+    if not keys.kind(old):
+        return 0
+    (source, left), (target, joined) = _open(keys, old), _open(keys, new)
+    if left.pop(member) is None:
+        return 0
+    if old != new:
+        is_new = joined.put(member) is None
+        store(keys, source, left, "srem")
+        if is_new:
+            store(keys, target, joined, "sadd")
+    return 1
+
+
+@_set("smembers", 2, "readonly", ONE_KEY, summary="Returns all members.")
+def smembers(call: Call, keys: Keys) -> object:
+    return set(members_of(keys, call.arguments[1]))
+
+
+@_set("scard", 2, "readonly fast", ONE_KEY, summary="Returns the number of members.")
+def scard(call: Call, keys: Keys) -> object:
+    return len(_open(keys, call.arguments[1])[1])
+
+
+@_set("sismember", 3, "readonly fast", ONE_KEY, summary="Tells whether a member exists.")
+def sismember(call: Call, keys: Keys) -> object:
+    return int(call.arguments[2] in _open(keys, call.arguments[1])[1])
+
+
+@_set("smismember", -3, "readonly fast", ONE_KEY, summary="Tells which members exist.")
+def smismember(call: Call, keys: Keys) -> object:
+    _, key, *members = call.arguments
+    _, tree = _open(keys, key, members)
+    return [int(member in tree) for member in members]
+
+
+def random_count(options: list[bytes]) -> int:
+    """Parse the options of SRANDMEMBER, and return how many members they ask for."""
     if len(options) > 1:
         raise Fault(SYNTAX)
-    count = integer(options[0]) if options else 1
-    members = chosen(list((yield from read_all(call.database, SET, call.arguments[1]))), count)
-    return members if options else members[0] if members else None
+    return negatable(options[0]) if options else 1
 
 
-def _combined(call: Call, combine: Callable[[list[set[bytes]]], set[bytes]]) -> Steps:
-    check_collections(call.database, SET)
-    sets = []
-    for key in call.arguments[1:]:
-        sets.append(set((yield from read_all(call.database, SET, key))))
-    return combine(sets)
+@_set("srandmember", -2, "readonly", ONE_KEY, summary="Returns random members.")
+def srandmember(call: Call, keys: Keys) -> object:
+    _, key, *options = call.arguments
+    count = random_count(options)
+    members = _pick(keys, _open(keys, key)[1], count)
+    return members if options else next(iter(members), None)
 
 
-@command("sunion", -2, "readonly", ALL_KEYS, group="set", summary="Returns the union of sets.")
-def sunion(call: Call) -> Steps:
-    return (yield from _combined(call, lambda sets: set().union(*sets)))
+@_set("spop", -2, "write fast", ONE_KEY, summary="Removes and returns random members.")
+def spop(call: Call, keys: Keys) -> object:
+    _, key, *options = call.arguments
+    if len(options) > 1:
+        raise Fault(SYNTAX)
+    count = at_least(0, options[0], NOT_POSITIVE) if options else 1
+    value, tree = _open(keys, key)
+    if members := _pick(keys, tree, count):
+        for member in members:
+            tree.pop(member)
+        store(keys, value, tree, "spop")
+    return set(members) if options else next(iter(members), None)
 
 
-@command("sinter", -2, "readonly", ALL_KEYS, group="set", summary="Returns the intersection of sets.")
-def sinter(call: Call) -> Steps:
-    return (yield from _combined(call, lambda sets: sets[0].intersection(*sets[1:])))
+def _pick(keys: Keys, tree: PagedMap, count: int) -> list[bytes]:
+    return [member for member, _ in tree.items_at(random_positions(keys.random, len(tree), count))]
 
 
-@command(
-    "sdiff", -2, "readonly", ALL_KEYS, group="set", summary="Returns the members of the first set that are in no other."
-)
-def sdiff(call: Call) -> Steps:
-    return (yield from _combined(call, lambda sets: sets[0].difference(*sets[1:])))
+@_set("sscan", -3, "readonly", ONE_KEY, summary="Lists members page by page.")
+def sscan(call: Call, keys: Keys) -> object:
+    cursor_of(call.arguments[2])
+    if not (tree := _open(keys, call.arguments[1])[1]):
+        return [b"0", []]
+    cursor, items = scan_items(call, tree, scan_options(call.arguments[3:]))
+    return [cursor, [member for member, _ in items]]
+
+
+def _combined(name: str, keys: Keys, sources: list[bytes]) -> set[bytes]:
+    """Return the union, intersection or difference, as the command's `name` says."""
+    trees = [_open(keys, key)[1] for key in sources]
+    if name.startswith("sunion"):
+        return set[bytes]().union(*(tree.keys() for tree in trees))
+    is_intersection = name.startswith("sinter")
+    first, *others = sorted(trees, key=len) if is_intersection else trees
+    members = first.keys()
+    for tree in others:
+        tree.prefetch(members)
+        members = [member for member in members if (member in tree) == is_intersection]
+    return set(members)
+
+
+@_set("sunion", -2, "readonly", ALL_KEYS, summary="Returns the union of sets.")
+@_set("sinter", -2, "readonly", ALL_KEYS, summary="Returns the intersection of sets.")
+@_set("sdiff", -2, "readonly", ALL_KEYS, summary="Returns the members of the first set that are in no other.")
+def combine(call: Call, keys: Keys) -> object:
+    return _combined(call.command.name, keys, call.arguments[1:])
+
+
+@_set("sunionstore", -3, "write denyoom", ALL_KEYS, summary="Stores the union of sets.")
+@_set("sinterstore", -3, "write denyoom", ALL_KEYS, summary="Stores the intersection of sets.")
+@_set("sdiffstore", -3, "write denyoom", ALL_KEYS, summary="Stores the difference of sets.")
+def combine_and_store(call: Call, keys: Keys) -> object:
+    members = _combined(call.command.name, keys, call.arguments[2:])
+    value = keys.create(call.arguments[1], SET)
+    value.items = dict.fromkeys(sorted(members), b"")
+    store_result(keys, value, members_in(value), call.command.name)
+    return len(members)
+
+
+@_set("sintercard", -3, "readonly", counted_keys(1), summary="Counts the members of the intersection of sets.")
+def sintercard(call: Call, keys: Keys) -> object:
+    _, word, *words = call.arguments
+    count, limit = at_least(1, word, "ERR numkeys should be greater than 0"), 0
+    if count > len(words):
+        raise Fault("ERR Number of keys can't be greater than number of args")
+    rest = iter(words[count:])
+    for option in rest:
+        if option.upper() != b"LIMIT" or (given := next(rest, None)) is None:
+            raise Fault(SYNTAX)
+        limit = at_least(0, given, "ERR LIMIT can't be negative")
+    found = len(_combined("sinter", keys, words[:count]))
+    return min(found, limit or found)

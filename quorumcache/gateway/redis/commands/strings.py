@@ -1,226 +1,205 @@
-"""String commands that read, or that write without regard to the present value. exact.py has the
-others.
-"""
+"""String commands. counters.py has those for numbers."""
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Final
 
-from quorumcache.client.pipeline import ReadSlot, WriteSlot
-from quorumcache.core.model import DELETE
-from quorumcache.gateway.redis.database import Database, Steps, check_written
-from quorumcache.gateway.redis.execution.compare_and_set import ANY, KeyState, Put, edit, refuse, with_expiry
-from quorumcache.gateway.redis.execution.dispatch import REPLIES_BYTES_MAX, TOO_MUCH
-from quorumcache.gateway.redis.execution.table import ALL_KEYS, ONE_KEY, Call, command
+from quorumcache.gateway.redis.database import STRING
+from quorumcache.gateway.redis.execution.table import (
+    ALL_KEYS,
+    ONE_KEY,
+    Call,
+    atomic,
+)
+from quorumcache.gateway.redis.keyspace.keys import Keys
 from quorumcache.gateway.redis.protocol.encoding import OK
-from quorumcache.gateway.redis.protocol.errors import SYNTAX, WRONG_TYPE, Fault, wrong_arguments
-from quorumcache.gateway.redis.protocol.numbers import OPTIONS, integer, lifetime_ms, option_ms
+from quorumcache.gateway.redis.protocol.errors import (
+    SYNTAX,
+    Fault,
+    wrong_arguments,
+)
+from quorumcache.gateway.redis.protocol.numbers import (
+    OPTIONS,
+    integer,
+    lifetime_ms,
+    option_ms,
+)
 
-#: The size limit of the values in one reply.
+#: The size limit of the values in one reply to MGET.
 REPLY_BYTES_MAX: Final = 64 << 20
-_READ_AT_ONCE: Final = 64
+TOO_MANY_BYTES: Final = f"ERR these values have more than {REPLY_BYTES_MAX} bytes together: request fewer keys"
+SET_FLAGS: Final = (b"NX", b"XX", b"GET", b"KEEPTTL")
+_KEYS_AND_VALUES: Final = (1, -1, 2)
+_string: Final = partial(atomic, group="string")
 
 
-def read_string(database: Database, key: bytes) -> Steps:
-    """Return the string under a key, or None if the key does not exist. Raises Fault WRONGTYPE."""
-    slot = database.string_slot(key)
-    (outcome,) = yield [ReadSlot(slot)]
-    value = database.string_in(slot, outcome)
-    if value is None and database.whole_in(outcome) is not None:
-        raise Fault(WRONG_TYPE)
-    if value is None and database.collections:
-        (other,) = yield from database.look_up_collections([key], (yield database.probes(key)))
-        if other.kind is not None:
-            raise Fault(WRONG_TYPE)
-    return value
+def pairs_of(call: Call, first: int) -> list[tuple[bytes, bytes]]:
+    """Return the arguments from index `first` on, in pairs."""
+    words = call.arguments[first:]
+    if len(words) % 2:
+        raise wrong_arguments(call.command.name)
+    return list(zip(words[::2], words[1::2], strict=True))
 
 
-def write_strings(call: Call, items: dict[bytes, bytes], at_ms: int | None) -> Steps:
-    """Set keys, whatever their present values. `at_ms` is when they expire, or None for never."""
-    database, deadlines = call.database, call.deadlines or {}
-    parts: list[ReadSlot | WriteSlot] = []
-    for key, value in items.items():
-        when_ms = deadlines.get(key, at_ms)
-        if when_ms is None:
-            expires_at_us = database.default_expiry_us()
-        elif when_ms <= database.now_ms:
-            parts.append(WriteSlot(database.strings, database.string_slot(key), DELETE))
-            continue
+def options_of(words: list[bytes], flags: tuple[bytes, ...]) -> tuple[list[bytes], tuple[bytes, bytes] | None]:
+    """Parse the options of SET or GETEX. Return those among `flags`, and the one for the expiry with its argument."""
+    given, expiry, rest = [], None, iter(words)
+    for word in rest:
+        option = word.upper()
+        if option in flags:
+            given.append(option)
+        elif option in OPTIONS and (expiry is None or expiry[0] == option) and (time := next(rest, None)) is not None:
+            expiry = option, time
         else:
-            expires_at_us = database.expires_at_us(when_ms)
-        parts.append(database.put_string(key, value, expires_at_us))
-    parts += [probe for key in items for probe in database.probes(key)]
-    outcomes = yield parts
-    check_written(outcomes[: len(items)])
-    yield from database.remove_others(list(items), outcomes[len(items) :])
-    return OK
+            raise Fault(SYNTAX)
+    if (b"NX" in given and b"XX" in given) or (expiry and (b"KEEPTTL" in given or b"PERSIST" in given)):
+        raise Fault(SYNTAX)
+    return given, expiry
 
 
-@command("get", 2, "readonly fast", ONE_KEY, group="string", summary="Returns the string value of a key.")
-def get(call: Call) -> Steps:
-    return (yield from read_string(call.database, call.arguments[1]))
+def setex_ms(call: Call, now_ms: int) -> int:
+    """Return the expiry time of a SETEX or PSETEX."""
+    name = call.command.name
+    return lifetime_ms(name, call.arguments[2], now_ms, 1000 if name == "setex" else 1, False)
 
 
-@command("mget", -2, "readonly fast", ALL_KEYS, group="string", summary="Returns the string values of keys.")
-def mget(call: Call) -> Steps:
-    database, keys = call.database, call.arguments[1:]
-    values: list[bytes | None] = []
-    size = 0
-    for at in range(0, len(keys), _READ_AT_ONCE):
-        slots = [database.string_slot(key) for key in keys[at : at + _READ_AT_ONCE]]
-        outcomes = yield [ReadSlot(slot) for slot in slots]
-        for slot, outcome in zip(slots, outcomes, strict=True):
-            value = database.string_in(slot, outcome)
-            values.append(value)
-            size += len(value or b"")
-            call.session.read_bytes += len(value or b"")
-        if size > REPLY_BYTES_MAX:
-            raise Fault(f"ERR these values have more than {REPLY_BYTES_MAX} bytes together: request fewer keys")
-        if call.session.read_bytes > REPLIES_BYTES_MAX:
-            raise Fault(TOO_MUCH)
-    return values
-
-
-@command("strlen", 2, "readonly fast", ONE_KEY, group="string", summary="Returns the length of a string value.")
-def strlen(call: Call) -> Steps:
-    return len((yield from read_string(call.database, call.arguments[1])) or b"")
-
-
-def _range(call: Call) -> Steps:
-    start, end = integer(call.arguments[2]), integer(call.arguments[3])
-    value = (yield from read_string(call.database, call.arguments[1])) or b""
-    if start < 0 and end < 0 and start > end:
+def substring(value: bytes, start: int, end: int) -> bytes:
+    """Return the bytes from `start` to `end` inclusive, as GETRANGE counts them."""
+    if end < start < 0:
         return b""
     start = max(0, start + len(value)) if start < 0 else start
     end = max(0, end + len(value)) if end < 0 else end
-    return value[start : end + 1] if value and start <= end else b""
+    return value[start : end + 1]
 
 
-@command("getrange", 4, "readonly", ONE_KEY, group="string", summary="Returns a substring of the value of a key.")
-def getrange(call: Call) -> Steps:
-    return (yield from _range(call))
+def _set(keys: Keys, key: bytes, value: bytes, at_ms: int | None = None) -> None:
+    keys.set_string(key, value, at_ms)
+    keys.notify("set", key)
+    if at_ms is not None:
+        keys.notify("expire", key)
 
 
-@command("substr", 4, "readonly", ONE_KEY, group="string", summary="Returns a substring. Old name of GETRANGE.")
-def substr(call: Call) -> Steps:
-    return (yield from _range(call))
+@_string("get", 2, "readonly fast", ONE_KEY, summary="Returns the string value of a key.")
+def get(call: Call, keys: Keys) -> object:
+    return keys.string(call.arguments[1])
 
 
-@command(
-    "getex",
-    -2,
-    "write fast",
-    ONE_KEY,
-    group="string",
-    summary="Returns the string value of a key, and sets its expiry time.",
-)
-def getex(call: Call) -> Steps:
-    if len(call.arguments) > 2:
-        if call.arguments[2].upper() not in (*OPTIONS, b"PERSIST"):
-            raise Fault(SYNTAX)
-        return (yield from _get_and_expire(call))
-    return (yield from read_string(call.database, call.arguments[1]))
+@_string("mget", -2, "readonly fast", ALL_KEYS, summary="Returns the string values of keys.")
+def mget(call: Call, keys: Keys) -> object:
+    found = {key: keys.string(key) for key in set(call.arguments[1:]) if keys.kind(key) == STRING}
+    values = [found.get(key) for key in call.arguments[1:]]
+    if sum([len(value) for value in values if value]) > REPLY_BYTES_MAX:
+        raise Fault(TOO_MANY_BYTES)
+    return values
 
 
-def _get_and_expire(call: Call) -> Steps:
-    database, (_, key, word, *rest) = call.database, call.arguments
-    option, at_ms = word.upper(), 0
-    if len(rest) != (option != b"PERSIST"):
-        raise Fault(SYNTAX)
-    if rest:
-        at_ms = option_ms("getex", option, rest[0], database.now_ms)
-    before: list[bytes | None] = [None]
-
-    def make(state: KeyState) -> Put | None:
-        before[0] = state.value
-        if state.value is None:
-            return None
-        if at_ms and at_ms * 1000 <= state.now_us:
-            return Put(None)
-        return with_expiry(state, database.expires_at_us(at_ms) if at_ms else database.default_expiry_us())
-
-    yield from edit(call, key, make)
-    return before[0]
+@_string("strlen", 2, "readonly fast", ONE_KEY, summary="Returns the length of a string value.")
+def strlen(call: Call, keys: Keys) -> object:
+    return len(keys.string(call.arguments[1]) or b"")
 
 
-@command("set", -3, "write denyoom", ONE_KEY, group="string", summary="Sets the string value of a key.")
-def set_(call: Call) -> Steps:
-    _, key, value, *options = call.arguments
-    at_ms: int | None = None
-    conditions: list[str] = []
-    expiries = 0
-    words = iter(options)
-    for word in words:
-        option = word.upper()
-        if option in OPTIONS:
-            given = next(words, None)
-            if given is None:
-                raise Fault(SYNTAX)
-            at_ms = option_ms("set", option, given, call.database.now_ms)
-            expiries += 1
-        elif option in (b"NX", b"XX", b"GET", b"KEEPTTL"):
-            expiries += option == b"KEEPTTL"
-            conditions.append(option.decode())
-        else:
-            raise Fault(SYNTAX)
-    if expiries > 1 or ("NX" in conditions and "XX" in conditions):
-        raise Fault(SYNTAX)
-    if conditions:
-        return (yield from _set_if(call, conditions, at_ms))
-    return (yield from write_strings(call, {key: value}, at_ms))
+@_string("getrange", 4, "readonly", ONE_KEY, summary="Returns a substring of the value of a key.")
+@_string("substr", 4, "readonly", ONE_KEY, summary="Returns a substring. Old name of GETRANGE.")
+def getrange(call: Call, keys: Keys) -> object:
+    start, end = map(integer, call.arguments[2:])
+    return substring(keys.string(call.arguments[1]) or b"", start, end)
 
 
-def _set_if(call: Call, conditions: list[str], at_ms: int | None) -> Steps:
-    """Run a SET that depends on the present value."""
-    database, (_, key, value, *_) = call.database, call.arguments
-    if not database.is_exact:
-        raise refuse(f"SET with {conditions[0]}")
-    before: list[bytes | None] = [None]
-
-    def make(state: KeyState) -> Put | None:
-        if state.kind is not None and "GET" in conditions:
-            raise Fault(WRONG_TYPE)
-        before[0] = state.value
-        if ("NX" in conditions and state.value is not None) or ("XX" in conditions and state.value is None):
-            return None
-        if at_ms is not None and at_ms * 1000 <= state.now_us:
-            return Put(None)
-        if "KEEPTTL" in conditions and state.value is not None:
-            return Put(value, state.expires_at_us)
-        return Put(value, database.default_expiry_us() if at_ms is None else database.expires_at_us(at_ms))
-
-    done = yield from edit(call, key, make, kind=ANY)
-    if "GET" in conditions:
-        return before[0]
-    return OK if done or (at_ms is not None and at_ms <= database.now_ms and before[0] is None) else None
+@_string("getex", -2, "write fast", ONE_KEY, summary="Returns the string value of a key, and sets its expiry time.")
+def getex(call: Call, keys: Keys) -> object:
+    key = call.arguments[1]
+    persists, expiry = options_of(call.arguments[2:], (b"PERSIST",))
+    value = keys.string(key)
+    if value is not None and expiry:
+        at_ms = option_ms("getex", *expiry, keys.now_ms)
+        keys.expire(key, at_ms)
+        keys.notify("expire" if at_ms > keys.now_ms else "del", key)
+    elif persists and keys.expires_at_us(key):
+        keys.expire(key, None)
+        keys.notify("persist", key)
+    return value
 
 
-@command("setex", 4, "write denyoom", ONE_KEY, group="string", summary="Sets a string value that expires in seconds.")
-def setex(call: Call) -> Steps:
-    _, key, word, value = call.arguments
-    at_ms = lifetime_ms("setex", word, call.database.now_ms, 1000, False)
-    return (yield from write_strings(call, {key: value}, at_ms))
+@_string("set", -3, "write denyoom", ONE_KEY, summary="Sets the string value of a key.")
+def set_(call: Call, keys: Keys) -> object:
+    _, key, value, *words = call.arguments
+    flags, expiry = options_of(words, SET_FLAGS)
+    at_ms = option_ms("set", *expiry, keys.now_ms) if expiry else None
+    before = keys.string(key) if b"GET" in flags else None
+    if (b"NX" in flags and keys.kind(key)) or (b"XX" in flags and not keys.kind(key)):
+        return before
+    if b"KEEPTTL" in flags:
+        keys.change_string(key, value)
+        keys.notify("set", key)
+    else:
+        _set(keys, key, value, at_ms)
+    return before if b"GET" in flags else OK
 
 
-@command(
-    "psetex", 4, "write denyoom", ONE_KEY, group="string", summary="Sets a string value that expires in milliseconds."
-)
-def psetex(call: Call) -> Steps:
-    _, key, word, value = call.arguments
-    at_ms = lifetime_ms("psetex", word, call.database.now_ms, 1, False)
-    return (yield from write_strings(call, {key: value}, at_ms))
+@_string("setex", 4, "write denyoom", ONE_KEY, summary="Sets a string value that expires in seconds.")
+@_string("psetex", 4, "write denyoom", ONE_KEY, summary="Sets a string value that expires in milliseconds.")
+def setex(call: Call, keys: Keys) -> object:
+    _set(keys, call.arguments[1], call.arguments[3], setex_ms(call, keys.now_ms))
+    return OK
 
 
-@command(
-    "mset",
-    -3,
-    "write denyoom",
-    (1, -1, 2),
-    group="string",
-    summary="Sets the string values of keys, one by one: some may fail.",
-)
-def mset(call: Call) -> Steps:
-    words = call.arguments[1:]
-    if len(words) % 2:
-        raise wrong_arguments("mset")
-    return (yield from write_strings(call, dict(zip(words[::2], words[1::2], strict=True)), None))
+@_string("mset", -3, "write denyoom", _KEYS_AND_VALUES, summary="Sets the string values of keys.")
+def mset(call: Call, keys: Keys) -> object:
+    pairs = pairs_of(call, 1)
+    for key, value in pairs:
+        keys.check_string(key, value)
+    for key, value in pairs:
+        _set(keys, key, value)
+    return OK
+
+
+@_string("setnx", 3, "write denyoom fast", ONE_KEY, summary="Sets the value of a key that does not exist.")
+@_string("msetnx", -3, "write denyoom", _KEYS_AND_VALUES, summary="Sets the values of keys if none of them exists.")
+def msetnx(call: Call, keys: Keys) -> object:
+    if any(keys.kind(key) for key, _ in pairs_of(call, 1)):
+        return 0
+    mset(call, keys)
+    return 1
+
+
+@_string("getset", 3, "write denyoom fast", ONE_KEY, summary="Sets a value, and returns the old one.")
+def getset(call: Call, keys: Keys) -> object:
+    _, key, value = call.arguments
+    before = keys.string(key)
+    _set(keys, key, value)
+    return before
+
+
+@_string("getdel", 2, "write fast", ONE_KEY, summary="Deletes a key, and returns its value.")
+def getdel(call: Call, keys: Keys) -> object:
+    key = call.arguments[1]
+    before = keys.string(key)
+    if keys.delete(key):
+        keys.notify("del", key)
+    return before
+
+
+@_string("append", 3, "write denyoom fast", ONE_KEY, summary="Appends to the value of a key.")
+def append(call: Call, keys: Keys) -> object:
+    _, key, more = call.arguments
+    value = (keys.string(key) or b"") + more
+    keys.change_string(key, value)
+    keys.notify("append", key)
+    return len(value)
+
+
+@_string("setrange", 4, "write denyoom", ONE_KEY, summary="Overwrites a part of a value.")
+def setrange(call: Call, keys: Keys) -> object:
+    _, key, word, part = call.arguments
+    offset, most = integer(word), call.database.strings._operations.value_bytes_max
+    if offset < 0:
+        raise Fault("ERR offset is out of range")
+    value = keys.string(key) or b""
+    if part:
+        if offset + len(part) > most:
+            raise Fault(f"ERR string exceeds maximum allowed size: values have at most {most} bytes here")
+        value = value[:offset].ljust(offset, b"\0") + part + value[offset + len(part) :]
+        keys.change_string(key, value)
+        keys.notify("setrange", key)
+    return len(value)

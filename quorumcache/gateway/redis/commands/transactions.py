@@ -1,28 +1,39 @@
-"""MULTI, EXEC and DISCARD. EXEC runs the queued commands in order, but other clients may write in between.
-
-After WATCH of one key, all queued commands have to use that key. They then run as one compare-and-set.
-"""
+"""MULTI, EXEC and WATCH. In exact databases, EXEC runs the queued commands as one job of the executor."""
 
 from __future__ import annotations
 
-from dataclasses import replace
-from typing import Final
+import random
+from contextlib import suppress
+from typing import Any, Final
 
+from quorumcache.gateway.redis.commands.renaming import database_of
+from quorumcache.gateway.redis.database import needs_exact_fields
 from quorumcache.gateway.redis.execution import dispatch
-from quorumcache.gateway.redis.execution.compare_and_set import ANY, KeyState, Put, edit
-from quorumcache.gateway.redis.execution.in_memory import KeyInMemory, fits
-from quorumcache.gateway.redis.execution.steps import run_calls
-from quorumcache.gateway.redis.execution.table import Call, command, find
-from quorumcache.gateway.redis.protocol.encoding import OK
-from quorumcache.gateway.redis.protocol.errors import Fault
-
-_WATCHED_KEY_ONLY: Final = (
-    "EXECABORT after WATCH, a transaction may use only the one watched key, because the cluster has no transactions "
-    "over several keys"
+from quorumcache.gateway.redis.execution.jobs import is_atomic, names_of, run_function, run_inside
+from quorumcache.gateway.redis.execution.table import (
+    ALL_KEYS,
+    Call,
+    atomic,
+    command,
+    find,
 )
+from quorumcache.gateway.redis.executor.batch import KEYS_MAX
+from quorumcache.gateway.redis.executor.job import TooLarge
+from quorumcache.gateway.redis.keyspace.keys import Keys
+from quorumcache.gateway.redis.keyspace.view import NotLoaded, View
+from quorumcache.gateway.redis.protocol.encoding import NULL_ARRAY, OK
+from quorumcache.gateway.redis.protocol.errors import (
+    Fault,
+)
+from quorumcache.gateway.redis.records import Record
+from quorumcache.gateway.redis.state.session import Session
+
+#: Stands for the version of a watched key that has changed already.
+_CHANGED: Final = b"changed"
+_Watched = dict[tuple[int, bytes], bytes]
 
 
-@command("multi", 1, "fast no_multi", group="transactions", summary="Queues the following commands until EXEC.")
+@command("multi", 1, "fast no_multi no_script", group="transactions", summary="Queues commands until EXEC.")
 def multi(call: Call) -> object:
     session = call.session
     if session.queue is not None:
@@ -32,71 +43,115 @@ def multi(call: Call) -> object:
     return OK
 
 
-@command("exec", 1, "no_multi", group="transactions", summary="Runs the queued commands in order.")
-async def exec_(call: Call) -> object:
-    session = call.session
-    queue, is_aborted, watched = session.queue, session.is_aborted, session.watched
-    session.leave_transaction()
-    if queue is None:
-        raise Fault("ERR EXEC without MULTI")
-    if is_aborted:
-        raise Fault("EXECABORT Transaction discarded because of previous errors.")
-    if watched:
-        return await _run_if_unchanged(call, queue, watched)
-    replies, _ = await dispatch.run(session, queue, queues=False)
-    return replies
-
-
-async def _run_if_unchanged(
-    call: Call, queue: list[list[bytes]], watched: dict[tuple[int, bytes], bytes]
-) -> list[object] | None:
-    """Run the queued commands as one compare-and-set of the watched key, and return their replies.
-
-    Return None if the key has changed since WATCH.
-    """
-    session, database = call.session, call.database
-    calls: list[Call] = []
-    for arguments in queue:
-        found = find(arguments[0])
-        assert found is not None
-        calls.append(Call(found, arguments, session, database))
-    if len(watched) != 1:
-        raise Fault(_WATCHED_KEY_ONLY)
-    (((number, key), header_then),) = watched.items()
-    database = database.part_of(key)
-    calls = [each._replace(database=database) for each in calls]
-    if number != database.number or not all(fits(each, key) for each in calls):
-        raise Fault(_WATCHED_KEY_ONLY)
-    slot = database.string_slot(key)
-    replies: list[object] = []
-    is_other = False
-
-    def make(state: KeyState) -> Put | None:
-        nonlocal is_other
-        is_other = state.header != header_then or bool(state.slots)
-        replies.clear()
-        if is_other:
-            return None
-        in_memory = KeyInMemory(slot, state)
-        for each in calls:
-            try:
-                replies.append(in_memory.run(each))
-            except Fault as fault:
-                replies.append(fault)
-        return in_memory.put
-
-    results: list[object] = [None]
-    command_ = replace(call.command, run=lambda inner: edit(inner, key, make, kind=ANY), kind="steps")
-    steps = Call(command_, [b"EXEC", key], session, database)
-    await run_calls(session.gateway.client, session.gateway.deadlines, session.memory, [(0, steps)], results)
-    if isinstance(results[0], Fault):
-        raise results[0]
-    return None if is_other else replies
-
-
-@command("discard", 1, "fast no_multi", group="transactions", summary="Forgets the queued commands.")
+@command("discard", 1, "fast no_multi no_script", group="transactions", summary="Forgets the queued commands.")
 def discard(call: Call) -> object:
     if call.session.queue is None:
         raise Fault("ERR DISCARD without MULTI")
     call.session.leave_transaction()
     return OK
+
+
+@atomic("watch", -2, "fast no_multi no_script", ALL_KEYS, group="transactions", summary="Cancels EXEC if keys change.")
+def watch(call: Call, keys: Keys) -> object:
+    session, view = call.session, keys.view
+    if session.queue is not None:
+        raise Fault("ERR WATCH inside MULTI is not allowed")
+    if len(session.watched) + len(call.arguments) - 1 > KEYS_MAX:
+        raise Fault(f"ERR at most {KEYS_MAX} keys can be watched")
+    records = {key: view.root(keys.slot(key)) for key in call.arguments[1:]}
+    if call.database.is_by_fields and any(record.outside for record in records.values()):
+        raise needs_exact_fields("WATCH of a hash or set")
+
+    def remember() -> None:
+        # Other jobs of the same commit may have written a key, before or after this command.
+        for key, record in records.items():
+            slot = keys.slot(key)
+            version = view.versions.get(slot, record.version) if record.data is not None else _version_of(record)
+            session.watched.setdefault((call.database.number, key), version if view.root(slot) is record else _CHANGED)
+
+    keys.after_commit(remember)
+    return OK
+
+
+@command("unwatch", 1, "fast no_script", group="transactions", summary="Forgets the watched keys.")
+def unwatch(call: Call) -> object:
+    call.session.watched.clear()
+    return OK
+
+
+@command("exec", 1, "no_multi no_script", group="transactions", summary="Runs the queued commands as one step.")
+async def exec_(call: Call) -> object:
+    session = call.session
+    queue, is_aborted, watched = session.queue, session.is_aborted, session.watched
+    if queue is None:
+        raise Fault("ERR EXEC without MULTI")
+    session.leave_transaction()
+    if is_aborted:
+        raise Fault("EXECABORT Transaction discarded because of previous errors.")
+    calls = _calls_of(session, queue)
+    try:
+        replies = await _commit(session, calls, watched)
+    except TooLarge as reason:
+        if watched:
+            raise Fault(f"EXECABORT Transaction discarded because of: {reason}") from None
+        # Libraries send bulk work as transactions, so that must not fail. docs/redis.md names the limits.
+        return (await dispatch.run(session, queue, queues=False))[0]
+    if replies is None:
+        return NULL_ARRAY
+    for number, each in enumerate(calls):
+        if isinstance(each, Fault):
+            replies[number] = each
+        elif not is_atomic(each):
+            replies[number] = await dispatch.run_alone(each)
+    session.gateway.commands_count += len(calls)
+    dispatch.bound(session, replies)
+    return replies
+
+
+def _calls_of(session: Session, queue: list[list[bytes]]) -> list[Call | Fault]:
+    calls, number = [], session.database
+    for arguments in queue:
+        found = find(arguments[0])
+        assert found is not None
+        calls.append(call := dispatch.call_of(session, number, found, arguments))
+        if found.name == "select" and isinstance(call, Call):
+            with suppress(Fault):  # SELECT replies with the error when it runs.
+                number = database_of(call, arguments[1]).number
+    return calls
+
+
+async def _commit(session: Session, calls: list[Call | Fault], watched: _Watched) -> list[Any] | None:
+    """Run the atomic commands among `calls`. Return their replies, or None if a watched key has changed."""
+    databases, names, inside = session.gateway.databases, {}, {}
+    for number, call in enumerate(calls):
+        if isinstance(call, Call) and is_atomic(call):
+            inside[number] = call
+            names.update(names_of(call.database, call.command.keys_of(call.arguments)))
+        elif isinstance(call, Call) and call.command.kind == "steps":
+            raise TooLarge(f"ERR {call.command.name.upper()} uses a key that is not in the exact namespace")
+    for number, key in watched:
+        names.update(names_of(databases[number], [key]))
+    seed = random.getrandbits(60)
+
+    def run(view: View) -> list[Any] | None:
+        for (number, key), version in watched.items():
+            slot = Keys(view, databases[number], session.id, seed).slot(key)
+            if slot in view.roots or _version_of(view.root(slot)) != version:
+                return None
+        replies: list[Any] = [None] * len(calls)
+        for number, call in inside.items():
+            try:
+                replies[number] = run_inside(call, Keys(view, call.database, session.id, seed + number))
+            except Fault as fault:
+                replies[number] = fault
+            except NotLoaded:
+                continue  # The job runs again. The later commands name their missing pages first.
+        return replies
+
+    is_write = any(call.command.is_write for call in inside.values())
+    replies: list[Any] | None = await run_function(session, names, run, is_write=is_write)
+    return replies
+
+
+def _version_of(record: Record) -> bytes:
+    return record.version + record.outside.encode()

@@ -6,9 +6,10 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from quorumcache.errors import QuorumCacheError
+from quorumcache.gateway.redis.execution.jobs import RunningJobs, is_atomic, run_blocking, run_jobs
 from quorumcache.gateway.redis.execution.ordering import Numbered
 from quorumcache.gateway.redis.execution.routing import routed
-from quorumcache.gateway.redis.execution.steps import Running, run_calls
+from quorumcache.gateway.redis.execution.steps import Running, RunningSteps, run_calls
 from quorumcache.gateway.redis.execution.table import Call, Command, find
 from quorumcache.gateway.redis.protocol.encoding import encode
 from quorumcache.gateway.redis.protocol.errors import NO_AUTH, Fault, fault_of, unknown_command
@@ -34,44 +35,64 @@ async def answer(session: Session, requests: list[list[bytes]]) -> bytes:
 def begin(session: Session, requests: list[list[bytes]], ended: Callable[[bytes | Exception], None]) -> Running | None:
     """Do the same as `answer`, but without a task. `ended` gets the replies' bytes, or an unexpected exception.
 
-    This may call `ended` at once. It works only for commands that are generators, outside of transactions. For
+    This may call `ended` at once. It works only for commands that can all run together, outside of transactions. For
     other requests, return None and start nothing.
     """
     if session.queue is not None or not session.is_authenticated or session.channels or session.patterns:
         return None
-    commands: list[Command] = []
-    for arguments in requests:
+    together: list[Numbered] = []
+    for number, arguments in enumerate(requests):
         command = find(arguments[0])
-        if command is None or command.kind != "steps" or command.check(arguments) is not None:
+        if command is None or command.check(arguments) is not None or "blocking" in command.flags:
             return None
-        commands.append(command)
+        call = call_of(session, session.database, command, arguments)
+        if isinstance(call, Fault):
+            return None
+        together.append((number, call))
+    way = _way_of_all(together)
+    if way is None:
+        return None
     session.replies_bytes = session.read_bytes = 0
     gateway, protocols = session.gateway, [session.resp3] * len(requests)
     gateway.commands_count += len(requests)
-    session.last_command = commands[-1].name
+    session.last_command = together[-1][1].command.name
     replies: list[Any] = [None] * len(requests)
-    together: list[Numbered] = []
-    for number, arguments in enumerate(requests):
-        call = _call(session, commands[number], arguments)
-        if isinstance(call, Fault):
-            replies[number] = call
-        else:
-            together.append((number, call))
 
     def finish(bug: Exception | None) -> None:
-        _bound(session, replies)
+        bound(session, replies)
+        if way == "jobs":
+            session.memory.made(len(replies), session.replies_bytes)
         session.memory.end()
         ended(_encoded(replies, protocols) if bug is None else bug)
 
-    running = Running(gateway.client, gateway.deadlines, session.memory, together, replies, finish)
+    if way == "jobs":
+        return RunningJobs(together, replies, finish)
+    running = RunningSteps(gateway.client, gateway.deadlines, session.memory, together, replies, finish)
     running.start()
     return running
+
+
+def _way_of(call: Call) -> str | None:
+    """Return how a command runs together with others: "jobs" or "steps". Return None if it has to run alone."""
+    kind = call.command.kind
+    if kind != "alone" and is_atomic(call):
+        return "jobs"
+    return kind if kind == "steps" else None
+
+
+def _way_of_all(calls: list[Numbered]) -> str | None:
+    """Return the way that all these commands have in common, or None."""
+    for _, call in calls:
+        if call.command.name != "get":
+            ways = {_way_of(each) for _, each in calls}
+            return ways.pop() if len(ways) == 1 else None
+    return "steps"  # One read is atomic by itself, and this way is faster.
 
 
 async def run(session: Session, requests: list[list[bytes]], *, queues: bool) -> tuple[list[Any], list[bool]]:
     """Run requests in order. Return the replies, and for each whether it has to be encoded in RESP3.
 
-    With `queues`, requests after MULTI are queued until EXEC.
+    With `queues`, requests after MULTI are queued until EXEC. Without it, they are that queue, and none waits.
     """
     gateway = session.gateway
     replies: list[Any] = [None] * len(requests)
@@ -87,36 +108,50 @@ async def run(session: Session, requests: list[list[bytes]], *, queues: bool) ->
             replies[number] = command
             continue
         gateway.commands_count += 1
-        call = _call(session, command, arguments)
+        call = call_of(session, session.database, command, arguments)
         if isinstance(call, Fault):
             replies[number] = call
             continue
-        if command.kind == "steps":
-            together.append((number, call))
-            if len(together) >= session.calls_max:
-                await run_calls(gateway.client, gateway.deadlines, session.memory, together, replies)
-                _bound(session, replies, together[0][0])
-                together = []
-            continue
-        if command.kind == "alone" and together:
-            await run_calls(gateway.client, gateway.deadlines, session.memory, together, replies)
-            _bound(session, replies, together[0][0])
+        way = _way_of(call)
+        may_wait = queues and way == "jobs" and "blocking" in command.flags
+        if together and (may_wait or way != _way_of(together[0][1]) or len(together) >= session.calls_max):
+            await _run_together(session, together, replies)
             together = []
-        try:
-            reply = command.run(call)
-            replies[number] = await reply if command.kind == "alone" else reply
-        except Fault as fault:
-            replies[number] = fault
-        except QuorumCacheError as error:
-            replies[number] = fault_of(error)
-        protocols[number] = session.resp3
+        if way is not None and not may_wait:
+            together.append((number, call))
+        else:
+            session.memory.end()
+            replies[number] = await (run_blocking(call) if may_wait else run_alone(call))
+            protocols[number] = session.resp3
     if together:
-        await run_calls(gateway.client, gateway.deadlines, session.memory, together, replies)
-        _bound(session, replies, together[0][0])
+        await _run_together(session, together, replies)
     return replies, protocols
 
 
-def _bound(session: Session, replies: list[Any], first: int = 0) -> None:
+async def run_alone(call: Call) -> Any:
+    """Return the reply to a command that is a coroutine or a plain function."""
+    try:
+        reply = call.command.run(call)
+        return await reply if call.command.kind == "alone" else reply
+    except Fault as fault:
+        return fault
+    except QuorumCacheError as error:
+        return fault_of(error)
+
+
+async def _run_together(session: Session, calls: list[Numbered], replies: list[Any]) -> None:
+    gateway, before_bytes = session.gateway, session.replies_bytes
+    if _way_of_all(calls) == "steps":
+        await run_calls(gateway.client, gateway.deadlines, session.memory, calls, replies)
+        bound(session, replies, calls[0][0])
+    else:
+        session.memory.end()  # A batch may need the turn for large replies that this session has.
+        await run_jobs(calls, replies)
+        bound(session, replies, calls[0][0])
+        session.memory.made(len(calls), session.replies_bytes - before_bytes)
+
+
+def bound(session: Session, replies: list[Any], first: int = 0) -> None:
     """Replace replies by errors if all together are too large, from number `first` on."""
     for number in range(first, len(replies)):
         reply = replies[number]
@@ -131,9 +166,9 @@ def _bound(session: Session, replies: list[Any], first: int = 0) -> None:
             replies[number] = Fault(TOO_MUCH)
 
 
-def _call(session: Session, command: Command, arguments: list[bytes]) -> Call | Fault:
+def call_of(session: Session, database: int, command: Command, arguments: list[bytes]) -> Call | Fault:
     """Return the command, ready to run in the part of the database that stores its keys, or an error."""
-    call = Call(command, arguments, session, session.gateway.databases[session.database])
+    call = Call(command, arguments, session, session.gateway.databases[database])
     if not call.database.routes:
         return call
     try:

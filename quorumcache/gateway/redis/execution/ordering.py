@@ -69,9 +69,8 @@ def turns_of(calls: list[Numbered]) -> list[list[Numbered]]:
                 key = keys[place] = _Key()
             touched.append(key)
         is_write, fields, turn = command.is_write, command.fields_of(call.arguments), 0
-        if fields and (database.is_whole or touched[0].group not in ("", command.group)):
-            # Treat it as a command on the whole key in two cases. The key may be stored as one value. Or it is used as
-            # a hash and as a set, and then the order of the commands decides its type.
+        if fields and touched[0].group not in ("", command.group):
+            # The key is used as a hash and as a set, so the order of the commands decides its type.
             fields = []
         for key in touched:
             turn = max(turn, key.first_turn(is_write, fields))

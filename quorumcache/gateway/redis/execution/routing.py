@@ -30,7 +30,7 @@ def routed(call: Call) -> Call:
             f"ERR all keys of {command.name.upper()} have to be in one namespace, but the prefixes of these keys have "
             "different ones"
         )
-    return call._replace(command=replace(command, run=lambda whole: _in_parts(whole, command, parts)))
+    return call._replace(command=replace(command, atomic=None, run=lambda whole: _in_parts(whole, command, parts)))
 
 
 def _in_parts(call: Call, own: Command, parts: list[Database]) -> Steps:

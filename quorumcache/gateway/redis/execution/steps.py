@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 from quorumcache.client import Client
 from quorumcache.client.pipeline import Operation, ReadSlot, begin_pipeline, run_pipeline
@@ -39,7 +39,7 @@ async def run_calls(
         else:
             future.set_exception(bug)
 
-    running = Running(client, deadlines, memory, calls, replies, ended)
+    running = RunningSteps(client, deadlines, memory, calls, replies, ended)
     running.start()
     try:
         await future
@@ -47,18 +47,14 @@ async def run_calls(
         running.stop()
 
 
-async def run_steps(client: Client, steps: Steps) -> Any:
-    """Run a generator of operations that belongs to no command, and return its result. Raises Fault."""
-    outcomes: Any = None
-    while True:
-        try:
-            wanted = steps.send(outcomes)
-        except StopIteration as end:
-            return end.value
-        outcomes = await run_pipeline(client, wanted)
+class Running(Protocol):
+    """Commands that run without a task of their own."""
+
+    def stop(self) -> None:
+        """Abandon the commands. They may still take effect."""
 
 
-class Running:
+class RunningSteps:
     """Commands that are running, without a task of their own. The outcomes of operations resume them in the event loop.
 
     `ended(bug)` is called when all commands have their replies. `bug` is None, or an unexpected exception.
@@ -297,8 +293,8 @@ class _StepReceiver:
 
     __slots__ = ("running",)
 
-    def __init__(self, running: Running) -> None:
-        self.running: Running | None = running
+    def __init__(self, running: RunningSteps) -> None:
+        self.running: RunningSteps | None = running
 
     def done(self) -> bool:
         return self.running is None

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Any, Final, NamedTuple
 
-from quorumcache.gateway.redis.database import Database
+from quorumcache.gateway.redis.database import Database, needs_exact, needs_exact_fields
 from quorumcache.gateway.redis.keyspace.keys import Keys
 from quorumcache.gateway.redis.protocol.errors import Fault, wrong_arguments
 from quorumcache.gateway.redis.state.session import Session
@@ -44,7 +44,7 @@ class Command:
     summary: str
     run: Callable[[Call], Any]
     #: "steps": a generator of operations. "alone": a coroutine, which runs after all earlier commands and before all
-    #: later ones. "at once": a plain function, which runs without waiting for others.
+    #: later ones. "at once": the same, for a function that needs no IO.
     kind: str
     #: The first index, last index and step of the fields or members, if the command uses only some fields of one key.
     fields: tuple[int, int, int]
@@ -99,19 +99,38 @@ def command(
     *,
     group: str,
     summary: str,
-    fields: tuple[int, int, int] = NO_KEYS,
 ) -> Callable[[Callable[[Call], Any]], Callable[[Call], Any]]:
-    """Add the decorated function to the table."""
+    """Add a command to the table that has no atomic function."""
 
     def put(run: Callable[[Call], Any]) -> Callable[[Call], Any]:
-        if inspect.isgeneratorfunction(run):
-            kind = "steps"
-        else:
-            kind = "alone" if inspect.iscoroutinefunction(run) else "at once"
-        COMMANDS[name.encode()] = Command(name, arity, tuple(flags.split()), keys, group, summary, run, kind, fields)
+        COMMANDS[name.encode()] = Command(
+            name, arity, tuple(flags.split()), keys, group, summary, run, _kind_of(run), NO_KEYS
+        )
         return run
 
     return put
+
+
+def plain(
+    *names: str, fields: tuple[int, int, int] = NO_KEYS
+) -> Callable[[Callable[[Call], Any]], Callable[[Call], Any]]:
+    """Give atomic commands of the table a second function, which needs no compare-and-set.
+
+    A generator is for plain databases. A coroutine is for all databases, outside of transactions and scripts.
+    """
+
+    def put(run: Callable[[Call], Any]) -> Callable[[Call], Any]:
+        for name in map(str.encode, names):
+            COMMANDS[name] = replace(COMMANDS[name], run=run, kind=_kind_of(run), fields=fields)
+        return run
+
+    return put
+
+
+def _kind_of(run: Callable[[Call], Any]) -> str:
+    if inspect.isgeneratorfunction(run):
+        return "steps"
+    return "alone" if inspect.iscoroutinefunction(run) else "at once"
 
 
 def atomic(
@@ -142,7 +161,7 @@ def counted_keys(at: int, *, destination: bool = False) -> FindKeys:
 
 
 def _refuse(call: Call) -> None:
-    raise Fault(f"ERR {call.command.name.upper()} needs an exact database")
+    raise (needs_exact_fields if call.command.group in ("hash", "set") else needs_exact)(call.command.name.upper())
 
 
 def find(word: bytes) -> Command | None:

@@ -18,11 +18,12 @@ from typing import Any
 
 from quorumcache.client.values import envelope
 from quorumcache.gateway.redis import whole_values
-from quorumcache.gateway.redis.database import STRING, Database
+from quorumcache.gateway.redis.database import STRING, Database, needs_exact_fields
 from quorumcache.gateway.redis.keyspace.pages import Pages
-from quorumcache.gateway.redis.keyspace.records import ABSENT, HEAD_BYTES, Head, Record, head_of, pack_root
-from quorumcache.gateway.redis.keyspace.view import Listing, Name, NotLoaded, View
+from quorumcache.gateway.redis.keyspace.view import Name, NotLoaded, View
 from quorumcache.gateway.redis.protocol.errors import WRONG_TYPE, Fault
+from quorumcache.gateway.redis.protocol.globs import Glob
+from quorumcache.gateway.redis.records import ABSENT, HEAD_BYTES, Head, Record, head_of, kind_in, pack_root
 
 
 @dataclass
@@ -50,6 +51,8 @@ class Value:
     expires_at_us: int
     #: The content of a hash or set that is not stored as a root yet. `body` is empty then.
     items: dict[bytes, bytes] | None = None
+    #: When the last field of a hash expires, or 0.
+    ends_at_us: int = 0
 
 
 class Keys:
@@ -70,7 +73,11 @@ class Keys:
 
     def of(self, database: Database) -> Keys:
         """Return the keys of another database, in the same view."""
-        return Keys(self.view, database, self._session_id, self._seed)
+        return (
+            self
+            if database is self.database
+            else Keys(self.view, database, self._session_id, self.random.getrandbits(60))
+        )
 
     def notify(self, event: str, key: bytes) -> None:
         """Publish a keyspace event after the commit. No other method does that."""
@@ -83,7 +90,7 @@ class Keys:
     # --- keys of any type ---
 
     def slot(self, key: bytes) -> bytes:
-        """Return the slot of a key. The commit succeeds only if nobody else has changed that slot."""
+        """Return the slot of a key. The key is loaded if the snapshot lacks it."""
         part = self.database.part_of(key)
         slot = part.exact_slot(key)
         self.view.names[slot] = Name(part, key)
@@ -91,7 +98,17 @@ class Keys:
 
     def record(self, key: bytes) -> Record:
         """Return the stored form of a key."""
-        return self.view.root(self.slot(key))
+        record = self.view.root(self.slot(key))
+        if record.data and record.data[:4] == envelope.MAGIC:
+            # A loader's value is kept for some time after its end, in case the loader fails.
+            return ABSENT if 0 < envelope.parse(record.data).fresh_until_us <= self.view.now_us else record
+        return record
+
+    def expires_at_us(self, key: bytes) -> int:
+        """Return when a key expires, or 0 for never."""
+        record = self.record(key)
+        head = head_of(record.data)
+        return head.expires_at_us if head is not None and head.ends_at_us else record.expires_at_us
 
     def kind(self, key: bytes) -> str | None:
         """Return the type as TYPE names it, or None if the key does not exist."""
@@ -108,15 +125,23 @@ class Keys:
         """Set when an existing key expires; None for never. A time that has passed deletes the key."""
         if at_ms is not None and at_ms <= self.now_ms:
             self.delete(key)
+        elif (head := head_of(self.record(key).data)) is not None and head.ends_at_us:
+            value = self.open(key, head.kind)
+            value.expires_at_us = self._expiry_us(key, at_ms)
+            self.save(value)
         else:
             self.view.put_root(self.slot(key), self.record(key)._replace(expires_at_us=self._expiry_us(key, at_ms)))
 
-    def starting_with(self, prefix: bytes) -> list[bytes]:
-        """Return the keys with a prefix, sorted. Keys that others create or delete meanwhile cause no conflict."""
-        found = set(self.view.listed(Listing(self.database, prefix, is_hidden=False)))
+    def matching(self, pattern: bytes) -> list[bytes]:
+        """Return the keys that match, sorted. Keys that others create or delete meanwhile cause no conflict."""
+        glob, listing = Glob(pattern), Name(self.database, pattern)
+        if listing not in self.view.snapshot.listings:
+            self.view.missing_listings.append(listing)
+            raise NotLoaded
+        found = set(self.view.snapshot.listings[listing])
         for slot, record in self.view.roots.items():
             part, key = self.view.names[slot]
-            if part.number == self.database.number and key.startswith(prefix):
+            if part.number == self.database.number and glob.fits(key):
                 (found.add if _kind_of(record) else found.discard)(key)
         return sorted(found)
 
@@ -136,39 +161,45 @@ class Keys:
         else:
             self._put(key, envelope.escape(value), self._expiry_us(key, at_ms))
 
+    def check_string(self, key: bytes, value: bytes) -> None:
+        """Raise the error that `set_string` would raise for an invalid key or value."""
+        self.view.names[self.slot(key)].database.check_size(len(envelope.escape(value)))
+
     def change_string(self, key: bytes, value: bytes) -> None:
         """Do the same as `set_string`, but keep the expiry time of an existing key."""
-        self._put(key, envelope.escape(value), self.record(key).expires_at_us or self._expiry_us(key, None))
+        self._put(key, envelope.escape(value), self.expires_at_us(key) or self._expiry_us(key, None))
 
     # --- other types ---
 
     def find(self, key: bytes, kind: str) -> Value | None:
         """Return the value of a key, or None if it does not exist. Each call returns an object of its own."""
         view, slot = self.view, self.slot(key)
-        record = view.root(slot)
+        record = self.record(key)
         found = _kind_of(record)
         if found is None:
             return None
         if found != kind:
             raise Fault(WRONG_TYPE)
         head = head_of(record.data)
-        pages = Pages(view, view.names[slot].database, slot, head or Head(kind))
+        pages = Pages(view, view.names[slot].database, head or Head(kind))
         value = Value(key, kind, b"", pages, record.expires_at_us)
         if record.data is None:
             if slot not in view.snapshot.items:
-                view.missing_items.add(slot)
+                view.missing_items.append(slot)
                 raise NotLoaded
             value.items = view.snapshot.items[slot]
         elif head is None:
             value.items = whole_values.unpack(kind, record.data)
         else:
             value.body = record.data[HEAD_BYTES:]
+            if head.ends_at_us:
+                value.ends_at_us, value.expires_at_us = head.ends_at_us, head.expires_at_us
         return value
 
     def create(self, key: bytes, kind: str) -> Value:
         """Return an empty value. When it is saved, it replaces a key of any type, and its expiry time."""
-        pages = Pages(self.view, self.database.part_of(key), self.slot(key), Head(kind))
-        return Value(key, kind, b"", pages, self._expiry_us(key, None))
+        pages = Pages(self.view, self.database.part_of(key), Head(kind))
+        return Value(key, kind, b"", pages, 0)
 
     def open(self, key: bytes, kind: str) -> Value:
         """Return the value of a key, or an empty one."""
@@ -176,8 +207,16 @@ class Keys:
 
     def save(self, value: Value) -> None:
         """Store the body and the changed pages of a value."""
-        self.database.part_of(value.key).check_size(HEAD_BYTES + len(value.body))
-        self._put(value.key, pack_root(value.pages.flush(), value.body), value.expires_at_us)
+        part = self.database.part_of(value.key)
+        if part.is_by_fields and value.kind in (whole_values.HASH, whole_values.SET):
+            raise needs_exact_fields(f"this change of a {value.kind}")
+        part.check_size(HEAD_BYTES + len(value.body))
+        slot, expires_at_us = self.slot(value.key), value.expires_at_us or part.default_expiry_us()
+        head = value.pages.flush(value.key)
+        if value.ends_at_us:
+            head = head._replace(ends_at_us=value.ends_at_us, expires_at_us=expires_at_us)
+            expires_at_us = min(value.ends_at_us, expires_at_us or value.ends_at_us)
+        self.view.put_root(slot, Record(pack_root(head, value.body), expires_at_us))
 
     def _put(self, key: bytes, data: bytes, expires_at_us: int) -> None:
         self.database.part_of(key).check_size(len(data))
@@ -191,5 +230,4 @@ class Keys:
 def _kind_of(record: Record) -> str | None:
     if record.data is None:
         return record.outside or None
-    head = head_of(record.data)
-    return head.kind if head is not None else whole_values.kind_of(record.data) or STRING
+    return kind_in(record.data) or STRING

@@ -9,7 +9,10 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from quorumcache.gateway.redis.database import Database
-from quorumcache.gateway.redis.keyspace.records import ABSENT, Record
+from quorumcache.gateway.redis.records import ABSENT, Record, id_in
+
+#: A keyspace event: the database, the key, the event's name, and the session that caused it.
+Event = tuple[int, bytes, bytes, int]
 
 
 class NotLoaded(Exception):
@@ -23,34 +26,26 @@ class Name(NamedTuple):
     key: bytes
 
 
-class Listing(NamedTuple):
-    """A request for the keys with a prefix: hidden keys as they are stored, or else clients' keys."""
-
-    database: Database
-    prefix: bytes
-    is_hidden: bool
-
-
 class Snapshot:
-    """Loaded records by slot. `cached(slot, value id)` returns a page that need not be loaded, or None."""
+    """Loaded records by slot. `cached(slot)` returns a page that need not be loaded, or None."""
 
-    def __init__(self, cached: Callable[[bytes, bytes], bytes | None]) -> None:
+    def __init__(self, cached: Callable[[bytes], bytes | None]) -> None:
         self.cached = cached
         self.roots: dict[bytes, Record] = {}
-        #: None for a page that the cluster has lost.
+        #: None for a page that does not exist.
         self.pages: dict[bytes, bytes | None] = {}
         #: The fields or members of the roots with `Record.outside`.
         self.items: dict[bytes, dict[bytes, bytes]] = {}
-        self.listings: dict[Listing, list[bytes]] = {}
+        #: A database and a pattern -> the keys that match.
+        self.listings: dict[Name, list[bytes]] = {}
 
 
 class PageWrite(NamedTuple):
-    """A changed page. `content` is None if the page is freed. No stored root points to a page that `is_new`."""
+    """A new page, or a stored page that is freed. `content` is None then."""
 
+    database: Database
     value_id: bytes
-    revision: int
     content: bytes | None
-    is_new: bool
 
 
 class View:
@@ -61,43 +56,72 @@ class View:
         self.now_us = now_us
         #: The slots of all keys that were used. The snapshot may lack some.
         self.names: dict[bytes, Name] = {}
-        #: Slot -> the id of the page's value.
-        self.missing_pages: dict[bytes, bytes] = {}
-        self.missing_items: set[bytes] = set()
-        self.missing_listings: set[Listing] = set()
+        #: The commit succeeds only if these slots still have the snapshot's versions.
+        self.read: set[bytes] = set()
+        #: Slots that were read without counting as used, for eviction.
+        self.inspected: tuple[bytes, ...] = ()
+        self.missing_pages: dict[bytes, Database] = {}
+        self.missing_items: list[bytes] = []
+        self.missing_listings: list[Name] = []
         self.roots: dict[bytes, Record] = {}
-        #: The slots of `roots`, once for each write.
-        self.written: list[bytes] = []
         self.pages: dict[bytes, PageWrite] = {}
-        #: The number and size of the stored pages that are overwritten.
-        self.overwritten_count = self.overwritten_bytes = 0
-        #: Keyspace events: database, key, event, session.
-        self.events: list[tuple[int, bytes, bytes, int]] = []
+        #: Written slots whose waiting clients have not been looked at yet.
+        self.ready: list[bytes] = []
+        #: After the commit: the versions of the written slots.
+        self.versions: dict[bytes, bytes] = {}
+        self.events: list[Event] = []
         self.callbacks: list[Callable[[], object]] = []
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether the snapshot had all that the commands asked for. Otherwise their results mean nothing."""
+        is_missing = self.missing_pages or self.missing_items or self.missing_listings
+        return not is_missing and self.names.keys() <= self.snapshot.roots.keys()
+
+    @property
+    def size_bytes(self) -> int:
+        """The size of all that a commit would write."""
+        return sum(len(root.data or b"") for root in self.roots.values()) + sum(
+            len(page) for _, page in self.new_pages()
+        )
 
     def root(self, slot: bytes) -> Record:
         """Return the record of a key. A key that is not loaded counts as absent, so one run finds many such keys."""
-        return self.roots.get(slot) or self.snapshot.roots.get(slot) or ABSENT
+        if slot in self.roots:
+            return self.roots[slot]
+        self.read.add(slot)
+        return self.snapshot.roots.get(slot, ABSENT)
 
     def put_root(self, slot: bytes, record: Record) -> None:
         """Change the record of a key."""
         self.roots[slot] = record
-        self.written.append(slot)
+        self.ready.append(slot)
 
-    def has_page(self, slot: bytes, value_id: bytes) -> bool:
+    def has_page(self, slot: bytes, database: Database) -> bool:
         """Return whether a page is loaded. If not, note that it is missing."""
         if slot in self.pages or slot in self.snapshot.pages:
             return True
-        content = self.snapshot.cached(slot, value_id)
+        content = self.snapshot.cached(slot)
         if content is None:
-            self.missing_pages[slot] = value_id
+            self.missing_pages[slot] = database
             return False
         self.snapshot.pages[slot] = content
         return True
 
-    def listed(self, listing: Listing) -> list[bytes]:
-        """Return the keys of a listing, without the changes of this view. Raises NotLoaded."""
-        if listing not in self.snapshot.listings:
-            self.missing_listings.add(listing)
-            raise NotLoaded
-        return self.snapshot.listings[listing]
+    def page(self, slot: bytes) -> bytes | None:
+        """Return a page, or None if it is not loaded or does not exist."""
+        return self.pages[slot].content if slot in self.pages else self.snapshot.pages.get(slot)
+
+    def new_pages(self) -> list[tuple[bytes, bytes]]:
+        """Return the slots and contents of the new pages, except for values that were deleted again."""
+        live = set(map(id_in, self.roots.values()))
+        return [(slot, page.content) for slot, page in self.pages.items() if page.content and page.value_id in live]
+
+    def checkpoint(self) -> Callable[[], None]:
+        """Return a function that undoes all later changes."""
+        saved = dict(self.roots), dict(self.pages), list(self.events), list(self.callbacks)
+
+        def undo() -> None:
+            self.roots, self.pages, self.events, self.callbacks = saved
+
+        return undo

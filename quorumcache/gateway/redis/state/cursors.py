@@ -1,50 +1,27 @@
-"""Numbers the positions of listings, because SCAN's cursors are numbers and those of the cluster's listings are
-strings.
-
-All clients of a gateway share the numbers, because a connection pool may send the next SCAN over another connection.
-"""
+"""Remembers at which member each cursor of HSCAN, SSCAN and ZSCAN goes on (commands/picking.py)."""
 
 from __future__ import annotations
 
-import secrets
 from collections import OrderedDict
-from typing import Final, TypeVar
-
-from quorumcache.gateway.redis.protocol.errors import Fault
+from typing import Final
 
 CURSORS_MAX: Final = 16_384
-
-T = TypeVar("T")
+#: A longer name is cut. The scan then goes on a little earlier.
+_NAME_BYTES_MAX: Final = 1024
 
 
 class Cursors:
-    """Keeps the last `CURSORS_MAX` positions under their numbers."""
+    """Keeps the last `CURSORS_MAX` cursors for all clients, because a pool may use another connection each time."""
 
     def __init__(self) -> None:
-        self._places: OrderedDict[int, object] = OrderedDict()
+        self._names: OrderedDict[tuple[bytes, int], bytes] = OrderedDict()
 
-    def keep(self, place: object) -> int:
-        """Return a number for a position: not 0, and at most 53 bits, which every language can represent."""
-        number = secrets.randbelow((1 << 53) - 1) + 1
-        self._places[number] = place
-        if len(self._places) > CURSORS_MAX:
-            self._places.popitem(last=False)
-        return number
+    def keep(self, key: bytes, cursor: int, name: bytes) -> None:
+        """Note that `cursor` of `key` goes on at the member `name`."""
+        self._names[key, cursor] = name[:_NAME_BYTES_MAX]
+        if len(self._names) > CURSORS_MAX:
+            self._names.popitem(last=False)
 
-    def find(self, word: bytes, kind: type[T]) -> T | None:
-        """Return the position for a client's cursor, or None for 0, the beginning.
-
-        Raises Fault for an unknown cursor.
-        """
-        if not word.isdigit() or len(word) > 20:
-            raise Fault("ERR invalid cursor")
-        number = int(word)
-        if not number:
-            return None
-        place = self._places.get(number)
-        if not isinstance(place, kind):
-            raise Fault(
-                "ERR invalid cursor: the gateway has restarted since, or has given out "
-                f"{CURSORS_MAX} later cursors. Begin again with 0"
-            )
-        return place
+    def find(self, key: bytes, cursor: int) -> bytes:
+        """Return the name at which to go on. For an unknown cursor, that is the lowest name."""
+        return self._names.get((key, cursor), b"")

@@ -143,6 +143,10 @@ class ReplyMemory:
                 size += len(outcome.salted)
                 if outcome.fields:
                     size += sum([len(salted) for _, salted in outcome.fields])
+        self.made(count, size)
+
+    def made(self, count: int, size: int) -> None:
+        """Do the same as `took` for `count` results with `size` bytes together."""
         self._made_bytes += size
         if size > count * LARGE_VALUE_BYTES:
             self._together.be_careful()

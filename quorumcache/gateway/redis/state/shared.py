@@ -8,12 +8,13 @@ from typing import TYPE_CHECKING
 
 from quorumcache.client import Client
 from quorumcache.gateway.redis.database import databases_of
+from quorumcache.gateway.redis.executor.executor import Executor
 from quorumcache.gateway.redis.lua.scripting import Scripts
 from quorumcache.gateway.redis.settings import Settings
 from quorumcache.gateway.redis.state.activity import Activity
 from quorumcache.gateway.redis.state.cursors import Cursors
 from quorumcache.gateway.redis.state.deadlines import Deadlines
-from quorumcache.gateway.redis.state.memory import RepliesMemory
+from quorumcache.gateway.redis.state.memory import RepliesMemory, ReplyMemory
 from quorumcache.gateway.redis.state.messaging.channels import Channels
 from quorumcache.gateway.redis.state.messaging.notifications import Notifications
 from quorumcache.telemetry.timings import Timings
@@ -33,6 +34,7 @@ class SharedState:
         self.channels = Channels()
         parts = [part for database in self.databases.values() for _, part in database.parts]
         self.notifications = Notifications(self.channels, parts)
+        self.executor = Executor(client, settings, parts, lambda: ReplyMemory(replies), self.notifications.committed)
         self.activity = Activity()
         self.timings = Timings()
         #: CONFIG SET can change these settings.

@@ -15,7 +15,7 @@ from quorumcache.errors import Misuse
 from quorumcache.gateway.redis import RedisGateway
 from quorumcache.gateway.redis.protocol.errors import Fault
 from quorumcache.gateway.redis.settings import DatabaseNames
-from quorumcache.gateway.redis.whole_values import pack, unpack
+from quorumcache.gateway.redis.whole_values import unpack
 from tests.gateway.redis.conftest import refused, serving
 from tests.support.exact_gateway import client, gateway, r
 
@@ -159,8 +159,7 @@ async def test_watch_and_exec(gateway: RedisGateway, r: Any) -> None:
         await pipe.watch("k", "nothing")
         pipe.multi()
         pipe.set("k", "1")
-        with refused("only the one watched key"):
-            await pipe.execute()
+        assert await pipe.execute() == [True]
         await pipe.watch("k")
         await pipe.unwatch()
         pipe.multi()
@@ -246,19 +245,12 @@ async def test_types_are_told_apart(r: Any) -> None:
 
 
 async def test_a_value_that_only_looks_like_a_hash_is_a_string(client: Client, r: Any) -> None:
-    """A value that only looks like a stored hash is a string. Damaged and oversized hashes are refused."""
+    """A value that only looks like a stored hash is a string. Damaged hashes are refused."""
     await client.namespace("locks").set("raw", b"\xc1qh\x01\x91\xc4\x01a")
     assert await r.get("raw") == b"\xc1qh\x01\x91\xc4\x01a"
     for body in (b"", b"\x91\xc4\x01a", b"\xc1", b"\x92\x01\x02"):
         with pytest.raises(Fault, match="the stored value is a damaged hash"):
             unpack("hash", b"\xc1qh\x01" + body)
-    with pytest.raises(Fault, match="at most 65536"):
-        pack("set", {b"%d" % i: b"" for i in range(65_537)})
-    with refused("at most 1023 bytes"):
-        await r.hsetnx("h", "f" * 1024, "v")
-    with refused("takes at most"):
-        await r.hset("h", mapping={str(i): "x" * 65_000 for i in range(20)})
-    assert await r.exists("h") == 0
 
 
 async def test_hashes_in_transactions_and_scripts(r: Any) -> None:
@@ -396,7 +388,7 @@ async def test_prefixes_have_namespaces_of_their_own(client: Client) -> None:
         assert await r.keys("lock:*") == here[2:]
         assert sorted([key async for key in r.scan_iter("lock:n*", _type="string")]) == [b"lock:n", b"lock:not:a"]
         assert sorted([key async for key in r.scan_iter(_type="hash")]) == [b"h", b"lock:h"]
-        assert (await other.get("lock:x"), await r.get("lock:x")) == (b"hidden by the prefix", None)
+        assert (await other.get("lock:x"), await r.get("lock:x")) == (None, None)
         for words in (["RENAME", "a", "lock:b"], ["WATCH", "a", "lock:n"]):
             with refused("have to be in one namespace"):
                 await r.execute_command(*words)

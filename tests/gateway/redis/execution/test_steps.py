@@ -6,7 +6,6 @@ They cover the order of commands, their limits of time and memory, and failures 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import ssl
 from collections.abc import Callable, Sequence
 from dataclasses import replace
@@ -18,30 +17,26 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from quorumcache.client import Client
-from quorumcache.client.pipeline import ChangeSlot, ReadSlot
+from quorumcache.client.pipeline import ReadSlot
 from quorumcache.client.runtime.bulk import Receiver
 from quorumcache.client.runtime.outcomes import error_of
-from quorumcache.core.client.exact.draft import Change
 from quorumcache.core.client.outcome import (
     NO_PERMISSION,
     UNAVAILABLE,
     UNKNOWN,
-    Decided,
     Failed,
     Found,
     Missed,
     Outcome,
-    Unchanged,
     Written,
 )
-from quorumcache.core.model import PUT, encode_header, stamp_of
 from quorumcache.errors import Misuse, QuorumCacheError
 from quorumcache.gateway.redis import Settings
-from quorumcache.gateway.redis.commands.strings import write_strings
+from quorumcache.gateway.redis.commands.plain.strings import write_strings
 from quorumcache.gateway.redis.database import Database, Steps, check_written
 from quorumcache.gateway.redis.execution import steps
 from quorumcache.gateway.redis.execution.ordering import turns_of
-from quorumcache.gateway.redis.execution.steps import Running
+from quorumcache.gateway.redis.execution.steps import RunningSteps
 from quorumcache.gateway.redis.execution.table import COMMANDS, Call, find
 from quorumcache.gateway.redis.protocol.errors import Fault
 from quorumcache.gateway.redis.state import memory
@@ -74,7 +69,6 @@ class _Clock:
 
 class _Place(NamedTuple):
     number: int
-    is_whole: bool = False
 
 
 #: Commands with their arguments after the key. `FIELDS` has commands that only touch the named fields or members.
@@ -91,9 +85,9 @@ FIELDS = {
 }
 
 
-@given(st.data(), st.sampled_from([("hash",), ("set",), ("hash", "set")]), st.booleans())
+@given(st.data(), st.sampled_from([("hash",), ("set",), ("hash", "set")]))
 def test_commands_follow_those_of_their_key_unless_both_read_or_are_of_different_fields(
-    data: st.DataObject, groups: tuple[str, ...], is_whole: bool
+    data: st.DataObject, groups: tuple[str, ...]
 ) -> None:
     """Commands on one key run in their order. Reads, and commands on different fields, may run together."""
     commands = [*WHOLE, *(each for group in groups for each in FIELDS[group])]
@@ -104,7 +98,7 @@ def test_commands_follow_those_of_their_key_unless_both_read_or_are_of_different
     for number, ((name, *words), key, database) in enumerate(given):
         command = find(name)
         assert command is not None
-        place = cast(Any, _Place(database, is_whole))
+        place = cast(Any, _Place(database))
         calls.append((number, Call(command, [name, key, *words], cast(Any, None), place)))
     turn = {number: i for i, turn in enumerate(turns_of(calls)) for number, _ in turn}
     assert sorted(turn) == list(range(len(given)))
@@ -115,7 +109,7 @@ def test_commands_follow_those_of_their_key_unless_both_read_or_are_of_different
         if not (first.command.is_write or second.command.is_write):
             return False
         ours, theirs = (set(each.command.fields_of(each.arguments)) for each in (first, second))
-        if is_whole or first.command.group != second.command.group or not (ours and theirs):
+        if first.command.group != second.command.group or not (ours and theirs):
             return True
         return bool(ours & theirs)
 
@@ -181,7 +175,7 @@ class _Commands:
         for number, run in enumerate(runs):
             command = replace(COMMANDS[b"get"], run=run)
             calls.append((number, Call(command, [b"GET", b"k%d" % number], cast(Any, None), cast(Any, _Place(0)))))
-        self.running = Running(cast(Client, None), deadlines, self.memory, calls, self.replies, self.ends.append)
+        self.running = RunningSteps(cast(Client, None), deadlines, self.memory, calls, self.replies, self.ends.append)
         self.running.start()
 
 
@@ -340,7 +334,7 @@ async def test_commands_behind_one_whose_time_is_over_go_on(monkeypatch: pytest.
     for number, name in enumerate((b"set", b"get")):
         command = replace(COMMANDS[name], run=_reading(b"%d" % number))
         calls.append((number, Call(command, [name, b"k", b"v"], cast(Any, None), cast(Any, _Place(0)))))
-    Running(cast(Client, None), deadlines, ReplyMemory(RepliesMemory()), calls, replies, ends.append).start()
+    RunningSteps(cast(Client, None), deadlines, ReplyMemory(RepliesMemory()), calls, replies, ends.append).start()
     assert nodes.asked == [[b"0"]]
     clock.go_on(1.01)
     assert nodes.asked == [[b"0"], [b"1"]]
@@ -361,7 +355,7 @@ async def test_a_client_that_can_do_nothing_answers_all_turns(monkeypatch: pytes
     for number in range(count):
         command = replace(COMMANDS[b"append"], run=_reading(b"a"))
         calls.append((number, Call(command, [b"APPEND", b"k", b"v"], cast(Any, None), cast(Any, _Place(0)))))
-    Running(cast(Client, None), deadlines, ReplyMemory(RepliesMemory()), calls, replies, ends.append).start()
+    RunningSteps(cast(Client, None), deadlines, ReplyMemory(RepliesMemory()), calls, replies, ends.append).start()
     assert ends == [None]
     assert all("the client is closed" in str(reply) for reply in replies)
     assert len(deadlines) == 0
@@ -460,14 +454,11 @@ class _Database:
     strings = SimpleNamespace(_operations=SimpleNamespace(encode=lambda value: value, check_miss=_check_miss))
     is_exact = True
     is_there = Database.is_there
-    look_up_collections = Database.look_up_collections
+    _check_miss = Database._check_miss
     remove_others = Database.remove_others
 
     def string_slot(self, key: bytes) -> bytes:
         return key
-
-    def kind_in(self, stored: bytes) -> None:
-        return None
 
     def default_expiry_us(self) -> int:
         return 0
@@ -486,66 +477,3 @@ def test_a_value_that_is_written_is_never_said_not_to_be() -> None:
     next(steps)
     with pytest.raises(Fault, match=r"^OUTCOMEUNKNOWN written, but"):
         steps.send([Written(b""), Failed(UNAVAILABLE, "why")])
-
-
-def test_setnx_keeps_a_string_written_while_it_checks_for_a_hash() -> None:
-    """SETNX must not overwrite a string that another client writes while SETNX checks that there is no hash."""
-    theirs = _header(b"k", b"1")
-    for header, salted, made, done in ((theirs, bytes(16) + b"1", None, 0), (b"", b"", Change(PUT, b"mine"), 1)):
-        call = Call(COMMANDS[b"setnx"], [b"SETNX", b"k", b"mine"], cast(Any, None), cast(Any, _Database()))
-        steps = call.command.run(call)
-        first, _ = next(steps)
-        assert first.change(b"", b"", 5) is None
-        (second,) = steps.send([Unchanged(b"", b""), Missed(3)])
-        assert second.change(header, salted, 5) == made
-        with pytest.raises(StopIteration) as end:
-            steps.send([Unchanged(header, salted) if made is None else Decided(theirs, b"")])
-        assert end.value.value == done
-
-
-def test_renaming_what_changes_meanwhile() -> None:
-    """RENAME moves the old key's latest value.
-
-    If another client has changed the new key meanwhile, RENAME reports that.
-    """
-    database = SimpleNamespace(
-        is_exact=True, collections={}, string_slot=lambda key: key, probes=lambda key: [], kind_in=lambda stored: None
-    )
-    call = Call(COMMANDS[b"rename"], [b"RENAME", b"old", b"new"], None, database)  # type: ignore[arg-type]
-    slots = {b"old": b"1", b"new": b"x"}
-
-    def run(steps: Steps, *between: Callable[[], None]) -> None:
-        waiting, outcomes = list(between), None
-        with contextlib.suppress(StopIteration):
-            while True:
-                (operation,) = steps.send(outcomes)
-                if waiting:
-                    waiting.pop(0)()
-                value = slots.get(operation.slot)
-                header = b"" if value is None else _header(operation.slot, value)
-                if isinstance(operation, ReadSlot):
-                    outcomes = [Found(header, bytes(16) + value)] if value is not None else [Missed(3)]
-                    continue
-                assert isinstance(operation, ChangeSlot)
-                change = operation.change(header, bytes(16) + (value or b""), 5)
-                if change is None:
-                    outcomes = [Unchanged(header, b"")]
-                    continue
-                slots.pop(operation.slot, None)
-                if change.kind == PUT:
-                    slots[operation.slot] = change.value
-                outcomes = [Decided(header, b"")]
-
-    def nothing() -> None:
-        pass
-
-    run(call.command.run(call), nothing, nothing, lambda: slots.update({b"old": b"2"}))
-    assert slots == {b"new": b"2"}
-    slots.update({b"old": b"1"})
-    with pytest.raises(Fault, match=r"OUTCOMEUNKNOWN the new key is written, .* another client wrote"):
-        run(call.command.run(call), nothing, nothing, lambda: slots.update({b"old": b"3", b"new": b"theirs"}))
-    assert slots == {b"old": b"3", b"new": b"theirs"}
-
-
-def _header(slot: bytes, value: bytes) -> bytes:
-    return encode_header(slot, stamp_of(int.from_bytes(value[:1], "big"), bytes(32), 0), PUT, bytes(32), 1, 0, b"")

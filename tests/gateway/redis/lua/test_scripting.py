@@ -103,7 +103,6 @@ async def test_all_of_a_script_takes_effect_or_nothing(r: Any) -> None:
     for script in (
         "redis.call('set', KEYS[1], 'half') error('no')",
         "redis.call('set', KEYS[1], 'half') redis.call('incr', KEYS[1])",
-        "redis.call('set', KEYS[1], 'half') redis.call('get', 'other')",
     ):
         with pytest.raises(ResponseError):
             await r.eval(script, 1, "k")
@@ -115,14 +114,10 @@ async def test_invalid_scripts_and_arguments_are_refused(r: Any) -> None:
         (("return 1", "x"), "not an integer"),
         (("return 1", -1), "can't be negative"),
         (("return 1", 2, "k"), "greater than number of args"),
-        (("return 1", 2, "k", "l"), "one key only"),
-        (("return redis.call('get', 'l')", 1, "k"), "one key only"),
-        (("return redis.call('mset', 'k', '1', 'l', '2')", 1, "k"), "one key only"),
-        (("return redis.call('get', 'k')", 0), "one key only"),
         (("return redis.call('nonsense')", 1, "k"), "Unknown Redis command"),
         (("return redis.call('eval', 'return 1', 0)", 1, "k"), "not allowed from script"),
-        (("return redis.call('flushall')", 1, "k"), "not allowed from script"),
-        (("return redis.call('get')", 1, "k"), "wrong number of arguments"),
+        (("return redis.call('multi')", 1, "k"), "not allowed from script"),
+        (("return redis.call('get')", 1, "k"), "Wrong number of args"),
         (("return redis.call('get', {})", 1, "k"), "must be strings or integers"),
         (("return nonsense(", 0), "Error compiling script"),
         (("x" * 270_000, 0), "at most 262144 bytes"),

@@ -18,7 +18,7 @@ from quorumcache.client import Client
 from quorumcache.core.client.transaction.marks import version_of
 from quorumcache.core.model import SALT_BYTES
 from quorumcache.gateway.redis.database import STRING, Database
-from quorumcache.gateway.redis.keyspace.records import head_of
+from quorumcache.gateway.redis.records import head_of
 from quorumcache.gateway.redis.state.messaging.background import Background, wait_for
 from quorumcache.gateway.redis.state.messaging.channels import Channels
 from quorumcache.gateway.redis.state.messaging.directory import Interest

@@ -1,4 +1,4 @@
-"""The default databases keep strings with compare-and-set, and hashes and sets by fields (docs/redis.md)."""
+"""Mixed databases keep strings with compare-and-set, and hashes and sets by fields (docs/redis-databases.md)."""
 
 from __future__ import annotations
 
@@ -12,18 +12,22 @@ import pytest
 import pytest_asyncio
 import redis
 from redis.asyncio import Redis
-from redis.exceptions import OutOfMemoryError, ResponseError, WatchError
+from redis.exceptions import ResponseError, WatchError
 
 from quorumcache.client import Client
-from quorumcache.core.config import NamespaceInfo
 from quorumcache.errors import Misuse
 from quorumcache.gateway.redis import RedisGateway
 from quorumcache.gateway.redis.settings import DatabaseNames
-from quorumcache.testing import LocalCluster
 from tests.gateway.redis.conftest import WITH_EXACT, refused, serving
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 SPACES = WITH_EXACT
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def gateway(client: Client) -> AsyncIterator[RedisGateway]:
+    async with serving(client, databases=dict.fromkeys((0, 3), DatabaseNames("exact", "maps", "sets"))) as gateway:
+        yield gateway
 
 
 @pytest_asyncio.fixture(loop_scope="module", params=[2, 3], ids=["RESP2", "RESP3"])
@@ -88,17 +92,16 @@ async def test_commands_that_need_a_whole_hash_are_refused_with_the_remedy(r: An
     await r.hset("h", "f", "1")
     await r.sadd("s", "m")
     for words in (
-        ["HSETNX", "h", "f", "v"],
+        ["HSETNX", "h", "g", "v"],
         ["HINCRBY", "h", "f", "1"],
         ["HINCRBYFLOAT", "h", "f", "1"],
         ["SPOP", "s"],
         ["RENAME", "h", "i"],
         ["WATCH", "s"],
         ["EXPIRE", "h", "10", "NX"],
-        ["EVAL", "return 1", "1", "h"],
         ["EVAL", "return redis.call('hset', KEYS[1], 'f', 'v')", "1", "new"],
     ):
-        with refused("needs compare-and-set: SELECT a database that has only .* exact, .* --database N=NAMESPACE"):
+        with refused("needs compare-and-set: SELECT a database that has only .* exact. .* --database N=NAMESPACE"):
             await r.execute_command(*words)
     assert (await r.hgetall("h"), await r.smembers("s"), await r.dbsize()) == ({b"f": b"1"}, {b"m"}, 2)
 
@@ -194,24 +197,3 @@ async def test_plain_databases_are_there_when_asked_for(client: Client) -> None:
     with pytest.raises(Misuse, match="needs a namespace of type map, but 'sets' has type set"):
         async with serving(client, databases={0: DatabaseNames("exact", "sets")}):
             pass
-
-
-async def test_full_nodes_are_out_of_memory() -> None:
-    """Nodes never evict entries of compare-and-set namespaces.
-
-    If they are full, the client gets Redis's own error, with advice.
-    """
-    spaces = [NamespaceInfo("exact", "exact")]
-    async with LocalCluster(namespaces=spaces, bytes_max=4 << 20, op_time=2.0) as cluster:
-        client = await cluster.client()
-        async with serving(client) as gateway, Redis(port=gateway.port) as r:
-            with pytest.raises(OutOfMemoryError, match=r"used memory > 'maxmemory'\. Delete keys, .*--memory-mib"):
-                await _fill(r)
-            assert await r.get("large 0") == bytes(1_000_000)
-            assert await r.delete("large 0", "large 1") == 2
-            assert await r.set("large 0", bytes(1_000_000)) is True
-
-
-async def _fill(r: Any) -> None:
-    for i in range(8):
-        await r.set(f"large {i}", bytes(1_000_000))

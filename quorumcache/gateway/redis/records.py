@@ -1,9 +1,10 @@
 """The stored form of keys in an exact namespace.
 
 A string is stored as it is. Any other type has a *root* under its key: a `Head`, then a body of the type's own design.
-A large value also has *pages*, and an *owner* record that names its key. These have hidden keys with the value's id.
+A large value also has *pages*, under hidden keys with the value's id.
 
-Each change of a page also writes the root, with a higher revision. So a commit only has to compare roots.
+A page never changes. A command writes new pages first, and then commits the root that points to them. So only roots
+take part in commits, however large the change is.
 """
 
 from __future__ import annotations
@@ -11,20 +12,23 @@ from __future__ import annotations
 import struct
 from typing import Final, NamedTuple
 
-from quorumcache.gateway.redis.protocol.errors import Fault
+from quorumcache.gateway.redis import whole_values
+from quorumcache.gateway.redis.protocol.errors import DAMAGED, Fault
 
 #: The index of a type is its code in a root.
 KINDS: Final = ("hash", "set", "list", "zset", "stream")
 #: Strings that begin like this are escaped (client/values/envelope.py).
 ROOT_MARK: Final = b"\xc1qr\x01"
+#: Clients see no stored key with one of these beginnings. The first is for messages between gateways.
+HIDDEN: Final = (b"\0\xfe", b"\0\xff")
 PAGE_PREFIX: Final = b"\0\xffp"
-OWNER_PREFIX: Final = b"\0\xffo"
+TICKETS_PREFIX: Final = b"\0\xfft"
+#: The page with this number has the stored key of the root.
+OWNER: Final = 0
 ID_BYTES: Final = 12
 NUMBER_BYTES: Final = 6
-DAMAGED: Final = "ERR the stored value is damaged: delete the key"
-_HEAD: Final = struct.Struct(f">4sB{ID_BYTES}sQIQ")
+_HEAD: Final = struct.Struct(f">4sB{ID_BYTES}sIIQQQ")
 HEAD_BYTES: Final = _HEAD.size
-_REVISION_BYTES: Final = 8
 
 
 class Record(NamedTuple):
@@ -34,8 +38,8 @@ class Record(NamedTuple):
     data: bytes | None
     #: In cluster time; 0 for never.
     expires_at_us: int = 0
-    #: The header of the entry that was read. Empty for an empty slot, and for a record that is not committed yet.
-    header: bytes = b""
+    #: Changes with each write. Empty for an empty slot, and for a record that is not committed yet.
+    version: bytes = b""
     #: "hash" or "set" if the slot is empty, but the key exists in a namespace of type map or set.
     outside: str = ""
 
@@ -51,6 +55,10 @@ class Head(NamedTuple):
     revision: int = 0
     pages_count: int = 0
     pages_bytes: int = 0
+    #: When the last field of a hash expires, or 0. The record expires then at the latest.
+    ends_at_us: int = 0
+    #: The key's own expiry time. It counts only if `ends_at_us` is set.
+    expires_at_us: int = 0
 
 
 def pack_root(head: Head, body: bytes) -> bytes:
@@ -68,16 +76,26 @@ def head_of(data: bytes | None) -> Head | None:
 
 def page_key(value_id: bytes, number: int) -> bytes:
     """Return the stored key of a page. Raises Fault for a number that no page can have."""
-    if not 0 < number < 1 << 8 * NUMBER_BYTES:
+    if not 0 <= number < 1 << 8 * NUMBER_BYTES:
         raise Fault(DAMAGED)
     return PAGE_PREFIX + value_id + number.to_bytes(NUMBER_BYTES)
 
 
-def pack_page(revision: int, content: bytes) -> bytes:
-    """Return the stored form of a page that is written with this revision of its root."""
-    return revision.to_bytes(_REVISION_BYTES) + content
+def kind_in(data: bytes) -> str | None:
+    """Return the type of a stored value, or None for a string."""
+    if data[:1] != b"\xc1":
+        return None
+    head = head_of(data)
+    return whole_values.kind_of(data) if head is None else head.kind
 
 
-def unpack_page(data: bytes) -> tuple[int, bytes]:
-    """Return the revision and the content of a stored page."""
-    return int.from_bytes(data[:_REVISION_BYTES]), data[_REVISION_BYTES:]
+def id_in(record: Record) -> bytes:
+    """Return the id of the record's value, or no bytes if it never had pages."""
+    head = head_of(record.data)
+    return b"" if head is None else head.id
+
+
+def size_of(record: Record) -> int:
+    """Return the bytes of a record with its pages."""
+    head = head_of(record.data)
+    return len(record.data or b"") + (0 if head is None else head.pages_bytes)

@@ -1,0 +1,95 @@
+"""Picks some members of a collection: at random, or the next ones of a scan."""
+
+from __future__ import annotations
+
+import random
+from typing import Final, NamedTuple
+from zlib import crc32
+
+from quorumcache.gateway.redis.execution.table import (
+    Call,
+)
+from quorumcache.gateway.redis.protocol.errors import (
+    SYNTAX,
+    Fault,
+)
+from quorumcache.gateway.redis.protocol.globs import Glob
+from quorumcache.gateway.redis.protocol.numbers import (
+    integer,
+)
+from quorumcache.gateway.redis.structures.section import Section
+from quorumcache.gateway.redis.structures.tree import PagedMap
+
+#: The limit of results of HRANDFIELD and SRANDMEMBER with repetitions.
+RANDOM_MAX: Final = 65_536
+#: As in Redis, a scan returns a small collection at once.
+SCANNED_MIN: Final = 512
+_SCANNED_MAX: Final = 10_000
+_CHECK_BITS: Final = 28
+
+
+def random_positions(source: random.Random, length: int, count: int) -> list[int]:
+    """Return positions below `length`: `count` different ones, or that many with repetitions if it is negative."""
+    if count >= 0 or not length:
+        return source.sample(range(length), min(abs(count), length))
+    if count < -RANDOM_MAX:
+        raise Fault(f"ERR value is out of range: with repetitions, the limit is {RANDOM_MAX}")
+    return source.choices(range(length), k=-count)
+
+
+class ScanOptions(NamedTuple):
+    """The options of SCAN and its relatives."""
+
+    pattern: bytes
+    limit: int
+    kind: str | None
+    has_values: bool
+
+
+def scan_options(words: list[bytes], extra: bytes = b"") -> ScanOptions:
+    """Parse MATCH, COUNT, and the option `extra`, which is TYPE or NOVALUES."""
+    pattern, count, kind, has_values, rest = b"*", 10, None, True, iter(words)
+    for word in rest:
+        option = word.upper()
+        if option == extra == b"NOVALUES":
+            has_values = False
+        elif (given := next(rest, None)) is None:
+            raise Fault(SYNTAX)
+        elif option == b"MATCH":
+            pattern = given
+        elif option == extra == b"TYPE":
+            kind = given.decode("ascii", "replace").lower()
+        elif option != b"COUNT" or (count := integer(given)) < 1:
+            raise Fault(SYNTAX)
+    return ScanOptions(pattern, min(count, _SCANNED_MAX), kind, has_values)
+
+
+def cursor_of(word: bytes) -> int:
+    """Parse a cursor."""
+    if not word.isdigit() or len(word) > 20 or int(word) >> 64:
+        raise Fault("ERR invalid cursor")
+    return int(word)
+
+
+def scan_items(call: Call, items: PagedMap | Section, options: ScanOptions) -> tuple[bytes, list[tuple[bytes, bytes]]]:
+    """Return the next cursor and the matching items, for a command of the form `HSCAN key cursor`.
+
+    A cursor has the position of the next item and a checksum of its name, so any gateway can go on. If the item has
+    moved, only the gateway that remembers the name finds it. Others begin again, which repeats items but skips none.
+    """
+    cursors, key, cursor = call.session.gateway.cursors, call.arguments[1], cursor_of(call.arguments[2])
+    start = cursor >> _CHECK_BITS
+    if cursor and [_cursor_at(start, name) for name, _ in items.items(start, start + 1)] != [cursor]:
+        start = items.rank(cursors.find(key, cursor))
+    count = max(options.limit, SCANNED_MIN)
+    found, following = items.items(start, start + count + 1), 0
+    if len(found) > count:
+        name, _ = found.pop()
+        following = _cursor_at(start + count, name)
+        cursors.keep(key, following, name)
+    glob = Glob(options.pattern)
+    return b"%d" % following, [item for item in found if glob.fits(item[0])]
+
+
+def _cursor_at(position: int, name: bytes) -> int:
+    return position << _CHECK_BITS | crc32(name) >> 32 - _CHECK_BITS

@@ -1,0 +1,10 @@
+"""The commands of plain databases. They need no compare-and-set, so each key, field and member is written by itself.
+
+Each function is a generator of operations (execution/steps.py), and joins the atomic command of the same name.
+"""
+
+from typing import Final
+
+from quorumcache.gateway.redis.commands.plain import hashes, keys, sets, strings
+
+LOADED: Final = (hashes, keys, sets, strings)

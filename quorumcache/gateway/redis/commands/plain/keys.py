@@ -1,0 +1,78 @@
+"""Commands for keys of any type: DEL, EXISTS, TYPE, and those about expiry."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from quorumcache.client.pipeline import WriteSlot
+from quorumcache.core.client.outcome import Missed
+from quorumcache.core.model import DELETE, PUT, header_expires_at
+from quorumcache.gateway.redis.commands.keys import conditions_of, expiry_reply
+from quorumcache.gateway.redis.database import (
+    STRING,
+    Database,
+    Steps,
+    check_written,
+    needs_exact,
+    needs_exact_fields,
+)
+from quorumcache.gateway.redis.execution.table import Call, plain
+from quorumcache.gateway.redis.protocol.numbers import deadline_ms
+
+
+def delete_keys(database: Database, keys: Sequence[bytes]) -> Steps:
+    """Delete keys. Return how many existed when they were read."""
+    wanted = list(dict.fromkeys(keys))
+    seen = yield from database.look_up(wanted)
+    outcomes = yield [WriteSlot(client, slot, DELETE) for each in seen for client, slot in each.slots]
+    check_written(outcomes)
+    return sum(each.kind is not None for each in seen)
+
+
+@plain("del", "unlink")
+def del_(call: Call) -> Steps:
+    return (yield from delete_keys(call.database, call.arguments[1:]))
+
+
+@plain("exists", "touch")
+def exists(call: Call) -> Steps:
+    keys = call.arguments[1:]
+    wanted = list(dict.fromkeys(keys))
+    seen = yield from call.database.look_up(wanted, strings_only=True)
+    there = {key for key, each in zip(wanted, seen, strict=True) if each.kind is not None}
+    return sum(key in there for key in keys)
+
+
+@plain("type")
+def type_(call: Call) -> Steps:
+    (seen,) = yield from call.database.look_up([call.arguments[1]], strings_only=True)
+    return seen.kind or "none"
+
+
+@plain("ttl", "pttl", "expiretime", "pexpiretime")
+def ttl(call: Call) -> Steps:
+    (seen,) = yield from call.database.look_up([call.arguments[1]], strings_only=True)
+    if seen.found is None:
+        return -2
+    return expiry_reply(call.command.name, header_expires_at(seen.found.header) // 1000, call.database.now_ms)
+
+
+@plain("expire", "pexpire", "expireat", "pexpireat")
+def expire(call: Call) -> Steps:
+    _, key, word, *options = call.arguments
+    database, name = call.database, call.command.name
+    conditions, at_ms = conditions_of(options), deadline_ms(name, word, database.now_ms)
+    (seen,) = yield from database.look_up([key])
+    if seen.kind is None:
+        return 0
+    if seen.kind == STRING and (conditions or at_ms > database.now_ms):
+        raise needs_exact(f"{name.upper()} {'with a condition' if conditions else 'of an existing string'}")
+    if conditions:
+        raise needs_exact_fields(f"{name.upper()} of a hash or set with a condition")
+    if at_ms <= database.now_ms:
+        return (yield from delete_keys(database, [key]))
+    # Nodes accept the expiry time of a hash or set only if the key still exists, so no compare-and-set is needed.
+    outcomes = yield [WriteSlot(client, slot, PUT, b"", database.expires_at_us(at_ms)) for client, slot in seen.slots]
+    written = [outcome for outcome in outcomes if not isinstance(outcome, Missed)]
+    check_written(written)
+    return min(1, len(written))

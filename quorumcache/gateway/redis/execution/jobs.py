@@ -1,0 +1,175 @@
+"""Turns calls of atomic commands into jobs for the executor (executor/)."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import Callable, Iterable
+from functools import partial
+from typing import Any, Final
+
+from quorumcache.gateway.redis.database import Database
+from quorumcache.gateway.redis.execution.ordering import Numbered
+from quorumcache.gateway.redis.execution.steps import run_calls
+from quorumcache.gateway.redis.execution.table import Call
+from quorumcache.gateway.redis.executor.job import Job, TooLarge, Wait
+from quorumcache.gateway.redis.keyspace.keys import Blocked, Keys
+from quorumcache.gateway.redis.keyspace.view import Name, View
+from quorumcache.gateway.redis.protocol.errors import Fault
+from quorumcache.gateway.redis.state.memory import ReplyMemory
+from quorumcache.gateway.redis.state.session import Session
+
+_WITH_FIELDS: Final = ("hash", "set")
+#: If these commands are too large for one commit, they work key by key.
+_DIVISIBLE: Final = frozenset(("mset", "mget", "del", "unlink", "exists", "touch"))
+
+
+def is_atomic(call: Call) -> bool:
+    """Return whether the command's atomic function applies in the call's database."""
+    command, database = call.command, call.database
+    if command.atomic is None:
+        return False
+    if not database.is_exact:
+        return command.group == "scripting" and not command.keys_of(call.arguments)
+    return not (database.is_by_fields and command.group in _WITH_FIELDS)
+
+
+def names_of(database: Database, keys: Iterable[bytes]) -> dict[bytes, Name]:
+    """Return keys by their slots. Invalid keys are left out: the command refuses them when it runs."""
+    names = {}
+    for key in keys:
+        part = database.part_of(key)
+        try:
+            names[part.exact_slot(key)] = Name(part, key)
+        except Fault:
+            continue
+    return names
+
+
+def run_inside(call: Call, keys: Keys) -> Any:
+    """Return the reply to an atomic command that must not wait, as in a transaction or script. Raises Fault."""
+    assert call.command.atomic is not None
+    try:
+        return call.command.atomic(call, keys)
+    except Blocked as blocked:
+        return blocked.reply
+
+
+class RunningJobs:
+    """The jobs of a pipeline. Each reply goes into `replies`. Then `ended` gets None, or the exception of a bug."""
+
+    __slots__ = ("_ended", "_left", "_replies")
+
+    def __init__(self, calls: list[Numbered], replies: list[Any], ended: Callable[[Exception | None], None]) -> None:
+        self._replies = replies
+        self._ended: Callable[[Exception | None], None] | None = ended
+        self._left = len(calls)
+        chain = self if len(calls) > 1 and _needs_order([call for _, call in calls]) else None
+        for number, call in calls:
+            job = _job_of(call, partial(self._take, number), may_wait=False)
+            job.chain = chain
+            call.session.gateway.executor.submit(job)
+
+    def stop(self) -> None:
+        """Drop the replies. The commands still take effect."""
+        self._ended = None
+
+    def _take(self, number: int, reply: Any) -> None:
+        self._replies[number] = reply
+        self._left -= 1
+        if self._ended is not None and (not self._left or _is_bug(reply)):
+            ended, self._ended = self._ended, None
+            ended(reply if _is_bug(reply) else None)
+
+
+async def run_jobs(calls: list[Numbered], replies: list[Any]) -> None:
+    """Do the same as `RunningJobs`, and wait for the end."""
+    future = asyncio.get_running_loop().create_future()
+    RunningJobs(calls, replies, partial(_resolve, future))
+    await future
+
+
+async def run_blocking(call: Call) -> Any:
+    """Return the reply to a command that may wait, such as BLPOP."""
+    session, future = call.session, asyncio.get_running_loop().create_future()
+    job = _job_of(call, partial(_resolve, future), may_wait=True)
+    session.gateway.executor.submit(job)
+    session.unblock = unblock = partial(session.gateway.executor.abandon, job)
+    try:
+        return await future
+    finally:
+        session.unblock = None
+        unblock()
+
+
+async def run_function(
+    session: Session, names: dict[bytes, Name], run: Callable[[View], Any], *, is_write: bool
+) -> Any:
+    """Run a function as one atomic step, and return its result. Raises Fault."""
+    future = asyncio.get_running_loop().create_future()
+    session.gateway.executor.submit(Job(names, run, partial(_resolve, future), is_write))
+    if isinstance(result := await future, Fault):
+        raise result
+    return result
+
+
+def _needs_order(calls: list[Call]) -> bool:
+    """Return whether commands with different keys have to take effect in their order.
+
+    Order costs a commit of several keys. Bulk work goes without it: one repeated command, or commands for strings.
+    """
+    groups = {call.command.group for call in calls}
+    if "scripting" in groups or any(call.command.name in ("sort", "sort_ro", "copy", "move") for call in calls):
+        return True  # These commands may use keys that they do not name.
+    is_bulk = groups <= {"string", "generic"} or len({call.command.name for call in calls}) == 1
+    return not is_bulk and any(call.command.is_write for call in calls)
+
+
+def _job_of(call: Call, done: Callable[[Any], None], *, may_wait: bool) -> Job:
+    command = call.command
+    names = names_of(call.database, command.keys_of(call.arguments))
+    job = Job(names, partial(_run, call, random.getrandbits(60), may_wait), done, command.is_write)
+    if command.name in _DIVISIBLE:
+        job.fallback = partial(_run_plain, call)
+    elif command.name in ("rename", "renamenx"):
+        job.is_rename = True
+    elif command.group in _WITH_FIELDS and command.kind == "steps" and not command.is_write and len(names) == 1:
+        job.run, job.fallback = partial(_unless_outside, next(iter(names)), job.run), partial(_run_plain, call)
+    return job
+
+
+def _unless_outside(slot: bytes, run: Callable[[View], Any], view: View) -> Any:
+    if view.root(slot).outside:
+        raise TooLarge("ERR the plain command reads this key without loading all of it")
+    return run(view)
+
+
+def _run(call: Call, seed: int, may_wait: bool, view: View) -> Any:
+    assert call.command.atomic is not None
+    try:
+        return call.command.atomic(call, Keys(view, call.database, call.session.id, seed))
+    except Blocked as blocked:
+        if not may_wait:
+            return blocked.reply
+        again = partial(_run, call._replace(arguments=blocked.arguments or call.arguments), seed, True)
+        takes_turns = call.command.group != "stream"
+        return Wait(names_of(call.database, blocked.keys), blocked.timeout_s, blocked.reply, again, takes_turns)
+
+
+async def _run_plain(call: Call) -> Any:
+    gateway, replies = call.session.gateway, [None]
+    memory = ReplyMemory(gateway.replies)
+    try:
+        await run_calls(gateway.client, gateway.deadlines, memory, [(0, call)], replies)
+    finally:
+        memory.end()
+    return replies[0]
+
+
+def _is_bug(reply: Any) -> bool:
+    return isinstance(reply, Exception) and not isinstance(reply, Fault)
+
+
+def _resolve(future: asyncio.Future[Any], reply: Any) -> None:
+    if not future.done():
+        (future.set_exception if _is_bug(reply) else future.set_result)(reply)

@@ -1,0 +1,163 @@
+"""Makes room when the nodes are full, by deleting the keys that were used least recently.
+
+Nodes cannot evict exact entries themselves, because a forgotten entry could let an older one return. A delete by
+compare-and-set is safe. As in Redis, the victims are the coldest keys of a sample. A key's last use is its last write
+by anybody, or its last read through this gateway.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections import OrderedDict
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Final, NamedTuple
+
+from quorumcache.client.pipeline import ChangeSlot, ReadSlot, run_pipeline
+from quorumcache.core.client.exact.draft import Change
+from quorumcache.core.client.outcome import Decided, Found
+from quorumcache.core.client.transaction.marks import version_of
+from quorumcache.core.model import DELETE, header_time
+from quorumcache.errors import QuorumCacheError
+from quorumcache.gateway.redis.database import Database
+from quorumcache.gateway.redis.executor.store import record_of
+from quorumcache.gateway.redis.executor.sweeper import Sweeper
+from quorumcache.gateway.redis.keyspace.view import Event, Name, View
+from quorumcache.gateway.redis.listings import keys_of_shards
+from quorumcache.gateway.redis.records import id_in, size_of
+
+#: The gateway remembers the last use of this many keys.
+USED_MAX: Final = 200_000
+#: One round examines this many keys, and deletes at most one in `_VICTIMS_PART`.
+SAMPLE: Final = 1024
+_VICTIMS_PART: Final = 8
+#: One round frees this much more than the refused write needs, so that the next writes find room too.
+_SPARE_BYTES: Final = 1 << 20
+_READS_MAX: Final = 64
+#: A write waits this long for room. Nodes keep the tombstone of a key for about 20 s.
+ROOM_S_MAX: Final = 30.0
+#: A value of this size that expires within this time may be a lock, and is never evicted.
+LOCK_BYTES_MAX: Final = 64
+LOCK_US_MAX: Final = 3600_000_000
+_LOG: Final = logging.getLogger(__name__)
+
+
+class _Candidate(NamedTuple):
+    used_us: int
+    slot: bytes
+    name: Name
+    version: bytes
+    value_id: bytes
+    size_bytes: int
+
+
+class Eviction:
+    """Evicts keys of `databases`. `policy` is one of `POLICIES` in settings.py, and may be changed."""
+
+    def __init__(
+        self,
+        policy: str,
+        databases: Sequence[Database],
+        sweeper: Sweeper,
+        committed: Callable[[list[Event], dict[bytes, bytes]], None],
+    ) -> None:
+        self.policy = policy
+        self.evicted_count = 0
+        self._databases = databases
+        self._sweeper = sweeper
+        self._committed = committed
+        #: The hash of a slot -> its last use on the monotonic clock, the oldest first.
+        self._used: OrderedDict[int, float] = OrderedDict()
+        self._lock = asyncio.Lock()
+        self._rounds = 0
+        self._shard = 0
+
+    def use(self, slot: bytes) -> None:
+        """Note that a client has used an existing key."""
+        used, name = self._used, hash(slot)
+        used[name] = time.monotonic()
+        used.move_to_end(name)
+        if len(used) > USED_MAX:
+            used.popitem(last=False)
+
+    def note(self, view: View) -> None:
+        """Note the use of the keys in a committed view."""
+        for slot in view.names:
+            if view.root(slot).data is None:
+                self._used.pop(hash(slot), None)
+            elif slot not in view.inspected:
+                self.use(slot)
+
+    def idle_s(self, slot: bytes) -> float | None:
+        """Return how long ago a client of this gateway used a key, or None if that is unknown."""
+        used_s = self._used.get(hash(slot))
+        return None if used_s is None else time.monotonic() - used_s
+
+    async def make_room(self, database: Database, size_bytes: int, began_s: float) -> bool:
+        """Free memory for a write that began at `began_s` on the loop's clock. Return whether to try it again."""
+        rounds = self._rounds
+        async with self._lock:
+            if asyncio.get_running_loop().time() > began_s + ROOM_S_MAX:
+                return False
+            if rounds != self._rounds:
+                return True
+            try:
+                has_freed = await self._sweeper.free(at_once=True) > 0 or await self._evict(database, size_bytes)
+            except QuorumCacheError as error:
+                _LOG.warning("could not evict keys: %s", error)
+                return False
+            self._rounds += has_freed
+            return has_freed
+
+    async def _evict(self, database: Database, size_bytes: int) -> bool:
+        if self.policy == "noeviction":
+            return False
+        sample = sorted(await self._sample(database))
+        victims, wanted_bytes = [], size_bytes + _SPARE_BYTES
+        for candidate in sample[: 1 + len(sample) // _VICTIMS_PART]:
+            if wanted_bytes > 0:
+                victims.append(candidate)
+                wanted_bytes -= candidate.size_bytes
+        deletes = [ChangeSlot(victim.slot, partial(_delete_if, victim.version)) for victim in victims]
+        for victim, outcome in zip(victims, await run_pipeline(database.strings, deletes), strict=True):
+            if isinstance(outcome, Decided):
+                part, key = victim.name
+                self.evicted_count += 1
+                self._committed([(part.number, key, b"evicted", 0)], {victim.slot: b""})
+                if victim.value_id:
+                    self._sweeper.expect_end(victim.value_id, 0, part, victim.slot)
+        await self._sweeper.free(at_once=True)
+        return bool(victims)
+
+    async def _sample(self, database: Database) -> list[_Candidate]:
+        """Return keys that the policy allows to evict. Each call goes on where the previous one stopped."""
+        client, found, laps = database.strings, dict[bytes, _Candidate](), 0
+        parts = [part for part in self._databases if part.strings.namespace_name == client.namespace_name]
+        laps_max = 2 if self._shard else 1
+        while len(found) < SAMPLE and laps < laps_max:
+            stored, following = await keys_of_shards(client, b"", self._shard, SAMPLE)
+            self._shard, laps = following or 0, laps + (following is None)
+            names = [Name(part, key) for part in parts for key in part.keys_among(stored)]
+            for at in range(0, len(names), _READS_MAX):
+                some = {name.database.string_slot(name.key): name for name in names[at : at + _READS_MAX]}
+                outcomes = await run_pipeline(client, [ReadSlot(slot) for slot in some])
+                for (slot, name), outcome in zip(some.items(), outcomes, strict=True):
+                    if isinstance(outcome, Found) and (candidate := self._candidate(slot, name, outcome)):
+                        found[slot] = candidate
+        return list(found.values())
+
+    def _candidate(self, slot: bytes, name: Name, found: Found) -> _Candidate | None:
+        record = record_of(found.header, found.salted)
+        if self.policy == "volatile-lru" and not record.expires_at_us:
+            return None
+        now_us, idle_s = name.database.strings.time_us, self.idle_s(slot)
+        if 0 < record.expires_at_us < now_us + LOCK_US_MAX and size_of(record) <= LOCK_BYTES_MAX:
+            return None
+        used_us = max(header_time(found.header), 0 if idle_s is None else now_us - round(idle_s * 1e6))
+        return _Candidate(used_us, slot, name, record.version, id_in(record), size_of(record))
+
+
+def _delete_if(version: bytes, header: bytes, salted: bytes, cluster_us: int) -> Change | None:
+    return Change(DELETE) if header and version_of(header) == version else None

@@ -1,0 +1,205 @@
+"""Forms batches of jobs, and wakes waiting jobs when other gateways have written their keys.
+
+A key belongs to one batch at a time. Jobs that come meanwhile form the next batch, and share one commit. So the clients
+of one gateway do not race for a key, and fifty of them cost little more than one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Coroutine, Hashable, Sequence
+from functools import partial
+from typing import Any, Final
+
+from quorumcache.client import Client
+from quorumcache.client.pipeline import ReadSlot, run_pipeline
+from quorumcache.core.client.outcome import Found
+from quorumcache.errors import QuorumCacheError
+from quorumcache.gateway.redis.database import Database
+from quorumcache.gateway.redis.executor.batch import Batch, Services
+from quorumcache.gateway.redis.executor.eviction import Eviction
+from quorumcache.gateway.redis.executor.job import Job
+from quorumcache.gateway.redis.executor.page_cache import PageCache
+from quorumcache.gateway.redis.executor.store import ReadLimit, record_in
+from quorumcache.gateway.redis.executor.sweeper import Sweeper
+from quorumcache.gateway.redis.executor.turns import Turns, tickets_slot
+from quorumcache.gateway.redis.executor.waiters import Waiters
+from quorumcache.gateway.redis.keyspace.view import Event, Name
+from quorumcache.gateway.redis.protocol.errors import Fault
+from quorumcache.gateway.redis.settings import Settings
+
+#: A batch takes no further job if it has this many jobs or keys.
+BATCH_MAX: Final = 256
+#: The pause between two reads of the keys that clients wait for. It grows by `_POLL_KEY_S` with each key.
+POLL_S: Final = 0.05
+_POLL_KEY_S: Final = 0.0005
+_LOG: Final = logging.getLogger(__name__)
+
+
+class _Group:
+    """The jobs of a future batch. `holds` has their slots and chains."""
+
+    __slots__ = ("holds", "jobs", "names")
+
+    def __init__(self) -> None:
+        self.jobs: list[Job] = []
+        self.names: dict[bytes, Name] = {}
+        self.holds: set[Hashable] = set()
+
+
+class Executor:
+    """Runs the jobs of one gateway. `parts` are those of all its databases; `Services` explains the rest."""
+
+    def __init__(
+        self,
+        client: Client,
+        settings: Settings,
+        parts: Sequence[Database],
+        new_limit: Callable[[], ReadLimit],
+        committed: Callable[[list[Event], dict[bytes, bytes]], None],
+    ) -> None:
+        self._client = client
+        self._timeout_s = settings.timeout_s
+        self._loop = asyncio.get_running_loop()
+        exact = [part for part in parts if part.is_exact]
+        self.waiters = Waiters()
+        self.turns = Turns()
+        self.sweeper = Sweeper(exact, new_limit)
+        self.eviction = Eviction(settings.maxmemory_policy, exact, self.sweeper, committed)
+        self._services = Services(
+            client,
+            PageCache(),
+            self.waiters,
+            self.turns,
+            self.sweeper,
+            self.eviction,
+            new_limit,
+            committed,
+            self._spawn,
+        )
+        #: Each connection has a bounded number of jobs here (`CALLS_MAX` in state/session.py).
+        self._queue: list[Job] = []
+        self._busy: set[Hashable] = set()
+        self._is_scheduled = self._is_stopped = False
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    def start(self) -> None:
+        """Start the work in the background."""
+        self._spawn(self._poll())
+        if self._client.writer is not None:
+            self._spawn(self.sweeper.free_regularly())
+            self._spawn(self.sweeper.sweep_regularly())
+
+    async def stop(self) -> None:
+        """Abandon all jobs. Commits that were sent may still take effect."""
+        self._is_stopped = True
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+
+    def submit(self, job: Job) -> None:
+        """Run a job after all earlier ones with which it shares a key or its chain."""
+        job.deadline_s = self._loop.time() + self._timeout_s
+        self._queue.append(job)
+        self._schedule()
+
+    def abandon(self, job: Job) -> None:
+        """End the wait of a job, even if it has not begun yet."""
+        job.is_abandoned = True
+        self.waiters.end(job)
+
+    # --- batches ---
+
+    def _schedule(self) -> None:
+        if not self._is_scheduled:
+            self._is_scheduled = True
+            self._loop.call_soon(self._start_batches)
+
+    def _start_batches(self) -> None:
+        self._is_scheduled = False
+        queue, self._queue = self._queue, []
+        groups: dict[Hashable, _Group] = {}
+        reserved: set[Hashable] = set()
+        now_s, late = self._loop.time(), []
+        for job in queue:
+            holds: list[Hashable] = [*job.names] or [job]
+            if job.chain is not None:
+                holds.append(job.chain)
+            if self._busy.isdisjoint(holds) and reserved.isdisjoint(holds) and _join(groups, job, holds):
+                continue
+            if now_s > job.deadline_s:
+                late.append(job)
+            else:
+                reserved.update(holds)
+                self._queue.append(job)
+        self._busy.update(groups)
+        for group in dict.fromkeys(groups.values()):
+            Batch(self._services, group.jobs, group.names, partial(self._end, group)).start()
+        for job in late:
+            job.done(
+                Fault(f"UNAVAILABLE earlier commands held the keys for {self._timeout_s:g} s. Nothing was written")
+            )
+
+    def _end(self, group: _Group) -> None:
+        self._busy -= group.holds
+        if self._queue and not self._is_stopped:
+            self._schedule()
+
+    def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
+        if self._is_stopped:
+            work.close()
+            return
+        task = self._loop.create_task(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    # --- waiting jobs ---
+
+    async def _poll(self) -> None:
+        while True:
+            if not self.waiters and not self.turns.lines:
+                self.waiters.arrived.clear()
+                await self.waiters.arrived.wait()
+            await asyncio.sleep(POLL_S + _POLL_KEY_S * len(self.waiters.by_slot))
+            try:
+                await self._look_for_items()
+            except QuorumCacheError as error:
+                _LOG.debug("could not read the keys that clients wait for: %s", error)
+
+    async def _look_for_items(self) -> None:
+        """Start a batch for each awaited key that exists, and update the tickets. The next call repeats what fails."""
+        awaited = self.waiters.by_slot
+        names = {slot: next(iter(waiters)).wait.names[slot] for slot, waiters in awaited.items()}
+        lines = {slot: each.database for slot, each in (self.turns.lines | names).items()}
+        slots = [*names, *(tickets_slot(database, slot) for slot, database in lines.items())]
+        outcomes = await run_pipeline(self._client, [ReadSlot(slot) for slot in slots])
+        writes = []
+        for (slot, database), outcome in zip(lines.items(), outcomes[len(names) :], strict=True):
+            since_us = next((waiter.since_us for waiter in awaited.get(slot, ()) if waiter.wait.takes_turns), 0)
+            tickets = record_in(self._client, outcome)
+            if tickets is not None and (write := self.turns.update(database, slot, tickets.data or b"", since_us)):
+                writes.append(write)
+        for (slot, name), outcome in zip(names.items(), outcomes, strict=False):
+            if type(outcome) is Found and slot not in self._busy:
+                self.submit(Job({slot: name}, lambda view: None, lambda reply: None, is_write=False))
+        if self._client.writer is not None:
+            await run_pipeline(self._client, writes)
+
+
+def _join(groups: dict[Hashable, _Group], job: Job, holds: list[Hashable]) -> bool:
+    """Put `job` into one group with all jobs that share one of `holds`. Return False if that is too large."""
+    found = list({groups[hold]: None for hold in holds if hold in groups})
+    if found and sum([max(len(each.jobs), len(each.names)) for each in found]) + len(job.names) > BATCH_MAX:
+        return False
+    group = found.pop() if found else _Group()
+    for other in found:
+        group.jobs += other.jobs
+        group.names |= other.names
+        holds = [*holds, *other.holds]
+    group.jobs.append(job)
+    group.names |= job.names
+    group.holds.update(holds)
+    for hold in holds:
+        groups[hold] = group
+    return True
