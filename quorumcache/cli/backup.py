@@ -11,7 +11,7 @@ from quorumcache.cli import connection_options as options
 from quorumcache.cli.connection_options import ClusterOption, DataKeysOption, KeyOption, TimeoutOption
 from quorumcache.cli.formatting import bytes_text, time_text
 from quorumcache.cli.list_options import names_in
-from quorumcache.errors import InvalidProof, Misuse
+from quorumcache.errors import InvalidProof, Misuse, QuorumCacheError
 
 if TYPE_CHECKING:
     from collections import Counter
@@ -29,6 +29,7 @@ _SKIP_REASONS: Final[dict[Result, str]] = {
     "expired": "they have expired",
     "revoked": "a revoked writer wrote them",
     "empty": "they are empty, or counters of 0",
+    "crowded": "they have more siblings than one writer may write",
 }
 
 
@@ -108,6 +109,8 @@ def restore(
     for result, reason in _SKIP_REASONS.items():
         if results[result]:
             typer.echo(f"Keys left out because {reason}: {results[result]:,}")
+    if results["crowded"]:
+        raise QuorumCacheError("the restore is incomplete, because keys with too many siblings were left out")
 
 
 def verify_backup(file: Path, cluster: Path | None) -> None:

@@ -7,6 +7,7 @@ a new stamp and by the restoring writer.
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator
 from typing import Final, Literal
@@ -21,16 +22,19 @@ from quorumcache.core.client.outcome import Decided, Failed, Found
 from quorumcache.core.config import Configuration
 from quorumcache.core.model import PUT, Entry, header_expires_at, header_slot, slot_parts
 from quorumcache.core.types import FIELD_TYPES
+from quorumcache.core.types.siblings import SIBLINGS_OF_WRITER_MAX
 from quorumcache.errors import Misuse, OutcomeUnknown, QuorumCacheError, Unavailable
 from quorumcache.ops.backup_file import Backup
 from quorumcache.wire.sealing import DataKeys, place_of
+
+_log = logging.getLogger("quorumcache.restore")
 
 #: A round of concurrent writes is complete when it has so many entries, or so many bytes of values.
 ROUND_ENTRIES: Final = 256
 ROUND_BYTES: Final = 8 << 20
 
 #: The result for one key of the backup.
-Result = Literal["restored", "exists", "expired", "revoked", "empty"]
+Result = Literal["restored", "exists", "expired", "revoked", "empty", "crowded"]
 
 
 def check_fit(backup: Backup, namespaces: Collection[str], target: Configuration) -> None:
@@ -148,9 +152,13 @@ class Restorer:
             "siblings": client.siblings,
         }
         handle = handles[kind](key, ttl=ttl_s)
-        if await handle.exists():
-            if not self._overwrite:
-                return "exists"
+        exists = await handle.exists()
+        if exists and not self._overwrite:
+            return "exists"
+        if kind == "siblings" and len(value) > SIBLINGS_OF_WRITER_MAX:
+            _log.warning("%r in %s is left out: it has %d siblings", key, client._operations.namespace, len(value))
+            return "crowded"
+        if exists:
             await handle.delete()
         if not value:
             return "empty"

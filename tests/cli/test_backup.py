@@ -106,3 +106,22 @@ async def test_a_restore_keeps_newer_values_and_leaves_out_revoked_and_expired_o
         assert await alice.get_many(["lost", "changed", "leaked", "brief"]) == {"lost": b"old", "changed": b"new"}
     await _run("backup", tmp_path / "failed", "--cluster", place, "--timeout", 0.1, code=exit_codes.EXIT_UNAVAILABLE)
     assert not await asyncio.to_thread(lambda: list(tmp_path.glob("failed*")))
+
+
+async def test_a_key_with_too_many_siblings_does_not_stop_a_restore(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr("quorumcache.ops.restore.SIBLINGS_OF_WRITER_MAX", 1)
+    file, place = tmp_path / "backup", tmp_path / "c"
+    async with (
+        live(tmp_path, namespaces=(NamespaceInfo("default"), NamespaceInfo("s", "siblings")), is_new=True) as cluster,
+        Client(cluster.signed, key=cluster.founded.writers["alice"]) as client,
+    ):
+        cluster.founded.write(place)
+        for key in ("many", "many", "one"):
+            await client.siblings(key).write(b"v")
+        await _run("backup", file, "--cluster", place)
+        options = ("--cluster", place, "--key", place / "keys/writer-bob.key", "--overwrite")
+        assert "restored: 1\n" in await _run("restore", file, *options, code=8)
+        assert "b'many' in s is left out" in caplog.text
+        assert await client.siblings("many").values() == [b"v", b"v"]
