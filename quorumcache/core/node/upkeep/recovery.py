@@ -101,6 +101,8 @@ class Recovery(ReportCollector[_PeerReport, m.ReportReply]):
         self._again: list[Shard] = []
         self.deadline_us = self._begin_us
         self.abandoned_count = 0
+        instances = node.slots.instances
+        self._loss_accepted = frozenset(() if instances is None or before is not None else instances.loss_accepted)
 
     @property
     def finished(self) -> bool:
@@ -124,6 +126,10 @@ class Recovery(ReportCollector[_PeerReport, m.ReportReply]):
             shard = self._waiting.pop()
             if shard.recovering:
                 self._begin_round(shard, partial(_PeerReport, {}), now_us)
+
+    def _needed(self, shard: Shard) -> int:
+        """Return q, or f+1 if a loss is accepted. The node then does not wait for peers that are gone."""
+        return self._asked.f + 1 if shard.number in self._loss_accepted else self._q
 
     def _since_us(self, shard: Shard) -> int:
         """Return the time of the oldest entries to ask for.

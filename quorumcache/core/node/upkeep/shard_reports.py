@@ -110,7 +110,7 @@ class ReportCollector(ABC, Generic[R, P]):
             self.deadline_us = min(self.deadline_us, active.end_us)
 
     def _needed(self, shard: Shard) -> int:
-        """Return how many complete reports the node needs to recover `shard`."""
+        """Return after how many complete reports on `shard` the other peers get only the grace time."""
         return self._q
 
     @abstractmethod
