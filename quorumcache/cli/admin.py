@@ -20,8 +20,9 @@ from quorumcache.cli.list_options import names_in
 from quorumcache.cli.namespaces import add_namespace, remove_namespace, set_namespace, set_quota
 from quorumcache.cli.plan import console_of, current, show_plan, show_rights, show_signatures
 from quorumcache.cli.rights import add_right, limits_of, remove_right, set_limits, set_readers, set_writers
+from quorumcache.cli.spares import sign_spares
 from quorumcache.cli.wait import wait
-from quorumcache.cli.withdraw import ways_on, withdraw
+from quorumcache.cli.withdraw import signed_another, withdraw
 
 admin = typer.Typer(
     add_completion=False,
@@ -39,6 +40,7 @@ admin = typer.Typer(
     ),
 )
 admin.command("apply")(apply)
+admin.command("sign-spares")(sign_spares)
 admin.command("withdraw")(withdraw)
 admin.command("fetch")(fetch)
 admin.command("wait")(wait)
@@ -153,10 +155,7 @@ def sign(
     try:
         signed = sign_successor(unsigned, config, secret, record, withdrawals.is_withdrawn)
     except SignedAnother as problem:
-        raise ConfigurationError(
-            f"nothing was signed: this key already signed another successor of epoch {config.epoch}, "
-            f"{problem.draft.hex()}. {ways_on(problem.draft, file, key, noted, withdrawals)}\nThen sign this one again."
-        ) from None
+        raise signed_another(problem.draft, file, key, noted, withdrawals) from None
     write_draft(found, signed)
     console_of().print(f"\nSigned by {secret.public.hex()[:16]}: {escape(str(found))}")
     if show_signatures(signed, config, file) and not stopped:

@@ -40,6 +40,7 @@ SUBCOMMANDS: Final[dict[str, tuple[str, str, str]]] = {
     "keygen": (_RUN, "quorumcache.cli.keygen", "keygen"),
     "admin": (_RUN, "quorumcache.cli.admin", "admin"),
     "node": (_RUN, "quorumcache.cli.node", "node"),
+    "supervise": (_RUN, "quorumcache.cli.supervise", "supervise"),
     "backup": (_RUN, "quorumcache.cli.backup", "backup"),
     "restore": (_RUN, "quorumcache.cli.backup", "restore"),
 }

@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     from rich.console import Console
 
     from quorumcache.core.config import Configuration, SignedConfiguration
+    from quorumcache.core.config.spares import SparePlan
 
 
 def console_of() -> Console:
@@ -106,6 +107,12 @@ def show_plan(draft: SignedConfiguration, config: Configuration, file: Path, clu
         # Warn before anybody signs. A key that signed this draft cannot sign another until this one is withdrawn.
         console.print(f"  [yellow]Warning:[/yellow] admin apply will refuse this. {escape(str(problem))}")
     show_signatures(draft, config, cluster_file)
+
+
+def show_spares(plan: SparePlan, file: Path) -> None:
+    """Print what the plan of spares in `file` allows."""
+    head = f"{file}: spares for {plan.first.cluster_id} from epoch {plan.first.epoch} on, digest {plan.digest.hex()}"
+    console_of().print("\n  ".join([head, *plan.describe()]), markup=False)
 
 
 def show_signatures(signed: SignedConfiguration, config: Configuration, cluster_file: Path) -> bool:

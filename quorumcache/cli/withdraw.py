@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import shlex
 import string
+from collections.abc import Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -15,7 +16,8 @@ import typer
 
 from quorumcache.cli.connection_options import ClusterOption
 from quorumcache.cli.drafts import SignedOption, record_at
-from quorumcache.cli.plan import console_of, current, short, show_plan
+from quorumcache.cli.plan import console_of, current, short, show_plan, show_spares
+from quorumcache.errors import ConfigurationError, Misuse
 
 if TYPE_CHECKING:
     from quorumcache.core.config import SignedConfiguration
@@ -42,11 +44,34 @@ def ways_on(draft: bytes, cluster_file: Path, key: Path, noted: Path | None, wit
     )
 
 
+def signed_another(
+    draft: bytes, cluster_file: Path, key: Path, noted: Path | None, withdrawals: Withdrawals
+) -> ConfigurationError:
+    """Return the error for a key that cannot sign, because it signed `draft`."""
+    return ConfigurationError(
+        f"nothing was signed: this key already signed another successor of epoch {withdrawals.after.epoch}, "
+        f"{draft.hex()}. {ways_on(draft, cluster_file, key, noted, withdrawals)}\n"
+        "If that is a plan of spares, first delete the supervisor's spares.json. Then sign this one again."
+    )
+
+
+def _delete_plans(files: Iterable[Path], digest: bytes) -> None:
+    """Delete the files that have the plan of spares with this digest."""
+    from quorumcache.wire.spares import read_plan
+
+    for file in files:
+        try:
+            if file.exists() and read_plan(file).plan.digest == digest:
+                file.unlink()
+        except OSError as problem:
+            raise ConfigurationError(f"{file}: cannot be deleted: {problem.strerror}.") from None
+
+
 def withdraw(
     key: Annotated[Path, typer.Option("--key", "-k", help="An administrator's key file.", show_default=False)],
     draft: Annotated[
         str | None,
-        typer.Argument(help="The draft, or its digest (64 hex digits). Default: next.toml beside cluster.toml."),
+        typer.Argument(help="A draft, a plan of spares, or the digest of one. Default: next.toml beside cluster.toml."),
     ] = None,
     cluster: ClusterOption = None,
     deleted: Annotated[
@@ -80,17 +105,22 @@ def withdraw(
     from rich.markup import escape
 
     from quorumcache.core.config import SignedConfiguration
-    from quorumcache.errors import ConfigurationError, Misuse
     from quorumcache.wire.keys import read_key_file
     from quorumcache.wire.signing import drafts_beside, notes_of, read_draft, write_draft
     from quorumcache.wire.signing import withdraw as withdraw_draft
+    from quorumcache.wire.spares import read_plan
     from quorumcache.wire.withdrawals import Withdrawals, write_withdrawal
 
     record = record_at(key, noted)
     file, config = current(cluster)
     copies: dict[Path, SignedConfiguration] = drafts_beside(file, config)
+    plans = [file.with_name("spares.json")]
     if draft is not None and len(draft) == 64 and not set(draft) - set(string.hexdigits):
         digest = bytes.fromhex(draft)
+    elif draft is not None and draft.endswith(".json"):
+        plan = read_plan(Path(draft)).plan
+        show_spares(plan, Path(draft))
+        digest, plans = plan.digest, [*plans, Path(draft)]
     else:
         named = file.with_name("next.toml") if draft is None else Path(draft)
         copies = {named: read_draft(named), **copies}
@@ -116,6 +146,8 @@ def withdraw(
         for path, copy in copies.items():
             rest = tuple(x for x in copy.signatures if x[0] != secret.public)
             write_draft(path, SignedConfiguration(copy.configuration, rest))
+    if deleted:
+        _delete_plans(plans, digest)
     withdrawal = withdraw_draft(digest, config, secret, record, is_deleted=deleted)
     written = write_withdrawal(file, withdrawal)
     withdrawals = Withdrawals(file, config)

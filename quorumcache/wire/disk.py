@@ -32,14 +32,14 @@ def sync_directory(directory: Path) -> None:
         os.close(descriptor)
 
 
-def replace_file(file: Path, text: str) -> None:
+def replace_file(file: Path, text: str, *, mode: int = 0o666) -> None:
     """Write ASCII text to the file, and replace its old content in one step.
 
     A reader finds either the old text or the new one, even after a loss of power. Raises OSError.
     """
     draft = file.with_name(f"{file.name}.{secrets.token_hex(4)}.new")
     try:
-        with draft.open("x", encoding="ascii") as opened:
+        with open(draft, "x", encoding="ascii", opener=lambda path, flags: os.open(path, flags, mode)) as opened:
             opened.write(text)
             opened.flush()
             sync(opened.fileno())

@@ -47,7 +47,7 @@ def sign_successor(
     check_successor(draft.configuration, after)
     check_distinct(draft.configuration, after)
     if key.public in after.admins:
-        _remember(record, key, after, lambda notes: notes.sign(draft.configuration.digest, is_withdrawn))
+        note_signature(draft.configuration.digest, after, key, record, is_withdrawn)
     elif key.public not in draft.configuration.admins:
         raise ConfigurationError(
             f"the key {key.public.hex()} belongs to no administrator of epoch {after.epoch} or of the draft"
@@ -59,6 +59,13 @@ def sign_successor(
     valid = {admin: sig for admin, sig in draft.signatures if admin in known and verify(admin, message, sig)}
     valid[key.public] = key.sign(message)
     return SignedConfiguration(draft.configuration, tuple(valid.items()))
+
+
+def note_signature(
+    draft: bytes, after: Configuration, key: SigningKey, record: Path, is_withdrawn: IsWithdrawn
+) -> None:
+    """Note that the digest `draft` is the key's one draft to follow `after`. Raises SignedAnother."""
+    _remember(record, key, after, lambda notes: notes.sign(draft, is_withdrawn))
 
 
 def withdraw(

@@ -35,7 +35,7 @@ def old(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @contextmanager
-def _python(code: Path, *arguments: object) -> Iterator[subprocess.Popen[str]]:
+def _python(code: Path, *arguments: object, stderr: int | None = None) -> Iterator[subprocess.Popen[str]]:
     """Run Python with the package in the directory `code`."""
     with subprocess.Popen(
         [sys.executable, *map(str, arguments)],
@@ -43,6 +43,7 @@ def _python(code: Path, *arguments: object) -> Iterator[subprocess.Popen[str]]:
         env={**os.environ, "PYTHONPATH": str(code)},
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
+        stderr=stderr,
         text=True,
     ) as process:
         try:
@@ -84,8 +85,6 @@ def test_no_call_fails_and_no_key_is_lost_in_a_rolling_upgrade(old: Path, tmp_pa
     with ExitStack() as stack:
         nodes = {name: start(old, name) for name in ("n0", "n1", "n2", "n3")}
         command("admin", "wait", "--timeout", 90)
-        # While one node recovers, reads miss if another is later than the grace time. A busy test machine causes that.
-        change("set-cluster", "--grace-ms", 2000)
         workers = {
             code: stack.enter_context(_python(code, WORKER, cluster, name))
             for code, name in ((old, "old"), (NEW, "new"))
@@ -98,9 +97,15 @@ def test_no_call_fails_and_no_key_is_lost_in_a_rolling_upgrade(old: Path, tmp_pa
             start(NEW, name)
             command("admin", "wait", "--timeout", 90)
             time.sleep(RECONNECT_S)
+            if name == "n1":
+                change("add-namespace", "between")
             check_workers()
         command("backup", tmp_path / "backup")
         command("verify", tmp_path / "backup")
+        command("admin", "accept-loss")
+        command("admin", "sign", "--yes", "--key", cluster / "keys/admin.key")
+        assert "the 1 older clients" in " ".join(run("admin", "apply", "--cluster", cluster)[1].split())
+        command("admin", "withdraw", "--deleted", "--yes", "--key", cluster / "keys/admin.key")
         for worker in workers.values():
             worker.stdin.close()
             assert worker.wait(60) == 0
@@ -108,3 +113,7 @@ def test_no_call_fails_and_no_key_is_lost_in_a_rolling_upgrade(old: Path, tmp_pa
         command("get", "old quiet 0")
         with _python(old, "-m", "quorumcache.cli", "get", "new quiet 7", "--cluster", cluster) as get:
             assert get.communicate(timeout=60)[0].strip() == "7"
+        change("accept-loss")
+        get_old = ("-m", "quorumcache.cli", "get", "k", "--cluster", cluster / "cluster-epoch-1.toml")
+        with _python(old, *get_old, stderr=subprocess.STDOUT) as get:
+            assert "upgrade the client" in " ".join(get.communicate(timeout=60)[0].split())

@@ -6,27 +6,44 @@ For each line on standard input, it does one more round and then prints the path
 import itertools
 import select
 import sys
+from collections.abc import Callable
 
 import quorumcache
 
 
 def main(cluster: str, name: str) -> None:
+    def expect(read: Callable[[], object], wanted: object) -> None:
+        """Check a read. An old client may try again: it misses while one node recovers and another is 200 ms late."""
+        for _ in range(5 if name == "old" else 1):
+            if (found := read()) == wanted:
+                return
+        raise AssertionError(f"the {name} client read {found} instead of {wanted}")
+
+    def count(number: int) -> None:
+        exact, epoch = client.within("exact"), client.configuration.epoch
+        try:
+            assert exact.incr(name) == number
+        except quorumcache.OutcomeUnknown:
+            assert client.configuration.epoch > epoch, "only the end of an epoch leaves an outcome open"
+            exact.set(name, b"%d" % number)
+
+    def work(number: int) -> None:
+        value = b"%d" % number
+        busy = {f"{name} busy {i}": value for i in range(20)}
+        client.set_many(busy)
+        expect(lambda: client.get_many([*quiet, *busy]), quiet | busy)
+        client.counter(name).add(1)
+        expect(client.counter(name).value, number)
+        client.map_("shared").set(name, value)
+        expect(lambda: client.map_("shared").items().get(name), value)
+        count(number)
+
     quiet = {f"{name} quiet {i}": b"%d" % i for i in range(100)}
     with quorumcache.SyncClient(cluster, key=f"{cluster}/keys/writer-default.key") as client:
         client.set_many(quiet)
         for number in itertools.count(1):
             is_asked = bool(select.select([sys.stdin], [], [], 0.02)[0])
-            value = b"%d" % number
-            busy = {f"{name} busy {i}": value for i in range(20)}
-            client.set_many(busy)
-            found = client.get_many([*quiet, *busy])
-            wrong = {key: found.get(key) for key, wanted in (quiet | busy).items() if found.get(key) != wanted}
-            assert not wrong, f"round {number} read {wrong}"
-            client.counter(name).add(1)
-            assert client.counter(name).value() == number
-            client.map_("shared").set(name, value)
-            assert client.map_("shared").items()[name] == value
-            assert client.within("exact").incr(name) == number
+            work(number)
             if is_asked:
                 if not sys.stdin.readline():
                     return
