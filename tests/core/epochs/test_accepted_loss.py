@@ -33,7 +33,7 @@ def recover(world: World) -> None:
                     recovery.receive(peer, reply, world.now_us)
 
 
-@pytest.mark.parametrize(("lost", "gone"), [([2, 3], []), ([1, 2, 3], []), ([2], [3])])
+@pytest.mark.parametrize(("lost", "gone"), [([1, 2], []), ([1, 2, 3], []), ([2], [3])])
 def test_a_blocked_key_continues_with_its_value_only_after_the_loss_is_accepted(
     lost: list[int], gone: list[int]
 ) -> None:
@@ -46,7 +46,9 @@ def test_a_blocked_key_continues_with_its_value_only_after_the_loss_is_accepted(
     order(world, harmless(FIRST))
     world.advance(100_000)
     recover(world)
-    assert isinstance(ask(person, plus()), Failed)
+    failed = ask(person, plus())
+    assert isinstance(failed, Failed)
+    assert gone or "see quorumcache status" in failed.detail
     order(world, amend.accept_loss(harmless(FIRST)))
     world.advance(100_000)
     recover(world)

@@ -13,11 +13,12 @@ class Obstacles:
     """The obstacles to a proposal in one slot.
 
     - `above`: the highest ballot that was seen.
+    - `floor`: the highest floor that refused a ballot, as a stamp.
     - `locked`: the lock with the highest ballot.
     - `blocker`: the highest entry above the one that the proposal replaces.
     """
 
-    __slots__ = ("_context", "_forgotten", "_slot", "above", "blocker", "locked")
+    __slots__ = ("_context", "_forgotten", "_slot", "above", "blocker", "floor", "locked")
 
     def __init__(self, context: Context, slot: bytes) -> None:
         self._context = context
@@ -27,7 +28,7 @@ class Obstacles:
 
     def forget(self) -> None:
         """Drop ballot, lock and blocker, because the next proposal replaces another entry."""
-        self.above = b""
+        self.above = self.floor = b""
         self.locked: m.Locked | None = None
         self.blocker: Entry | None = None
 
@@ -47,7 +48,7 @@ class Obstacles:
             if stamp_time(reply.ballot) <= credible_us:
                 self.above = max(self.above, reply.ballot)
         elif reply.code == m.BELOW_FLOOR and is_ballot(reply.ballot) and reply.time_us <= credible_us:
-            self.above = max(self.above, stamp_of(reply.time_us, b"", 0))
+            self.floor = max(self.floor, stamp_of(reply.time_us, b"", 0))
 
     def lock(self, locked: m.Locked) -> None:
         """Keep `locked` if it has the highest ballot so far."""

@@ -97,6 +97,7 @@ class ExactWrite(Operation):
         "_proposal",
         "_reads_first",
         "_reason",
+        "_recovering",
         "_replaced",
         "_request",
         "_signed",
@@ -130,6 +131,7 @@ class ExactWrite(Operation):
         self._ballot = b""
         self._obstacles = Obstacles(context, item.slot)
         self._floor_us = 0
+        self._recovering = frozenset[int]()  # The nodes that answered SILENT.
         self._request: m.Vote | m.Lock | m.Commit | None = None
         self._commit: Entry | None = None
         self._signed: dict[int, bytes] = {}
@@ -454,7 +456,10 @@ class ExactWrite(Operation):
         context = self._context
         # No correct node names a later time than this.
         credible_us = context.clock.time_us(now_us) + 3 * context.configuration.max_skew_us
-        self._reason = refusal_text(context.configuration.nodes[node].name, reply.code, reply.detail)
+        if reply.code == m.SILENT:
+            self._recovering |= {node}
+        if reply.code == m.SILENT or len(self._recovering) <= context.configuration.f:  # Else they are the cause.
+            self._reason = refusal_text(context.configuration.nodes[node].name, reply.code, reply.detail)
         if reply.code == m.STALE:
             return self._take_stale(node, reply.entry)
         if reply.code == m.BELOW_FLOOR and not reply.ballot:
@@ -551,6 +556,9 @@ class ExactWrite(Operation):
         if self._answers_with(m.AHEAD) > self._context.configuration.f:
             self._waits_for_clock = True
         self._reads_first = self._answers_with(m.BUSY, m.LOCKED) > 0
+        if not self._reads_first:
+            # A node that has just joined has a floor in the future. If a rival was in the way, the others will do.
+            self._obstacles.above = max(self._obstacles.above, self._obstacles.floor)
         self._pause(now_us)
 
     # --- timers and ends ---

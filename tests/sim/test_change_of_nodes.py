@@ -1,0 +1,45 @@
+"""A change of one node, with default times and no fault, causes no miss and no call of a second in virtual time."""
+
+from __future__ import annotations
+
+import msgspec
+import pytest
+
+from sim.engine.administrators import Administrators
+from sim.engine.plan import plan_of
+from sim.runner import Engine
+from sim.settings import SimConfig
+from sim.world.record import FAILED
+
+#: In this run, rivals for an exact key meet the floor of the node that joins.
+QUICK_SEED = 27
+
+
+@pytest.mark.parametrize("seed", [x if x == QUICK_SEED else pytest.param(x, marks=pytest.mark.slow) for x in range(60)])
+def test_no_call_misses_or_takes_a_second(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    change = ("remove", "add", "replace")[seed % 3]
+    monkeypatch.setattr(Administrators, "_draft", lambda self, draw, last: (self._change(draw, change, last), change))
+    config = SimConfig(
+        nodes=5,
+        clients=4,
+        operations=300,
+        keys=12,
+        shards=8,
+        byzantine_nodes=0,
+        byzantine_writers=0,
+        features=("epochs", ("types", "exact")[seed % 2]),
+        max_skew_ms=1000,
+        op_time_ms=5000,
+        grace_ms=200,
+    )
+    plan = plan_of(config, seed)
+    order = ((plan.span_us - 700_000) // 4, "epoch", 0, 0, seed)
+    run = Engine(config, seed, msgspec.structs.replace(plan, faults=(order,)))
+    run.run()
+    assert not run.record.violations
+    assert len(run.epochs.chain) == 2
+    calls = [op for op in run.record.ops if op.phase == "faults"]
+    assert not [
+        op.detail for op in calls if op.outcome == FAILED or (op.outcome == "miss" and op.bound and not op.type)
+    ]
+    assert max(op.end_us - op.start_us for op in calls) < 1_000_000
