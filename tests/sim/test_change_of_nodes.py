@@ -11,11 +11,13 @@ from sim.runner import Engine
 from sim.settings import SimConfig
 from sim.world.record import FAILED
 
-#: In this run, rivals for an exact key meet the floor of the node that joins.
-QUICK_SEED = 27
+#: In these runs, rivals for an exact key or a plain key meet the floor of the node that joins.
+QUICK_SEEDS = (27, 30)
 
 
-@pytest.mark.parametrize("seed", [x if x == QUICK_SEED else pytest.param(x, marks=pytest.mark.slow) for x in range(60)])
+@pytest.mark.parametrize(
+    "seed", [x if x in QUICK_SEEDS else pytest.param(x, marks=pytest.mark.slow) for x in range(60)]
+)
 def test_no_call_misses_or_takes_a_second(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     change = ("remove", "add", "replace")[seed % 3]
     monkeypatch.setattr(Administrators, "_draft", lambda self, draw, last: (self._change(draw, change, last), change))

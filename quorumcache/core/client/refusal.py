@@ -23,6 +23,8 @@ BACKOFF_US: Final = 20_000
 BACKOFF_US_MAX: Final = 500_000
 #: The wait before a batch that is ahead of the nodes' clocks is sent again.
 AHEAD_POLL_US: Final = 10_000
+#: A write may lose this many attempts to rivals before it waits for the floor of a single node.
+_RIVAL_ATTEMPTS: Final = 4
 
 
 class Judgement(msgspec.Struct, frozen=True):
@@ -234,8 +236,9 @@ def raise_time(
     if claimed is not None:
         least_us = max(least_us, claimed + 1)
     if write.attempt > 1:
-        # That was not enough last time. Go above every claimed floor that could be honest.
-        honest_us = cluster_us + 3 * configuration.max_skew_us
+        # That was not enough last time. Go above every claimed floor that could be honest. But a node that has just
+        # joined has a floor in the future. If a rival's entry was in the way too, first try without that node.
+        honest_us = cluster_us + (0 if proved and write.attempt <= _RIVAL_ATTEMPTS else 3 * configuration.max_skew_us)
         for floor_us in floors:
             if floor_us <= honest_us:
                 least_us = max(least_us, floor_us + 1)
@@ -245,6 +248,6 @@ def raise_time(
         # No refusal gave a time to exceed.
         wait_us = max(wait_us, backoff_us(write.attempt, configuration))
     elif write.attempt > 2:
-        # Three attempts are enough unless a node lies. Slow down, so that a liar cannot cause a flood of attempts.
+        # Three attempts are enough unless a node lies or joins. Slow down, so that a liar cannot cause a flood.
         wait_us = max(wait_us, backoff_us(write.attempt - 3, configuration))
     return wait_us
