@@ -25,7 +25,8 @@ HEDGES_AT_ONCE: Final = 10
 
 def size_of(cost: int) -> int:
     """Return the size class of a request with this `cost`."""
-    return min(cost.bit_length() >> 2, _SIZES - 1)
+    size = cost.bit_length() >> 2
+    return size if size < _SIZES else _SIZES - 1
 
 
 class RoundTrips:
@@ -43,7 +44,7 @@ class RoundTrips:
 
     def heard(self, node: int, took_us: int, cost: int) -> None:
         """Take the time from a request's first sending to this node's first answer."""
-        size = min(cost.bit_length() >> 2, _SIZES - 1)
+        size = size_of(cost)
         took = took_us or 1
         smoothed = self._smoothed[node]
         before = smoothed[size]
@@ -57,7 +58,8 @@ class RoundTrips:
             self._deviations[node][size] = took / 2
         least = self._least[node]
         # The minimum rises by a 64th with each answer, so that it follows a route that became slower.
-        self._least[node] = min(took, least + least / 64) if least else took
+        least += least / 64
+        self._least[node] = least if 0 < least < took else took
 
     def late_us(self, nodes: Collection[int], cost: int) -> int:
         """Return how long after a request of this cost the answers of all but f of `nodes` are late.

@@ -20,7 +20,7 @@ def read(node: NodeState, request: m.Read, now_us: int) -> m.Reply:
         for slot in slots:
             if not slot or slot[: 1 + slot[0]] in types:
                 return fields.read_keys(node, request, now_us)
-    found = [current.get(slot) for slot in slots]
+    found = [*map(current.get, slots)]
     digests = b"".join([ABSENT_DIGEST if held is None else held.digest for held in found])
     values: list[bytes] = []
     if request.values_to > request.values_from:
