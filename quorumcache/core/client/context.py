@@ -54,6 +54,9 @@ class Context(WriteQueue):
         self.latest_reads: Operation | None = None
         self.latest_writes: Operation | None = None
         self.latest_exact: Operation | None = None
+        #: The driver may set this. It gets an exact slot, a value's size, and how many nodes claim to have no room. If
+        #: it returns True, it makes room, and the write keeps trying. It must be quick and must not raise.
+        self.on_full: Callable[[bytes, int, int], bool] | None = None
         self._next_id = first_id
         self._routes: dict[int, Operation] = {}
         self._timers: list[tuple[int, int, Operation]] = []

@@ -354,7 +354,7 @@ class Coordinator(Context):
             moved_us=now_us,
         )
         new.done, new.counts, new.evidence = self.done, self.counts, self.evidence
-        new.transactions = self.transactions
+        new.transactions, new.on_full = self.transactions, self.on_full
         new.transactions.host = new
         return new
 

@@ -55,7 +55,7 @@ def _name(header: bytes) -> tuple[bytes, int]:
 class EntryRead(FullRead):
     """A full read of one slot that also reports tombstones and expired entries.
 
-    It calls `on_end(entry, floor_us, failed, now_us)` once.
+    It calls `on_end(entry, floor_us, is_certain, failed, now_us)` once. A miss is certain if q nodes vouch for it.
     """
 
     __slots__ = ("_on_end",)
@@ -67,22 +67,23 @@ class EntryRead(FullRead):
         slot: bytes,
         end_us: int,
         now_us: int,
-        on_end: Callable[[Entry | None, int, Failed | None, int], None],
+        on_end: Callable[[Entry | None, int, bool, Failed | None, int], None],
     ) -> None:
         self._on_end = on_end
         super().__init__(context, group, [slot], [[]], now_us, now_us)
         self.end_us = end_us
 
     def _finish(self, position: int, entry: Entry | None, now_us: int) -> None:
-        floor_us = 0
+        floor_us, is_certain = 0, True
         if entry is None:
             floors = sorted(a.floor_us for a in self._tallies[position].answers.values() if a.entry is None)
             # Take the (f+1)-th highest floor, because a correct node claims at least as much.
             floor_us = floors[-1 - min(self._context.configuration.f, len(floors) - 1)] if floors else 0
+            is_certain = len(floors) >= self._context.configuration.q
         self._done[position] = True
         self._close()
-        self._on_end(entry, floor_us, None, now_us)
+        self._on_end(entry, floor_us, is_certain, None, now_us)
 
     def _fail_all(self, failed: Failed) -> None:
         self._close()
-        self._on_end(None, 0, failed, self.end_us)
+        self._on_end(None, 0, False, failed, self.end_us)

@@ -85,6 +85,7 @@ class ExactWrite(Operation):
         "_ended",
         "_floor_us",
         "_floors",
+        "_full_nodes",
         "_given",
         "_group",
         "_is_sent",
@@ -138,6 +139,7 @@ class ExactWrite(Operation):
         #: An answer is the code of its node: `OK`, a refusal, or `_REJECTED`.
         self._tally = self._new_tally()
         self._floors: dict[int, int] = {}
+        self._full_nodes: set[int] = set()  # The nodes that had no room for a commit.
         self._given: dict[int, int] = {}  # node -> how often it was given `_before`
         self._pauses = 0
         self._attempts = 2 if item.may_be_locked else 1 if item.proposal is not None else 0
@@ -176,7 +178,9 @@ class ExactWrite(Operation):
         context = self._context
         context.schedule(EntryRead(context, self._group, self._slot, self.end_us, now_us, self._settled))
 
-    def _settled(self, entry: Entry | None, floor_us: int, failed: Failed | None, now_us: int) -> None:
+    def _settled(
+        self, entry: Entry | None, floor_us: int, is_certain: bool, failed: Failed | None, now_us: int
+    ) -> None:
         if self.finished:
             return
         if now_us >= self.end_us or failed is not None:
@@ -184,10 +188,14 @@ class ExactWrite(Operation):
             return
         self._context.note_round(now_us - self.began_us)
         self._floor_us = max(self._floor_us, floor_us)
-        if self._mine is None:
+        if self._mine is not None:
+            self._judge(entry, now_us)
+        elif is_certain or self._change(b"", b"", self._context.clock.time_us(now_us)) is not None:
             self._begin(entry, now_us)
         else:
-            self._judge(entry, now_us)
+            # Nodes refuse a proposal that follows from a wrong miss. But nobody would check "nothing to change".
+            self._reason, self._reads_first = "the nodes did not agree in time whether the key exists", True
+            self._pause(now_us)
         self._context.schedule(self)
 
     def _begin(self, entry: Entry | None, now_us: int) -> None:
@@ -495,6 +503,15 @@ class ExactWrite(Operation):
                 self._judge(self._commit, now_us)
         else:
             self._reason = commit_refusal_text(self._context.configuration.nodes[node].name, code)
+            if code == m.COMMIT_FULL:
+                self._full_nodes.add(node)
+                self._report_full(len(self._full_nodes))
+
+    def _report_full(self, node_count: int) -> bool:
+        """Tell the driver that so many nodes have no room. Return whether it makes room."""
+        on_full, proposal = self._context.on_full, self._proposal
+        assert proposal is not None
+        return on_full is not None and on_full(self._slot, len(proposal.salted), node_count)
 
     def _assess(self, now_us: int) -> None:
         """Take the next step if this round has q signatures, or can no longer get them."""
@@ -541,7 +558,9 @@ class ExactWrite(Operation):
         if self._answers_with(m.DENIED, _REJECTED) > len(self._group.members) - q:
             self._give_up(now_us, None)
             return
-        if self._phase == _VOTE_PHASE and self._answers_with(m.FULL) >= q:
+        full_count = self._answers_with(m.FULL)
+        is_room_coming = full_count > 0 and self._report_full(full_count)
+        if self._phase == _VOTE_PHASE and full_count >= q and not is_room_coming:
             # Nodes evict nothing from exact namespaces. Room only appears when entries expire, so waiting is useless.
             self._give_up(now_us, None)
             return

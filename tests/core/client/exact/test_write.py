@@ -388,3 +388,38 @@ def test_a_node_that_denies_and_rejects_has_one_vote() -> None:
     outcome = client.outcomes[token]
     assert isinstance(outcome, Failed)
     assert outcome.kind == "unknown"
+
+
+def test_a_doubtful_miss_does_not_end_a_deletion() -> None:
+    """One node never got the key, one has forgotten it, and one is slow."""
+    cluster = cluster_of()
+    client = cluster.client()
+    cluster.down = {0}
+    ask(client, put(b"v"))
+    cluster.advance(1_000_000)
+    cluster.start(3)
+    cluster.down = {1}
+    token = ask(client, delete())
+    cluster.advance(2_000_000)
+    assert token not in client.outcomes
+    cluster.down = set()
+    cluster.advance(2_900_000)
+    assert isinstance(client.outcomes[token], Decided)
+
+
+def test_a_write_to_full_nodes_waits_if_the_driver_makes_room() -> None:
+    cluster = cluster_of()
+    client = cluster.client()
+    for node in range(4):
+        cluster.lies[node] = lambda request, reply: (
+            refused(request, cluster.now_us, m.FULL) if isinstance(request, VOTES) else reply
+        )
+
+    def make_room(full: bytes, _size: int, node_count: int) -> bool:
+        cluster.lies.clear()
+        return (full, node_count) == (lock_slot(), 3)
+
+    client.core.on_full = make_room
+    token = ask(client, put(b"v"))
+    cluster.advance(1_000_000)
+    assert isinstance(client.outcomes[token], Decided)
