@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from quorumcache.core.config import Configuration
-from quorumcache.errors import Misuse
+from quorumcache.errors import Misuse, PermissionDenied
 from quorumcache.net.testimonies import fetch_testimonies
 from quorumcache.ops.audit import Auditor
 from quorumcache.ops.divergence import Divergence, diverging
@@ -52,12 +52,14 @@ async def examine(
 
     `key` gives the right to read closed namespaces. `deep` also compares and verifies the nodes' data. `convictions`
     come from evidence files, and count like the proofs that nodes hold. The word of one of `trusted_writers` is enough
-    to accuse a node. Raises Misuse if the cluster has no such writer.
+    to accuse a node. Raises Misuse if the cluster has no such writer, and PermissionDenied for an unknown `key`.
     """
     chain, reports = await survey_latest(trusted, timeout_s=timeout_s)
     configuration = chain[-1].configuration if chain else trusted
     for name in sorted(set(trusted_writers) - {x.name for x in configuration.writers}):
         raise Misuse(f"cannot trust {name!r}: cluster {configuration.cluster_id} has no writer of this name")
+    if key is not None and not configuration.is_client(key.public):
+        raise PermissionDenied(f"cluster {configuration.cluster_id} does not know the key {key.public.hex()}")
     answering = [report.node for report in reports if report.status is not None]
     testimonies = await fetch_testimonies(configuration, answering, timeout_s=timeout_s)
     offences = {x.key: x.offence for x in convictions}

@@ -167,7 +167,8 @@ def judge(
     for name, claims in late.items():
         found.append(Problem(name, "lagging", f"it does not confirm the writes that {len(claims)} nodes forward to it"))
     found += [Problem(case.node, "accused", case.summary) for case in cases if case.is_accused]
-    found += [*_wrong_clocks(configuration, reports), *_losses(configuration, reports), *known]
+    found += list(_wrong_clocks(configuration, reports)) or _hidden_clocks(configuration, reports)
+    found += [*_losses(configuration, reports), *known]
     notes = [Problem(name, "slow", f"it needs {1000 * min(x):.0f} ms to answer a read") for name, x in slow.items()]
     notes += [Problem(case.node, "reported", case.summary) for case in cases if not case.is_accused]
     first: dict[tuple[str, Kind], Problem] = {}
@@ -241,6 +242,13 @@ def _wrong_clocks(configuration: Configuration, reports: Sequence[NodeReport]) -
             )
 
 
+def _hidden_clocks(configuration: Configuration, reports: Sequence[NodeReport]) -> list[Problem]:
+    """Return the nodes that tell their peers a wrong time, although the clocks in all statuses agree."""
+    # A peer's measurement may be wrong by half of `max_skew`.
+    off = _by_peers(configuration, reports, "peers", "clock_offset_s", 2 * configuration.max_skew_us / 1e6)
+    return [Problem(name, "clock", f"the clock in its replies is off by {min(x):.1f} s") for name, x in off.items()]
+
+
 def _losses(configuration: Configuration, reports: Sequence[NodeReport]) -> Iterator[Problem]:
     """Yield the nodes that cannot recover exact keys, if a group has more than f. Fewer could all be lying."""
     counts = {x.node.index: count for x in reports if (count := number_of(x.status or {}, "keys_blocked"))}
@@ -262,7 +270,7 @@ def _by_peers(
     for report in reports:
         peers = table_of(report.status or {}, table)
         for name in claims.keys() & peers.keys():
-            if (value := number_of(table_of(peers, name), figure)) >= least:
+            if (value := abs(number_of(table_of(peers, name), figure))) >= least:
                 claims[name][report.node.index] = value
     return {name: list(by.values()) for name, by in claims.items() if by and has_correct_node(configuration, by)}
 

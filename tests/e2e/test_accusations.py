@@ -3,12 +3,14 @@
 import asyncio
 import time
 from collections.abc import Callable
+from pathlib import Path
 
 import pytest
 
 from quorumcache.client import Client
 from quorumcache.client.runtime import engine, witness
 from quorumcache.core import testimony as t
+from quorumcache.core.config import NamespaceInfo, amend
 from quorumcache.dashboard.figures import client_figures
 from quorumcache.errors import Misuse
 from quorumcache.net.peers import open_http
@@ -16,6 +18,7 @@ from quorumcache.net.testimonies import TESTIMONIES_PATH, post_testimony
 from quorumcache.node import peer_watch
 from quorumcache.ops.examination import Examination, examine
 from quorumcache.testing import LocalCluster
+from tests.support.changing_cluster import Load, live
 
 
 @pytest.fixture(autouse=True)
@@ -87,9 +90,44 @@ async def test_a_closing_client_reports_its_last_lies(monkeypatch: pytest.Monkey
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("behaviour", "kind"),
-    [("stale", "accused"), ("silent", "mute"), ("garbage-frames", "mute"), ("refuses-everything", "mute")],
+    [
+        ("stale", "accused"),
+        ("lying-clock", "clock"),
+        ("silent", "mute"),
+        ("garbage-frames", "mute"),
+        ("refuses-everything", "mute"),
+    ],
 )
 async def test_a_node_whose_status_looks_well_counts_as_failed(behaviour: str, kind: str) -> None:
     async with LocalCluster(byzantine={2: behaviour}, tls=False) as cluster, await cluster.client() as client:
         found = await _until(cluster, client, lambda found: found.health.problems)
     assert [(x.node, x.kind) for x in found.health.problems] == [("n2", kind)]
+
+
+@pytest.mark.slow
+async def test_load_a_restart_and_an_epoch_make_no_node_look_bad(tmp_path: Path) -> None:
+    kinds = (("default", "register", "quorum"), ("exact", "exact", "quorum"), ("fast", "register", "primary"))
+    spaces = [NamespaceInfo(*kind, readers=("alice",)) for kind in (*kinds, ("maps", "map", "quorum"))]
+    async with (
+        live(tmp_path, namespaces=tuple(spaces), is_new=True) as cluster,
+        Client(cluster.signed, key=cluster.founded.writers["alice"]) as client,
+    ):
+        for name, _, _ in kinds:
+            await client.within(name).set_many({f"quiet {i}": b"v" for i in range(5)})
+        await client.map_("m").set("a", b"v")
+        async with Load(client, client):
+            await asyncio.sleep(3)
+            node = cluster.members()[0]
+            await node.stop()
+            await cluster.start(next(key for key in cluster.founded.nodes if key.public == node.info.key))
+            await cluster.refilled()
+            await cluster.change(amend.retire_writer(cluster.configuration, "bob"))
+            await asyncio.sleep(3)
+        async with asyncio.timeout(60):
+            while True:
+                found = await examine(cluster.configuration, timeout_s=10)
+                assert not found.health.cases
+                if not found.health.problems:
+                    break
+                await asyncio.sleep(0.5)
+        assert not client.counts["lies_rejected"]

@@ -89,6 +89,18 @@ def test_a_mute_node_counts_as_failed_and_a_slow_one_does_not(figure: str, left:
     assert health.failures_left == left
 
 
+def test_peers_reveal_a_wrong_clock_that_the_status_hides() -> None:
+    seen = _healthy(peers={"n3": {"clock_offset_s": -600}, "n2": {"clock_offset_s": 1.4}})
+    assert not judge(FOUR, seen[:1] + _healthy()[1:]).problems
+    assert [(x.node, x.kind) for x in judge(FOUR, seen).problems] == [("n3", "clock")]
+
+
+def test_more_than_f_nodes_have_to_report_lost_keys() -> None:
+    blocked = _healthy(keys_blocked=3)
+    assert not judge(FOUR, blocked[:1] + _healthy()[1:]).problems
+    assert [x.kind for x in judge(FOUR, blocked[:2] + _healthy()[2:]).problems] == ["loss", "loss"]
+
+
 def test_a_lying_node_can_neither_invent_nor_end_an_accusation() -> None:
     four = configuration_of()
     reports = _healthy(four, clock_us=START_US)
