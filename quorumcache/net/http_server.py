@@ -245,6 +245,11 @@ class Listener:
         if runner is not None:
             assert self._server is not None
             assert self._accepts is not None
+            if isinstance(loop := asyncio.get_running_loop(), asyncio.SelectorEventLoop):
+                # asyncio leaks a socket that it accepted just before the server closes. So stop accepting first.
+                for listening in self._server.sockets:
+                    loop.remove_reader(listening.fileno())
+                await asyncio.sleep(0)
             self._server.close()
             self._accepts.stop()
             await runner.cleanup()

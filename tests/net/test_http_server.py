@@ -2,8 +2,11 @@
 
 import asyncio
 import contextlib
+import gc
+import socket
 import ssl
 
+import pytest
 from aiohttp import web
 
 from quorumcache.net import tls
@@ -29,3 +32,16 @@ async def test_a_connection_whose_tls_handshake_ends_after_the_stop_gets_no_answ
     assert b"404" in await ask(*await asyncio.open_connection("127.0.0.1", listener.port))
     await listener.stop()
     assert await ask(*late) == b""
+
+
+async def test_a_connection_that_arrives_during_the_stop_leaks_no_socket(recwarn: pytest.WarningsRecorder) -> None:
+    for turns in range(5):
+        listener = Listener("127.0.0.1", 0)
+        await listener.start(web.Application())
+        with socket.create_connection(("127.0.0.1", listener.port)):
+            for _ in range(turns):
+                await asyncio.sleep(0)
+            await listener.stop()
+        await asyncio.sleep(0.01)
+    gc.collect()
+    assert not recwarn.list
