@@ -59,7 +59,7 @@ def test_help_explains_every_method_itself(kind: type, twin: type) -> None:
         assert len(text) > 10, f"{kind.__name__}.{name} is not explained"
         assert "await " not in text, name
         assert not text.startswith("See "), name
-        if other and name in vars(kind) and inspect.isroutine(getattr(twin, name)):
+        if other and name in vars(kind) and inspect.isroutine(getattr(twin, name, None)):
             assert text.split()[:3] == other.replace("await ", "").split()[:3], name
 
 
