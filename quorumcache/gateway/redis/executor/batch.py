@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Callable, Coroutine, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -44,7 +44,7 @@ from quorumcache.gateway.redis.records import ABSENT, Record
 KEYS_MAX: Final = 4096
 #: After a conflict, a batch pauses for a random time. Its upper limit doubles with each conflict.
 _PAUSE_S: Final = 0.004
-_PAUSE_S_MAX: Final = 0.128
+_PAUSE_S_MAX: Final = 0.016
 
 
 @dataclass(frozen=True, slots=True)
@@ -138,36 +138,22 @@ class Batch:
         """Do all that is left after the `outcomes` of `start`, if there are any."""
         try:
             try:
-                versions = await self._commit_with_room(outcomes)
-            except Fault as fault:
-                await self._recover(fault)
+                with closing(Loader(self._services.client, self._snapshot, self._services.new_limit())) as loader:
+                    versions = await self._commit(loader, outcomes)
+            except (Fault, QuorumCacheError) as error:
+                await self._recover(error if isinstance(error, Fault) else self._fault_of(error))
             else:
                 self._succeed(versions)
         except Exception as bug:  # noqa: BLE001 - a bug must not leave clients waiting; their connections report it
             self._answer_all(bug)
 
-    async def _commit_with_room(self, outcomes: Sequence[Outcome]) -> dict[bytes, bytes]:
-        """Do the same as `_commit`, but evict keys and try again if the nodes are full. Raises Fault."""
-        began_s = asyncio.get_running_loop().time()
-        while True:
-            limit = self._services.new_limit()
-            loader = Loader(self._services.client, self._snapshot, limit)
-            try:
-                return await self._commit(loader, outcomes)
-            except QuorumCacheError as error:
-                fault = fault_of(error)
-                if not str(fault).startswith("OOM") or self._attempt is None:
-                    raise fault from None
-                view = self._attempt.view
-                if not view.size_bytes and len(view.roots) > 1 and all(job.fallback for job in self._jobs):
-                    raise TooLarge("ERR full nodes delete only one key at a time") from None
-                has_room = await self._services.eviction.make_room(_database_of(view), view.size_bytes, began_s)
-                if not has_room or isinstance(error, OutcomeUnknown):
-                    raise fault from None
-            finally:
-                limit.end()
-            outcomes = ()
-            loader.forget_roots()
+    def _fault_of(self, error: QuorumCacheError) -> Fault:
+        fault = fault_of(error)
+        if str(fault).startswith("OOM") and isinstance(error, Unavailable) and self._attempt is not None:
+            only_deletes = all(root.data is None for root in self._attempt.view.roots.values())
+            if only_deletes and all(job.fallback for job in self._jobs):
+                return TooLarge("ERR full nodes delete only one key at a time")
+        return fault
 
     async def _commit(self, loader: Loader, outcomes: Sequence[Outcome]) -> dict[bytes, bytes]:
         """Run the jobs until one attempt is committed. Return the versions of the written keys."""

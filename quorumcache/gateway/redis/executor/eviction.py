@@ -7,26 +7,26 @@ by anybody, or its last read through this gateway.
 
 from __future__ import annotations
 
-import asyncio
 import logging
+import random
 import time
 from collections import OrderedDict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
-from quorumcache.client.pipeline import ChangeSlot, ReadSlot, run_pipeline
+from quorumcache.client.pipeline import ChangeSlot, ReadSlot, WriteSlot, run_pipeline
 from quorumcache.core.client.exact.draft import Change
 from quorumcache.core.client.outcome import Decided, Found
 from quorumcache.core.client.transaction.marks import version_of
-from quorumcache.core.model import DELETE, header_time
+from quorumcache.core.model import DELETE, PUT, header_time, slot_parts
 from quorumcache.errors import QuorumCacheError
 from quorumcache.gateway.redis.database import Database
 from quorumcache.gateway.redis.executor.store import record_of
 from quorumcache.gateway.redis.executor.sweeper import Sweeper
 from quorumcache.gateway.redis.keyspace.view import Event, Name, View
 from quorumcache.gateway.redis.listings import keys_of_shards
-from quorumcache.gateway.redis.records import id_in, size_of
+from quorumcache.gateway.redis.records import PROBE_KEY, id_in, size_of
 
 #: The gateway remembers the last use of this many keys.
 USED_MAX: Final = 200_000
@@ -35,9 +35,14 @@ SAMPLE: Final = 1024
 _VICTIMS_PART: Final = 8
 #: One round frees this much more than the refused write needs, so that the next writes find room too.
 _SPARE_BYTES: Final = 1 << 20
-_READS_MAX: Final = 64
-#: A write waits this long for room. Nodes keep the tombstone of a key for about 20 s.
-ROOM_S_MAX: Final = 30.0
+#: A round evicts nothing if it finds this many unused pages.
+_ENOUGH_PAGES: Final = 64
+_READS_MAX: Final = 32
+#: A round examines fewer keys if their values are larger than this together.
+_SAMPLE_BYTES_MAX: Final = 16 << 20
+_PROBE_BYTES: Final = 256 << 10
+#: After a round that freed nothing, writes fail at once for this time. There is one probe in this time.
+_REST_S: Final = 1.0
 #: A value of this size that expires within this time may be a lock, and is never evicted.
 LOCK_BYTES_MAX: Final = 64
 LOCK_US_MAX: Final = 3600_000_000
@@ -62,6 +67,7 @@ class Eviction:
         databases: Sequence[Database],
         sweeper: Sweeper,
         committed: Callable[[list[Event], dict[bytes, bytes]], None],
+        spawn: Callable[[Coroutine[Any, Any, None]], None],
     ) -> None:
         self.policy = policy
         self.evicted_count = 0
@@ -70,8 +76,9 @@ class Eviction:
         self._committed = committed
         #: The hash of a slot -> its last use on the monotonic clock, the oldest first.
         self._used: OrderedDict[int, float] = OrderedDict()
-        self._lock = asyncio.Lock()
-        self._rounds = 0
+        self._spawn = spawn
+        self._is_evicting = False
+        self._hopeless_until_s = self._next_probe_s = 0.0
         self._shard = 0
 
     def use(self, slot: bytes) -> None:
@@ -95,25 +102,33 @@ class Eviction:
         used_s = self._used.get(hash(slot))
         return None if used_s is None else time.monotonic() - used_s
 
-    async def make_room(self, database: Database, size_bytes: int, began_s: float) -> bool:
-        """Free memory for a write that began at `began_s` on the loop's clock. Return whether to try it again."""
-        rounds = self._rounds
-        async with self._lock:
-            if asyncio.get_running_loop().time() > began_s + ROOM_S_MAX:
-                return False
-            if rounds != self._rounds:
-                return True
-            try:
-                has_freed = await self._sweeper.free(at_once=True) > 0 or await self._evict(database, size_bytes)
-            except QuorumCacheError as error:
-                _LOG.warning("could not evict keys: %s", error)
-                return False
-            self._rounds += has_freed
-            return has_freed
+    def on_full(self, slot: bytes, size_bytes: int, nodes_count: int) -> bool:
+        """Begin to make room, because `nodes_count` nodes refused a write. Return whether the write should go on."""
+        namespace, key, _ = slot_parts(slot)
+        database = next((each for each in self._databases if each.strings.namespace_name.encode() == namespace), None)
+        now_s = time.monotonic()
+        if database is None or self.policy == "noeviction" or now_s < self._hopeless_until_s:
+            return False
+        if self._is_evicting:
+            return key != PROBE_KEY
+        if nodes_count > database.strings.configuration.f:
+            self._is_evicting = True
+            self._spawn(self._make_room(database, size_bytes))
+        elif now_s > self._next_probe_s and key != PROBE_KEY:
+            self._next_probe_s = now_s + _REST_S
+            self._spawn(_probe(database, size_bytes))
+        return key != PROBE_KEY
+
+    async def _make_room(self, database: Database, size_bytes: int) -> None:
+        try:
+            if await self._sweeper.free(at_once=True) < _ENOUGH_PAGES and not await self._evict(database, size_bytes):
+                self._hopeless_until_s = time.monotonic() + _REST_S
+        except QuorumCacheError as error:
+            _LOG.warning("could not evict keys: %s", error)
+        finally:
+            self._is_evicting = False
 
     async def _evict(self, database: Database, size_bytes: int) -> bool:
-        if self.policy == "noeviction":
-            return False
         sample = sorted(await self._sample(database))
         victims, wanted_bytes = [], size_bytes + _SPARE_BYTES
         for candidate in sample[: 1 + len(sample) // _VICTIMS_PART]:
@@ -135,14 +150,18 @@ class Eviction:
         """Return keys that the policy allows to evict. Each call goes on where the previous one stopped."""
         client, found, laps = database.strings, dict[bytes, _Candidate](), 0
         parts = [part for part in self._databases if part.strings.namespace_name == client.namespace_name]
-        laps_max = 2 if self._shard else 1
+        laps_max, read_bytes = 2 if self._shard else 1, 0
         while len(found) < SAMPLE and laps < laps_max:
             stored, following = await keys_of_shards(client, b"", self._shard, SAMPLE)
             self._shard, laps = following or 0, laps + (following is None)
             names = [Name(part, key) for part in parts for key in part.keys_among(stored)]
+            random.shuffle(names)
             for at in range(0, len(names), _READS_MAX):
+                if found and read_bytes > _SAMPLE_BYTES_MAX:
+                    return list(found.values())
                 some = {name.database.string_slot(name.key): name for name in names[at : at + _READS_MAX]}
                 outcomes = await run_pipeline(client, [ReadSlot(slot) for slot in some])
+                read_bytes += sum(len(outcome.salted) for outcome in outcomes if isinstance(outcome, Found))
                 for (slot, name), outcome in zip(some.items(), outcomes, strict=True):
                     if isinstance(outcome, Found) and (candidate := self._candidate(slot, name, outcome)):
                         found[slot] = candidate
@@ -157,6 +176,17 @@ class Eviction:
             return None
         used_us = max(header_time(found.header), 0 if idle_s is None else now_us - round(idle_s * 1e6))
         return _Candidate(used_us, slot, name, record.version, id_in(record), size_of(record))
+
+
+async def _probe(database: Database, size_bytes: int) -> None:
+    """Write a larger value and delete it, because a lying node must not cause evictions by itself.
+
+    If a correct node is full, the others are nearly full. They refuse this value, and that calls `on_full` again.
+    """
+    client, slot = database.strings, database.hidden_slot(PROBE_KEY)
+    value = bytes(min(size_bytes + _PROBE_BYTES, client._operations.value_bytes_max))
+    await run_pipeline(client, [WriteSlot(client, slot, PUT, value, client.time_us + client.configuration.op_time_us)])
+    await run_pipeline(client, [WriteSlot(client, slot, DELETE)])
 
 
 def _delete_if(version: bytes, header: bytes, salted: bytes, cluster_us: int) -> Change | None:

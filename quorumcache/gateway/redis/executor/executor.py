@@ -66,7 +66,7 @@ class Executor:
         self.waiters = Waiters()
         self.turns = Turns()
         self.sweeper = Sweeper(exact, new_limit)
-        self.eviction = Eviction(settings.maxmemory_policy, exact, self.sweeper, committed)
+        self.eviction = Eviction(settings.maxmemory_policy, exact, self.sweeper, committed, self._spawn)
         self._services = Services(
             client,
             PageCache(),

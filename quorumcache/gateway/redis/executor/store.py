@@ -120,6 +120,10 @@ class Loader:
                 record = Record(None, header_expires_at(other.found.header), outside=other.kind)
         self._snapshot.roots[slot] = record
 
+    def close(self) -> None:
+        """Give the memory limit back."""
+        self._limit.end()
+
     def forget_roots(self) -> None:
         """Drop all that another client may have changed. Pages never change."""
         snapshot = self._snapshot

@@ -78,13 +78,6 @@ class View:
         is_missing = self.missing_pages or self.missing_items or self.missing_listings
         return not is_missing and self.names.keys() <= self.snapshot.roots.keys()
 
-    @property
-    def size_bytes(self) -> int:
-        """The size of all that a commit would write."""
-        return sum(len(root.data or b"") for root in self.roots.values()) + sum(
-            len(page) for _, page in self.new_pages()
-        )
-
     def root(self, slot: bytes) -> Record:
         """Return the record of a key. A key that is not loaded counts as absent, so one run finds many such keys."""
         if slot in self.roots:
