@@ -88,12 +88,14 @@ class Executor:
         """Start the work in the background."""
         self._spawn(self._poll())
         if self._client.writer is not None:
+            self._client._operations.engine.core.on_full = self.eviction.on_full
             self._spawn(self.sweeper.free_regularly())
             self._spawn(self.sweeper.sweep_regularly())
 
     async def stop(self) -> None:
         """Abandon all jobs. Commits that were sent may still take effect."""
         self._is_stopped = True
+        self.eviction.policy = "noeviction"  # The client may outlive the gateway.
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
