@@ -23,6 +23,7 @@ ROOT_MARK: Final = b"\xc1qr\x01"
 HIDDEN: Final = (b"\0\xfe", b"\0\xff")
 PAGE_PREFIX: Final = b"\0\xffp"
 TICKETS_PREFIX: Final = b"\0\xfft"
+PRIORITY_KEY: Final = b"\0\xff!"
 PROBE_KEY: Final = b"\0\xff?"
 #: The page with this number has the stored key of the root.
 OWNER: Final = 0

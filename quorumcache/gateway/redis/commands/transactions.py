@@ -17,7 +17,7 @@ from quorumcache.gateway.redis.execution.table import (
     command,
     find,
 )
-from quorumcache.gateway.redis.executor.batch import KEYS_MAX
+from quorumcache.gateway.redis.executor.batch import BULK_KEYS_MAX, KEYS_MAX
 from quorumcache.gateway.redis.executor.job import TooLarge
 from quorumcache.gateway.redis.keyspace.keys import Keys
 from quorumcache.gateway.redis.keyspace.view import NotLoaded, View
@@ -131,6 +131,8 @@ async def _commit(session: Session, calls: list[Call | Fault], watched: _Watched
             raise TooLarge(f"ERR {call.command.name.upper()} uses a key that is not in the exact namespace")
     for number, key in watched:
         names.update(names_of(databases[number], [key]))
+    if len(names) > BULK_KEYS_MAX and not watched:
+        raise TooLarge(f"ERR more than {BULK_KEYS_MAX} keys")
     seed = random.getrandbits(60)
 
     def run(view: View) -> list[Any] | None:

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from quorumcache.errors import QuorumCacheError
+from quorumcache.gateway.redis.execution.gets import RunningGets
 from quorumcache.gateway.redis.execution.jobs import RunningJobs, is_atomic, run_blocking, run_jobs
 from quorumcache.gateway.redis.execution.ordering import Numbered
 from quorumcache.gateway.redis.execution.routing import routed
@@ -67,6 +68,12 @@ def begin(session: Session, requests: list[list[bytes]], ended: Callable[[bytes 
 
     if way == "jobs":
         return RunningJobs(together, replies, finish)
+    if (
+        way == "gets"
+        and together[0][1].database.is_exact
+        and (gets := RunningGets(session, together, replies, finish)).start()
+    ):
+        return gets
     running = RunningSteps(gateway.client, gateway.deadlines, session.memory, together, replies, finish)
     running.start()
     return running
@@ -86,7 +93,7 @@ def _way_of_all(calls: list[Numbered]) -> str | None:
         if call.command.name != "get":
             ways = {_way_of(each) for _, each in calls}
             return ways.pop() if len(ways) == 1 else None
-    return "steps"  # One read is atomic by itself, and this way is faster.
+    return "gets"  # One read is atomic by itself, and this way is faster.
 
 
 async def run(session: Session, requests: list[list[bytes]], *, queues: bool) -> tuple[list[Any], list[bool]]:
@@ -141,7 +148,7 @@ async def run_alone(call: Call) -> Any:
 
 async def _run_together(session: Session, calls: list[Numbered], replies: list[Any]) -> None:
     gateway, before_bytes = session.gateway, session.replies_bytes
-    if _way_of_all(calls) == "steps":
+    if _way_of_all(calls) != "jobs":
         await run_calls(gateway.client, gateway.deadlines, session.memory, calls, replies)
         bound(session, replies, calls[0][0])
     else:

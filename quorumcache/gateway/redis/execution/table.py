@@ -7,6 +7,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Any, Final, NamedTuple
 
+from quorumcache.core.client.outcome import Outcome
 from quorumcache.gateway.redis.database import Database, needs_exact, needs_exact_fields
 from quorumcache.gateway.redis.keyspace.keys import Keys
 from quorumcache.gateway.redis.protocol.errors import Fault, wrong_arguments
@@ -23,6 +24,8 @@ class Call(NamedTuple):
     #: Key -> its expiry time in milliseconds since 1970, if an EXPIRE was merged into this write
     #: (set_then_expire.py).
     deadlines: dict[bytes, int] | None = None
+    #: The outcome of a GET's read, if gets.py has made that read already.
+    outcome: Outcome | None = None
 
 
 Atomic = Callable[[Call, Keys], Any]

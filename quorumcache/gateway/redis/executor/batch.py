@@ -7,23 +7,30 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Callable, Coroutine, Iterator, Sequence
-from contextlib import closing, contextmanager
+import time
+from collections.abc import Callable, Coroutine, Sequence
+from contextlib import closing
 from dataclasses import dataclass
 from typing import Any, Final
 
 from quorumcache.client import Client
-from quorumcache.client.exact.transaction import commit
-from quorumcache.client.pipeline import ChangeSlot, ReadSlot, WriteSlot, begin_pipeline, run_pipeline
+from quorumcache.client.pipeline import ChangeSlot, ReadSlot, begin_pipeline
+from quorumcache.client.runtime.outcomes import error_of
 from quorumcache.core.client.exact.draft import Change, Unconditional
-from quorumcache.core.client.outcome import Committed, Decided, Failed, Outcome
-from quorumcache.core.model import DELETE, PUT
-from quorumcache.errors import InvalidValue, OutcomeUnknown, QuorumCacheError, Unavailable
-from quorumcache.gateway.redis.database import Database
+from quorumcache.core.client.outcome import Decided, Failed, Outcome
+from quorumcache.errors import OutcomeUnknown, QuorumCacheError, Unavailable
 from quorumcache.gateway.redis.executor.attempt import Attempt
+from quorumcache.gateway.redis.executor.commits import (
+    changes_of,
+    commit_view,
+    database_of,
+    repeat_commit,
+    write_outside,
+)
 from quorumcache.gateway.redis.executor.eviction import Eviction
 from quorumcache.gateway.redis.executor.job import Job, TooLarge
 from quorumcache.gateway.redis.executor.page_cache import PageCache
+from quorumcache.gateway.redis.executor.priority import Priority
 from quorumcache.gateway.redis.executor.store import (
     Loader,
     ReadLimit,
@@ -31,9 +38,8 @@ from quorumcache.gateway.redis.executor.store import (
     record_in,
     record_of,
     version_after,
-    write_records,
 )
-from quorumcache.gateway.redis.executor.sweeper import STAGING_S_MAX, Sweeper
+from quorumcache.gateway.redis.executor.sweeper import Sweeper
 from quorumcache.gateway.redis.executor.turns import Turns
 from quorumcache.gateway.redis.executor.waiters import Waiter, Waiters
 from quorumcache.gateway.redis.keyspace.view import Event, Name, Snapshot, View
@@ -42,6 +48,12 @@ from quorumcache.gateway.redis.records import ABSENT, Record
 
 #: The limit of keys that one job may name.
 KEYS_MAX: Final = 4096
+#: Bulk work with more keys goes key by key, because such a commit could outlast its time on busy nodes.
+BULK_KEYS_MAX: Final = 1024
+#: A batch asks for priority after it has lost for this time.
+_LOSING_S: Final = 0.1
+#: A batch waits this long for room. An evicted key leaves a tombstone for about 20 s.
+_ROOM_S_MAX: Final = 30.0
 #: After a conflict, a batch pauses for a random time. Its upper limit doubles with each conflict.
 _PAUSE_S: Final = 0.004
 _PAUSE_S_MAX: Final = 0.016
@@ -55,6 +67,7 @@ class Services:
     pages: PageCache
     waiters: Waiters
     turns: Turns
+    priority: Priority
     sweeper: Sweeper
     eviction: Eviction
     new_limit: Callable[[], ReadLimit]
@@ -66,7 +79,17 @@ class Services:
 class Batch:
     """Gives each of `jobs` its reply, or makes it wait, and then calls `ended`. `names` has the keys of all jobs."""
 
-    __slots__ = ("_attempt", "_claimed", "_ended", "_jobs", "_names", "_services", "_snapshot")
+    __slots__ = (
+        "_attempt",
+        "_claimed",
+        "_ended",
+        "_has_proposed",
+        "_jobs",
+        "_names",
+        "_priority",
+        "_services",
+        "_snapshot",
+    )
 
     def __init__(
         self, services: Services, jobs: list[Job], names: dict[bytes, Name], ended: Callable[[], None]
@@ -78,6 +101,8 @@ class Batch:
         self._snapshot = Snapshot(services.pages.get)
         self._claimed: list[Waiter] = []
         self._attempt: Attempt | None = None
+        self._has_proposed = False
+        self._priority = b""
 
     def start(self) -> None:
         """Begin the work."""
@@ -96,7 +121,8 @@ class Batch:
 
     def _change(self, header: bytes, salted: bytes, now_us: int) -> Change | None:
         view = self._try_alone(record_of(header, salted), now_us)
-        return None if view is None else next(iter(_changes_of(view).values()), None)
+        self._has_proposed = view is not None
+        return None if view is None else next(iter(changes_of(view).values()), None)
 
     def _try_alone(self, record: Record, now_us: int) -> View | None:
         """Run the jobs on the record of the only key. Return their view, unless they need more than that record."""
@@ -128,7 +154,7 @@ class Batch:
                 is_inside = self._snapshot.roots[slot].data is not None and view.root(slot).data is not None
             if is_inside and type(first) is Decided:
                 return self._succeed({slot: version_after(first)})
-            if is_inside and view.is_complete and not _changes_of(view):
+            if is_inside and view.is_complete and not changes_of(view):
                 return self._succeed({})
         return self._services.spawn(self._run(outcomes))
 
@@ -139,13 +165,37 @@ class Batch:
         try:
             try:
                 with closing(Loader(self._services.client, self._snapshot, self._services.new_limit())) as loader:
-                    versions = await self._commit(loader, outcomes)
+                    versions = await self._commit_with_room(loader, outcomes)
             except (Fault, QuorumCacheError) as error:
                 await self._recover(error if isinstance(error, Fault) else self._fault_of(error))
             else:
                 self._succeed(versions)
         except Exception as bug:  # noqa: BLE001 - a bug must not leave clients waiting; their connections report it
             self._answer_all(bug)
+        if self._priority:
+            await self._services.priority.give_back(self._priority)
+
+    async def _commit_with_room(self, loader: Loader, outcomes: Sequence[Outcome]) -> dict[bytes, bytes]:
+        """Do the same as `_commit`, but try again while the nodes are full and eviction is making room."""
+        end_s, doubt = time.monotonic() + _ROOM_S_MAX, None
+        while True:
+            try:
+                versions = await (
+                    self._commit(loader, outcomes) if doubt is None else repeat_commit(self._view, loader)
+                )
+            except QuorumCacheError as error:
+                doubt = error if isinstance(error, OutcomeUnknown) else doubt
+                is_full = str(fault_of(error)).startswith("OOM")
+                if not is_full or not self._services.eviction.expects_room or time.monotonic() > end_s:
+                    raise doubt or error from None
+                outcomes = ()
+                if doubt is None:
+                    loader.forget_roots()
+                continue
+            if versions is None:
+                assert doubt is not None
+                raise doubt
+            return versions
 
     def _fault_of(self, error: QuorumCacheError) -> Fault:
         fault = fault_of(error)
@@ -157,11 +207,12 @@ class Batch:
 
     async def _commit(self, loader: Loader, outcomes: Sequence[Outcome]) -> dict[bytes, bytes]:
         """Run the jobs until one attempt is committed. Return the versions of the written keys."""
-        if len(self._names) > KEYS_MAX:
+        if len(self._names) > (BULK_KEYS_MAX if self._jobs[0].fallback and self._jobs[0].is_write else KEYS_MAX):
             raise TooLarge(f"ERR one atomic step may use {KEYS_MAX} keys, not {len(self._names)}: split it")
         if outcomes and (versions := await self._resume(loader, outcomes)):
             return versions
-        names, pause_s = self._names, _PAUSE_S
+        is_rename = len(self._jobs) == 1 and self._jobs[0].is_rename
+        names, pause_s, began_s = self._names, _PAUSE_S, time.monotonic()
         while True:
             await loader.load_roots(names)
             while not (view := self._run_jobs(self._services.client.time_us)).is_complete:
@@ -169,24 +220,32 @@ class Batch:
                 await loader.load_missing(view)
                 for slot in view.missing_pages:
                     self._services.pages.put(slot, self._snapshot.pages[slot])
-            if (versions := await self._write(view)) is not None:
-                await self._write_outside(view, loader)
+            if (versions := await commit_view(view, self._services.sweeper, is_rename=is_rename)) is not None:
+                await write_outside(view, loader)
                 return versions
             self._check_time("other clients changed its keys again and again")
-            await asyncio.sleep(random.uniform(0, pause_s))
+            await self._pause(view, pause_s, is_losing=time.monotonic() > began_s + _LOSING_S)
             names, pause_s = view.names, min(2 * pause_s, _PAUSE_S_MAX)
             loader.forget_roots()
+
+    async def _pause(self, view: View, pause_s: float, *, is_losing: bool) -> None:
+        priority = self._services.priority
+        await asyncio.sleep(random.uniform(0, pause_s))
+        while not priority.yielded.isdisjoint(view.names):
+            self._check_time("other gateways had priority for its keys")
+            await asyncio.sleep(pause_s)
+        if is_losing and self._services.client.writer is not None:
+            self._priority = await priority.take(database_of(view), view.names) or self._priority
 
     async def _resume(self, loader: Loader, outcomes: Sequence[Outcome]) -> dict[bytes, bytes] | None:
         """Take over from `start`. Return the key's version if its compare-and-set was the commit."""
         first, *probed = outcomes
         ((slot, name),) = self._names.items()
+        if type(first) is Failed and not self._has_proposed:
+            raise fault_of(error_of(first))  # The last view was never sent, so `repeat_commit` must not send it.
         raise_if_failed(first)
         if isinstance(first, Decided):
-            assert self._attempt is not None
-            with _after_commit():
-                await loader.add_root(slot, name, self._snapshot.roots[slot], probed)
-            await self._write_outside(self._attempt.view, loader)
+            await write_outside(self._view, loader)
             return {slot: version_after(first)}
         if slot in self._snapshot.roots:
             await loader.add_root(slot, name, self._snapshot.roots[slot], probed)
@@ -198,49 +257,14 @@ class Batch:
         self._attempt.run(self._jobs)
         return self._attempt.view
 
+    @property
+    def _view(self) -> View:
+        assert self._attempt is not None
+        return self._attempt.view
+
     def _check_time(self, reason: str) -> None:
         if asyncio.get_running_loop().time() > self._jobs[-1].deadline_s:
             raise Fault(f"UNAVAILABLE the command's time is over, because {reason}. Nothing was written: try again")
-
-    async def _write(self, view: View) -> dict[bytes, bytes] | None:
-        """Write the new pages, then commit the roots. Return their versions, or None after a conflict."""
-        snapshot, changes = self._snapshot, _changes_of(view)
-        # One root with its pages is consistent. A page that is gone probably means that the root has changed.
-        if not changes and len(view.read) <= 1 and not snapshot.items and None not in snapshot.pages.values():
-            return {}
-        database, pages = _database_of(view), view.new_pages()
-        unused = [slot for slot, _ in pages]
-        try:
-            await _stage(database, pages)
-            expected = {slot: snapshot.roots[slot].version for slot in view.read}
-            result = await commit(database.strings._operations, expected, changes)
-        except InvalidValue as error:
-            if len(self._jobs) == 1 and self._jobs[0].is_rename and not view.pages:
-                return await _rename_in_two_steps(database, snapshot, changes)
-            self._services.sweeper.discard(database, unused)
-            raise TooLarge(f"ERR too large for one atomic step: {error}") from None
-        except QuorumCacheError as error:
-            if not isinstance(error, OutcomeUnknown):
-                self._services.sweeper.discard(database, unused)
-            raise
-        if isinstance(result, Committed):
-            return result.versions
-        self._services.sweeper.discard(database, unused)
-        return None
-
-    async def _write_outside(self, view: View, loader: Loader) -> None:
-        """Delete what the written keys replace in namespaces of type map and set, or set its expiry time."""
-        writes = [
-            WriteSlot(client, base, PUT, b"", record.expires_at_us)
-            if record.outside
-            else WriteSlot(client, base, DELETE)
-            for slot, record in view.roots.items()
-            if slot in loader.outside
-            for client, base in loader.outside[slot].slots
-        ]
-        with _after_commit():
-            for outcome in await run_pipeline(self._services.client, writes):
-                raise_if_failed(outcome)
 
     # --- the end ---
 
@@ -298,60 +322,3 @@ class Batch:
             else:
                 self._services.waiters.release(waiter)
         self._claimed.clear()
-
-
-def _changes_of(view: View) -> dict[bytes, Change]:
-    loaded = view.snapshot.roots
-    return {
-        slot: Change(DELETE) if record.data is None else Change(PUT, record.data, record.expires_at_us)
-        for slot, record in view.roots.items()
-        if record.data is not None or loaded[slot].data is not None or slot not in view.read
-    }
-
-
-def _database_of(view: View) -> Database:
-    """Return a database with the namespace of all keys in `view`. Raises TooLarge if they are in several."""
-    databases = {name.database.strings.namespace_name: name.database for name in view.names.values()}
-    if len(databases) > 1:
-        raise TooLarge(f"ERR all keys of one atomic step have to be in one namespace, not in {' and '.join(databases)}")
-    return databases.popitem()[1]
-
-
-async def _rename_in_two_steps(
-    database: Database, snapshot: Snapshot, changes: dict[bytes, Change]
-) -> dict[bytes, bytes] | None:
-    """Write the new key, then delete the old one unless it was written meanwhile. Return None after a conflict."""
-    (new, put), (old, delete) = changes.items()
-    result = await commit(database.strings._operations, {new: snapshot.roots[new].version}, {new: put})
-    if not isinstance(result, Committed):
-        return None
-    with _after_commit():
-        if not isinstance(
-            await commit(database.strings._operations, {old: snapshot.roots[old].version}, {old: delete}), Committed
-        ):
-            raise Fault("another client has used the old key")
-    return result.versions | {old: b""}
-
-
-async def _stage(database: Database, pages: list[tuple[bytes, bytes]]) -> None:
-    """Write new pages. No root points to them yet, so after any error the commands have had no effect."""
-    if not pages:
-        return
-    try:
-        async with asyncio.timeout(STAGING_S_MAX):
-            await write_records(database, pages)
-    except TimeoutError:
-        raise Unavailable(
-            f"nothing was changed: {len(pages)} pages take too long to write. Split the command"
-        ) from None
-    except OutcomeUnknown as error:
-        raise Unavailable(f"nothing was changed, because a page was not confirmed ({error})") from None
-
-
-@contextmanager
-def _after_commit() -> Iterator[None]:
-    """Replace errors, because they would claim that nothing was written."""
-    try:
-        yield
-    except (Fault, QuorumCacheError) as error:
-        raise Fault(f"OUTCOMEUNKNOWN written, but an older value may still be there: {error}") from None

@@ -8,6 +8,7 @@ by anybody, or its last read through this gateway.
 from __future__ import annotations
 
 import logging
+import math
 import random
 import time
 from collections import OrderedDict
@@ -37,11 +38,14 @@ _VICTIMS_PART: Final = 8
 _SPARE_BYTES: Final = 1 << 20
 #: A round evicts nothing if it finds this many unused pages.
 _ENOUGH_PAGES: Final = 64
+#: Nodes keep a tombstone about this long. A value below `_SMALL_BYTES` frees little memory before that.
+_TOMBSTONE_S: Final = 25.0
+_SMALL_BYTES: Final = 512
 _READS_MAX: Final = 32
 #: A round examines fewer keys if their values are larger than this together.
 _SAMPLE_BYTES_MAX: Final = 16 << 20
 _PROBE_BYTES: Final = 256 << 10
-#: After a round that freed nothing, writes fail at once for this time. There is one probe in this time.
+#: The pause after a round that freed nothing, and after a probe.
 _REST_S: Final = 1.0
 #: A value of this size that expires within this time may be a lock, and is never evicted.
 LOCK_BYTES_MAX: Final = 64
@@ -79,6 +83,8 @@ class Eviction:
         self._spawn = spawn
         self._is_evicting = False
         self._hopeless_until_s = self._next_probe_s = 0.0
+        self._evicted_s = self._median_s = -math.inf
+        self._median_us = 0
         self._shard = 0
 
     def use(self, slot: bytes) -> None:
@@ -102,13 +108,20 @@ class Eviction:
         used_s = self._used.get(hash(slot))
         return None if used_s is None else time.monotonic() - used_s
 
+    @property
+    def expects_room(self) -> bool:
+        """Whether keys were evicted so recently that nodes still have their tombstones."""
+        return self.policy != "noeviction" and time.monotonic() < self._evicted_s + _TOMBSTONE_S
+
     def on_full(self, slot: bytes, size_bytes: int, nodes_count: int) -> bool:
         """Begin to make room, because `nodes_count` nodes refused a write. Return whether the write should go on."""
         namespace, key, _ = slot_parts(slot)
         database = next((each for each in self._databases if each.strings.namespace_name.encode() == namespace), None)
         now_s = time.monotonic()
-        if database is None or self.policy == "noeviction" or now_s < self._hopeless_until_s:
+        if database is None or self.policy == "noeviction":
             return False
+        if now_s < self._hopeless_until_s:
+            return self.expects_room
         if self._is_evicting:
             return key != PROBE_KEY
         if nodes_count > database.strings.configuration.f:
@@ -131,8 +144,11 @@ class Eviction:
     async def _evict(self, database: Database, size_bytes: int) -> bool:
         sample = sorted(await self._sample(database))
         victims, wanted_bytes = [], size_bytes + _SPARE_BYTES
+        if sample and time.monotonic() > self._median_s + _TOMBSTONE_S:
+            self._median_s, self._median_us = time.monotonic(), sample[len(sample) // 2].used_us
         for candidate in sample[: 1 + len(sample) // _VICTIMS_PART]:
-            if wanted_bytes > 0:
+            # The median keeps the rounds from evicting all small values while they wait for the first room.
+            if wanted_bytes > 0 and (candidate.size_bytes >= _SMALL_BYTES or candidate.used_us <= self._median_us):
                 victims.append(candidate)
                 wanted_bytes -= candidate.size_bytes
         deletes = [ChangeSlot(victim.slot, partial(_delete_if, victim.version)) for victim in victims]
@@ -140,6 +156,7 @@ class Eviction:
             if isinstance(outcome, Decided):
                 part, key = victim.name
                 self.evicted_count += 1
+                self._evicted_s = time.monotonic()
                 self._committed([(part.number, key, b"evicted", 0)], {victim.slot: b""})
                 if victim.value_id:
                     self._sweeper.expect_end(victim.value_id, 0, part, victim.slot)

@@ -21,6 +21,7 @@ from quorumcache.gateway.redis.executor.batch import Batch, Services
 from quorumcache.gateway.redis.executor.eviction import Eviction
 from quorumcache.gateway.redis.executor.job import Job
 from quorumcache.gateway.redis.executor.page_cache import PageCache
+from quorumcache.gateway.redis.executor.priority import Priority
 from quorumcache.gateway.redis.executor.store import ReadLimit, record_in
 from quorumcache.gateway.redis.executor.sweeper import Sweeper
 from quorumcache.gateway.redis.executor.turns import Turns, tickets_slot
@@ -65,6 +66,8 @@ class Executor:
         exact = [part for part in parts if part.is_exact]
         self.waiters = Waiters()
         self.turns = Turns()
+        self.priority = Priority(exact)
+        self._is_active = asyncio.Event()
         self.sweeper = Sweeper(exact, new_limit)
         self.eviction = Eviction(settings.maxmemory_policy, exact, self.sweeper, committed, self._spawn)
         self._services = Services(
@@ -72,6 +75,7 @@ class Executor:
             PageCache(),
             self.waiters,
             self.turns,
+            self.priority,
             self.sweeper,
             self.eviction,
             new_limit,
@@ -89,6 +93,7 @@ class Executor:
         self._spawn(self._poll())
         if self._client.writer is not None:
             self._client._operations.engine.core.on_full = self.eviction.on_full
+            self._spawn(self._follow_priority())
             self._spawn(self.sweeper.free_regularly())
             self._spawn(self.sweeper.sweep_regularly())
 
@@ -122,7 +127,8 @@ class Executor:
         self._is_scheduled = False
         queue, self._queue = self._queue, []
         groups: dict[Hashable, _Group] = {}
-        reserved: set[Hashable] = set()
+        reserved: set[Hashable] = set(self.priority.yielded)
+        self._is_active.set()
         now_s, late = self._loop.time(), []
         for job in queue:
             holds: list[Hashable] = [*job.names] or [job]
@@ -147,6 +153,16 @@ class Executor:
         self._busy -= group.holds
         if self._queue and not self._is_stopped:
             self._schedule()
+
+    async def _follow_priority(self) -> None:
+        while True:
+            if not self._busy and not self.priority.yielded:
+                self._is_active.clear()
+                await self._is_active.wait()
+            await asyncio.sleep(POLL_S / 5 if self.priority.yielded else POLL_S)
+            await self.priority.refresh()
+            if self._queue:
+                self._schedule()
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
         if self._is_stopped:

@@ -78,7 +78,7 @@ class Loader:
     """Fills one snapshot."""
 
     def __init__(self, client: Client, snapshot: Snapshot, limit: ReadLimit) -> None:
-        self._client = client
+        self.client = client
         self._snapshot = snapshot
         self._limit = limit
         self._loaded_bytes = 0
@@ -113,8 +113,8 @@ class Loader:
         """Add a key that was read. `probed` has the outcomes of its `Database.probes`, or nothing if none were sent."""
         database, key = name
         if database.collections:
-            probed = probed or await run_pipeline(self._client, database.probes(key))
-            (other,) = await run_steps(self._client, database.look_up_collections([key], probed))
+            probed = probed or await run_pipeline(self.client, database.probes(key))
+            (other,) = await run_steps(self.client, database.look_up_collections([key], probed))
             self.outside[slot] = other
             if record.data is None and other.found is not None:
                 record = Record(None, header_expires_at(other.found.header), outside=other.kind)
@@ -132,7 +132,7 @@ class Loader:
 
     async def _record(self, database: Database, slot: bytes, outcome: Outcome) -> Record:
         raise_if_failed(outcome)
-        return record_in(self._client, outcome) or await read_record(database, slot)
+        return record_in(self.client, outcome) or await read_record(database, slot)
 
     async def _read(self, rows: list[list[ReadSlot]]) -> list[list[Any]]:
         """Return the outcomes of rows of reads. Only the first read of a row may find a large value."""
@@ -143,7 +143,7 @@ class Loader:
             while not self._limit.may_read(len(some), turn.set):
                 await turn.wait()
                 turn.clear()
-            outcomes = await run_pipeline(self._client, [read for row in some for read in row])
+            outcomes = await run_pipeline(self.client, [read for row in some for read in row])
             self._limit.took(outcomes)
             self._loaded_bytes += sum(len(outcome.salted) for outcome in outcomes if type(outcome) is Found)
             if self._loaded_bytes > LOADED_BYTES_MAX:

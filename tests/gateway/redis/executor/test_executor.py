@@ -15,7 +15,7 @@ from redis.exceptions import WatchError
 from quorumcache.client import Client
 from quorumcache.core.model import PUT
 from quorumcache.gateway.redis import RedisGateway
-from quorumcache.gateway.redis.executor import batch, turns
+from quorumcache.gateway.redis.executor import batch, priority, turns
 from quorumcache.gateway.redis.records import PAGE_PREFIX, head_of, page_key
 from quorumcache.gateway.redis.settings import DatabaseNames
 from quorumcache.testing import LocalCluster
@@ -119,6 +119,21 @@ async def test_waiting_clients_of_two_gateways_get_items_in_order(two: Two, monk
     assert [item for _, item in await asyncio.gather(*pops)] == [b"1", b"2", b"3", b"4"]
 
 
+async def test_a_gateway_leaves_a_key_alone_while_another_has_priority(
+    two: Two, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ours, theirs = (each.executor.priority for each in two.gateways)
+    database = two.gateways[1].databases[0]
+    monkeypatch.setattr(priority, "HOLD_US", 60_000_000)
+    taken = await theirs.take(database, [database.string_slot(b"wanted")])
+    await two.a.incr("other")
+    await until(lambda: ours.yielded)
+    late = asyncio.create_task(two.a.incr("wanted"))
+    assert (await two.a.incr("other"), await two.b.incr("wanted")) == (2, 1)
+    await theirs.give_back(taken)
+    assert await late == 2
+
+
 async def test_a_client_that_left_or_gave_up_takes_no_item(two: Two) -> None:
     waiters, raw = two.gateways[0].executor.waiters, await Raw.open(two.gateways[0].port)
     await raw.ask(words(b"BLPOP", b"left", b"0.01"), b"*-1\r\n")
@@ -178,6 +193,7 @@ async def test_hashes_that_were_stored_whole_can_be_changed(two: Two, client: Cl
 
 async def test_bulk_work_beyond_one_commit_goes_key_by_key(two: Two, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(batch, "KEYS_MAX", 2)
+    monkeypatch.setattr(batch, "BULK_KEYS_MAX", 2)
     items = {"b1": 1, "b2": 2, "b3": 3}
     assert await two.a.pipeline().mset(items).mget(list(items)).delete(*items).execute() == [
         True,

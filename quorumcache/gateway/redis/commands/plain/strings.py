@@ -30,7 +30,7 @@ def get(call: Call) -> Steps:
     """Return the string under a key, or None if the key does not exist. Raises Fault WRONGTYPE."""
     database, key = call.database, call.arguments[1]
     slot = database.string_slot(key)
-    (outcome,) = yield [ReadSlot(slot)]
+    (outcome,) = (yield [ReadSlot(slot)]) if call.outcome is None else [call.outcome]
     value = database.string_in(slot, outcome)
     if value is not None and database.is_exact:
         call.session.gateway.executor.eviction.use(slot)

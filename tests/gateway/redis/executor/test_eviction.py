@@ -1,0 +1,43 @@
+"""A gateway makes room on full nodes as its policy says."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+from redis.asyncio import Redis
+from redis.exceptions import OutOfMemoryError
+
+from quorumcache.core.config import NamespaceInfo
+from quorumcache.testing import LocalCluster
+from tests.gateway.redis.conftest import serving
+
+VALUE = bytes(400_000)
+
+
+async def test_only_cold_keys_are_evicted_and_only_if_the_policy_allows_it() -> None:
+    async with (
+        LocalCluster(namespaces=[NamespaceInfo("exact", "exact")], bytes_max=4 << 20, tls=False) as cluster,
+        serving(await cluster.client()) as gateway,
+        Redis(port=gateway.port, socket_timeout=None) as r,
+    ):
+        eviction = gateway.executor.eviction
+        await r.set("lock", "holder", ex=600)
+        await r.set("hot", VALUE)
+        # One node that claims to be full may be lying.
+        before = asyncio.all_tasks()
+        eviction.on_full(gateway.databases[0].string_slot(b"hot"), 1, 1)
+        await asyncio.gather(*asyncio.all_tasks() - before)
+        assert eviction.evicted_count == 0
+
+        async def fill() -> None:
+            for number in range(14):
+                await r.set(f"cold {number}", VALUE)
+                assert await r.get("hot") == VALUE
+
+        for eviction.policy in ("noeviction", "volatile-lru"):
+            with pytest.raises(OutOfMemoryError, match=r"used memory > 'maxmemory'\. Delete keys, .*--memory-mib"):
+                await fill()
+        eviction.policy, eviction._hopeless_until_s = "allkeys-lru", 0.0
+        await fill()
+        assert await r.mget("lock", "cold 0", "cold 13") == [b"holder", None, VALUE]
