@@ -172,6 +172,7 @@ class Batch:
                 self._succeed(versions)
         except Exception as bug:  # noqa: BLE001 - a bug must not leave clients waiting; their connections report it
             self._answer_all(bug)
+        self._services.priority.wanted.pop(self, None)
         if self._priority:
             await self._services.priority.give_back(self._priority)
 
@@ -220,7 +221,11 @@ class Batch:
                 await loader.load_missing(view)
                 for slot in view.missing_pages:
                     self._services.pages.put(slot, self._snapshot.pages[slot])
-            if (versions := await commit_view(view, self._services.sweeper, is_rename=is_rename)) is not None:
+            has_turn = self._services.priority.yielded.isdisjoint(view.roots)
+            if (
+                has_turn
+                and (versions := await commit_view(view, self._services.sweeper, is_rename=is_rename)) is not None
+            ):
                 await write_outside(view, loader)
                 return versions
             self._check_time("other clients changed its keys again and again")
@@ -230,6 +235,7 @@ class Batch:
 
     async def _pause(self, view: View, pause_s: float, *, is_losing: bool) -> None:
         priority = self._services.priority
+        priority.wanted[self] = view.names
         await asyncio.sleep(random.uniform(0, pause_s))
         while not priority.yielded.isdisjoint(view.names):
             self._check_time("other gateways had priority for its keys")

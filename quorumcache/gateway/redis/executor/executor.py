@@ -127,11 +127,16 @@ class Executor:
         self._is_scheduled = False
         queue, self._queue = self._queue, []
         groups: dict[Hashable, _Group] = {}
-        reserved: set[Hashable] = set(self.priority.yielded)
+        reserved: set[Hashable] = set[Hashable]().union(self.priority.yielded, *self.priority.wanted.values())
         self._is_active.set()
         now_s, late = self._loop.time(), []
         for job in queue:
             holds: list[Hashable] = [*job.names] or [job]
+            if awaited := self.waiters.by_slot:
+                # The job may wake a client that uses more keys, such as the destination of BLMOVE.
+                holds += [
+                    other for slot in job.names if slot in awaited for other in next(iter(awaited[slot])).job.names
+                ]
             if job.chain is not None:
                 holds.append(job.chain)
             if self._busy.isdisjoint(holds) and reserved.isdisjoint(holds) and _join(groups, job, holds):

@@ -22,7 +22,7 @@ from quorumcache.errors import QuorumCacheError
 from quorumcache.gateway.redis.database import Database
 from quorumcache.gateway.redis.records import PRIORITY_KEY
 
-HOLD_US = 2_000_000
+HOLD_US = 5_000_000
 _SLOTS_MAX: Final = 256
 #: The gateway that has priority, and the slots.
 _DECODER: Final = msgspec.msgpack.Decoder(tuple[bytes, list[bytes]])
@@ -36,6 +36,8 @@ class Priority:
         self._clients = {each.hidden_slot(PRIORITY_KEY): each.strings for each in databases}
         #: The slots for which another gateway has priority.
         self.yielded: set[bytes] = set()
+        #: A batch of this gateway that has lost a race -> its slots, also those that its jobs do not name.
+        self.wanted: dict[object, Iterable[bytes]] = {}
 
     async def take(self, database: Database, slots: Iterable[bytes]) -> bytes:
         """Ask for priority. Return the header to pass to `give_back`, or no bytes if a batch has priority already."""
