@@ -140,6 +140,7 @@ class Executor:
             if job.chain is not None:
                 holds.append(job.chain)
             if self._busy.isdisjoint(holds) and reserved.isdisjoint(holds) and _join(groups, job, holds):
+                job.deadline_s = now_s + self._timeout_s
                 continue
             if now_s > job.deadline_s:
                 late.append(job)
