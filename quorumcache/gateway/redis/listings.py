@@ -17,8 +17,8 @@ from quorumcache.gateway.redis.protocol.errors import Fault
 from quorumcache.gateway.redis.protocol.globs import Glob
 
 #: The limit of keys in one reply to KEYS.
-KEYS_MAX: Final = 1_000_000
-_PAGE: Final = 1000
+LISTED_KEYS_MAX: Final = 1_000_000
+_PAGE_KEYS: Final = 1000
 _COUNTS_MAX: Final = 256
 
 
@@ -61,7 +61,7 @@ async def stored_keys(client: Client, prefix: bytes) -> AsyncIterator[list[bytes
     """Yield all keys of a namespace that begin with `prefix`, page by page."""
     cursor = None
     while True:
-        page = await client.scan(prefix, _PAGE, cursor)
+        page = await client.scan(prefix, _PAGE_KEYS, cursor)
         yield cast("list[bytes]", page.keys)
         if (cursor := page.cursor) is None:
             return
@@ -79,8 +79,8 @@ async def all_keys(database: Database, pattern: bytes) -> list[bytes]:
     glob, found = Glob(pattern), list[bytes]()
     async for page in pages_of_keys(database, glob.prefix):
         found += filter(glob.fits, page)
-        if len(found) > KEYS_MAX:
-            raise Fault(f"ERR more than {KEYS_MAX} keys: use SCAN")
+        if len(found) > LISTED_KEYS_MAX:
+            raise Fault(f"ERR more than {LISTED_KEYS_MAX} keys: use SCAN")
     return found
 
 
@@ -93,7 +93,7 @@ async def keys_of_shards(client: Client, prefix: bytes, shard: int, count: int) 
     cursor = make_cursor(configuration, namespace, prefix, Position(shard))
     keys: list[bytes] = []
     while True:
-        page = await client.scan(prefix, max(count + 1, min(len(keys), _PAGE)), cursor)
+        page = await client.scan(prefix, max(count + 1, min(len(keys), _PAGE_KEYS)), cursor)
         keys += cast("list[bytes]", page.keys)
         if page.cursor is None:
             return keys, None

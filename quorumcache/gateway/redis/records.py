@@ -16,7 +16,7 @@ from quorumcache.gateway.redis import whole_values
 from quorumcache.gateway.redis.protocol.errors import DAMAGED, Fault
 
 #: The index of a type is its code in a root.
-KINDS: Final = ("hash", "set", "list", "zset", "stream")
+ROOT_KINDS: Final = ("hash", "set", "list", "zset", "stream")
 #: Strings that begin like this are escaped (client/values/envelope.py).
 ROOT_MARK: Final = b"\xc1qr\x01"
 #: Clients see no stored key with one of these beginnings. The first is for messages between gateways.
@@ -27,10 +27,10 @@ PRIORITY_KEY: Final = b"\0\xff!"
 PROBE_KEY: Final = b"\0\xff?"
 #: The page with this number has the stored key of the root.
 OWNER: Final = 0
-ID_BYTES: Final = 12
+VALUE_ID_BYTES: Final = 12
 NUMBER_BYTES: Final = 6
-_HEAD: Final = struct.Struct(f">4sB{ID_BYTES}sIIQQQ")
-HEAD_BYTES: Final = _HEAD.size
+_ROOT_HEAD: Final = struct.Struct(f">4sB{VALUE_ID_BYTES}sIIQQQ")
+BODY_AT: Final = _ROOT_HEAD.size
 
 
 class Record(NamedTuple):
@@ -46,7 +46,7 @@ class Record(NamedTuple):
     outside: str = ""
 
 
-ABSENT: Final = Record(None)
+NO_RECORD: Final = Record(None)
 
 
 class Head(NamedTuple):
@@ -65,15 +65,15 @@ class Head(NamedTuple):
 
 def pack_root(head: Head, body: bytes) -> bytes:
     """Return the stored form of a root."""
-    return _HEAD.pack(ROOT_MARK, KINDS.index(head.kind), *head[1:]) + body
+    return _ROOT_HEAD.pack(ROOT_MARK, ROOT_KINDS.index(head.kind), *head[1:]) + body
 
 
 def head_of(data: bytes | None) -> Head | None:
     """Return the head of a root, or None if `data` is no root."""
-    if data is None or data[:4] != ROOT_MARK or len(data) < HEAD_BYTES or data[4] >= len(KINDS):
+    if data is None or data[:4] != ROOT_MARK or len(data) < BODY_AT or data[4] >= len(ROOT_KINDS):
         return None
-    _, code, value_id, *counts = _HEAD.unpack_from(data)
-    return Head(KINDS[code], value_id if any(value_id) else b"", *counts)
+    _, code, value_id, *counts = _ROOT_HEAD.unpack_from(data)
+    return Head(ROOT_KINDS[code], value_id if any(value_id) else b"", *counts)
 
 
 def page_key(value_id: bytes, number: int) -> bytes:

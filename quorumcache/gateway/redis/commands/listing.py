@@ -32,7 +32,7 @@ from quorumcache.gateway.redis.protocol.errors import (
 )
 from quorumcache.gateway.redis.protocol.globs import Glob
 
-_READS_MAX: Final = 16
+_TYPE_READS_MAX: Final = 16
 #: A cursor has these many bits for the shard, and for the number of the listing.
 _CURSOR_BITS: Final = 17
 
@@ -113,8 +113,8 @@ async def _of_kind(listing: Listing, keys: list[bytes], kind: str | None) -> lis
     part, found = listing.part, []
     if kind is None or listing.kind != STRING or not part.is_exact:
         return keys if kind in (None, listing.kind) else []
-    for at in range(0, len(keys), _READS_MAX):
-        some = keys[at : at + _READS_MAX]
+    for at in range(0, len(keys), _TYPE_READS_MAX):
+        some = keys[at : at + _TYPE_READS_MAX]
         outcomes = await run_pipeline(part.strings, [ReadSlot(part.string_slot(key)) for key in some])
         for key, outcome in zip(some, outcomes, strict=True):
             if part.is_there(outcome) and (part.other_kind_in(outcome) or STRING) == kind:

@@ -44,7 +44,7 @@ from quorumcache.gateway.redis.executor.turns import Turns
 from quorumcache.gateway.redis.executor.waiters import Waiter, Waiters
 from quorumcache.gateway.redis.keyspace.view import Event, Name, Snapshot, View
 from quorumcache.gateway.redis.protocol.errors import Fault, fault_of
-from quorumcache.gateway.redis.records import ABSENT, Record
+from quorumcache.gateway.redis.records import NO_RECORD, Record
 
 #: The limit of keys that one job may name.
 KEYS_MAX: Final = 4096
@@ -55,8 +55,8 @@ _LOSING_S: Final = 0.1
 #: A batch waits this long for room. An evicted key leaves a tombstone for about 20 s.
 _ROOM_S_MAX: Final = 30.0
 #: After a conflict, a batch pauses for a random time. Its upper limit doubles with each conflict.
-_PAUSE_S: Final = 0.004
-_PAUSE_S_MAX: Final = 0.016
+_CONFLICT_PAUSE_S: Final = 0.004
+_CONFLICT_PAUSE_S_MAX: Final = 0.016
 
 
 @dataclass(frozen=True, slots=True)
@@ -149,7 +149,7 @@ class Batch:
         if self._attempt is not None and type(first) is not Failed:
             view = self._attempt.view
             if probed or not name.database.collections:
-                is_inside = all(record_in(client, probe) is ABSENT for probe in probed)
+                is_inside = all(record_in(client, probe) is NO_RECORD for probe in probed)
             else:
                 is_inside = self._snapshot.roots[slot].data is not None and view.root(slot).data is not None
             if is_inside and type(first) is Decided:
@@ -213,7 +213,7 @@ class Batch:
         if outcomes and (versions := await self._resume(loader, outcomes)):
             return versions
         is_rename = len(self._jobs) == 1 and self._jobs[0].is_rename
-        names, pause_s, began_s = self._names, _PAUSE_S, time.monotonic()
+        names, pause_s, began_s = self._names, _CONFLICT_PAUSE_S, time.monotonic()
         while True:
             await loader.load_roots(names)
             while not (view := self._run_jobs(self._services.client.time_us)).is_complete:
@@ -230,7 +230,7 @@ class Batch:
                 return versions
             self._check_time("other clients changed its keys again and again")
             await self._pause(view, pause_s, is_losing=time.monotonic() > began_s + _LOSING_S)
-            names, pause_s = view.names, min(2 * pause_s, _PAUSE_S_MAX)
+            names, pause_s = view.names, min(2 * pause_s, _CONFLICT_PAUSE_S_MAX)
             loader.forget_roots()
 
     async def _pause(self, view: View, pause_s: float, *, is_losing: bool) -> None:

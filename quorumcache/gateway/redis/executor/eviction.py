@@ -41,7 +41,7 @@ _ENOUGH_PAGES: Final = 64
 #: Nodes keep a tombstone about this long. A value below `_SMALL_BYTES` frees little memory before that.
 _TOMBSTONE_S: Final = 25.0
 _SMALL_BYTES: Final = 512
-_READS_MAX: Final = 32
+_SAMPLE_READS_MAX: Final = 32
 #: A round examines fewer keys if their values are larger than this together.
 _SAMPLE_BYTES_MAX: Final = 16 << 20
 _PROBE_BYTES: Final = 256 << 10
@@ -173,10 +173,10 @@ class Eviction:
             self._shard, laps = following or 0, laps + (following is None)
             names = [Name(part, key) for part in parts for key in part.keys_among(stored)]
             random.shuffle(names)
-            for at in range(0, len(names), _READS_MAX):
+            for at in range(0, len(names), _SAMPLE_READS_MAX):
                 if found and read_bytes > _SAMPLE_BYTES_MAX:
                     return list(found.values())
-                some = {name.database.string_slot(name.key): name for name in names[at : at + _READS_MAX]}
+                some = {name.database.string_slot(name.key): name for name in names[at : at + _SAMPLE_READS_MAX]}
                 outcomes = await run_pipeline(client, [ReadSlot(slot) for slot in some])
                 read_bytes += sum(len(outcome.salted) for outcome in outcomes if isinstance(outcome, Found))
                 for (slot, name), outcome in zip(some.items(), outcomes, strict=True):

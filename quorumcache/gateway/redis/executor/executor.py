@@ -33,7 +33,7 @@ from quorumcache.gateway.redis.settings import Settings
 #: A batch takes no further job if it has this many jobs or keys.
 BATCH_MAX: Final = 256
 #: The pause between two reads of the keys that clients wait for. It grows by `_POLL_KEY_S` with each key.
-POLL_S: Final = 0.05
+OTHER_GATEWAYS_S: Final = 0.05
 _POLL_KEY_S: Final = 0.0005
 _LOG: Final = logging.getLogger(__name__)
 
@@ -165,7 +165,7 @@ class Executor:
             if not self._busy and not self.priority.yielded:
                 self._is_active.clear()
                 await self._is_active.wait()
-            await asyncio.sleep(POLL_S / 5 if self.priority.yielded else POLL_S)
+            await asyncio.sleep(OTHER_GATEWAYS_S / 5 if self.priority.yielded else OTHER_GATEWAYS_S)
             await self.priority.refresh()
             if self._queue:
                 self._schedule()
@@ -185,7 +185,7 @@ class Executor:
             if not self.waiters and not self.turns.lines:
                 self.waiters.arrived.clear()
                 await self.waiters.arrived.wait()
-            await asyncio.sleep(POLL_S + _POLL_KEY_S * len(self.waiters.by_slot))
+            await asyncio.sleep(OTHER_GATEWAYS_S + _POLL_KEY_S * len(self.waiters.by_slot))
             try:
                 await self._look_for_items()
             except QuorumCacheError as error:

@@ -25,7 +25,7 @@ from quorumcache.gateway.redis.records import PRIORITY_KEY
 HOLD_US = 5_000_000
 _SLOTS_MAX: Final = 256
 #: The gateway that has priority, and the slots.
-_DECODER: Final = msgspec.msgpack.Decoder(tuple[bytes, list[bytes]])
+_PRIORITY: Final = msgspec.msgpack.Decoder(tuple[bytes, list[bytes]])
 
 
 class Priority:
@@ -62,7 +62,7 @@ class Priority:
             for slot, client in self._clients.items():
                 (found,) = await run_pipeline(client, [ReadSlot(slot)])
                 if isinstance(found, Found) and client.time_us < header_time(found.header) + HOLD_US:
-                    gateway, slots = _DECODER.decode(found.salted[SALT_BYTES:])
+                    gateway, slots = _PRIORITY.decode(found.salted[SALT_BYTES:])
                     yielded.update(slots if gateway != self._id else ())
         except (msgspec.DecodeError, QuorumCacheError):
             yielded.clear()

@@ -17,7 +17,7 @@ from quorumcache.gateway.redis.database import Database, Lookup, run_steps
 from quorumcache.gateway.redis.keyspace.view import Name, Snapshot, View
 from quorumcache.gateway.redis.listings import all_keys
 from quorumcache.gateway.redis.protocol.errors import Fault
-from quorumcache.gateway.redis.records import ABSENT, Record
+from quorumcache.gateway.redis.records import NO_RECORD, Record
 
 #: The limit for all records that one batch loads.
 LOADED_BYTES_MAX: Final = 256 << 20
@@ -48,14 +48,14 @@ def version_after(decided: Decided) -> bytes:
 
 def record_of(header: bytes, salted: bytes) -> Record:
     """Return the record of an entry. `header` is empty if there is no entry."""
-    return Record(salted[SALT_BYTES:], header_expires_at(header), version_of(header)) if header else ABSENT
+    return Record(salted[SALT_BYTES:], header_expires_at(header), version_of(header)) if header else NO_RECORD
 
 
 def record_in(client: Client, outcome: Outcome) -> Record | None:
     """Return the record that a read found, or None if the read failed or too few nodes vouch for its miss."""
     if type(outcome) is Found:
         return record_of(outcome.header, outcome.salted)
-    return ABSENT if type(outcome) is Missed and outcome.vouchers >= client.configuration.q else None
+    return NO_RECORD if type(outcome) is Missed and outcome.vouchers >= client.configuration.q else None
 
 
 async def read_record(database: Database, slot: bytes) -> Record:

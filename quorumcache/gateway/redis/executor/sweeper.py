@@ -25,10 +25,10 @@ from quorumcache.gateway.redis.keyspace.view import NotLoaded, Snapshot, View
 from quorumcache.gateway.redis.listings import stored_keys
 from quorumcache.gateway.redis.protocol.errors import Fault
 from quorumcache.gateway.redis.records import (
-    HEAD_BYTES,
-    ID_BYTES,
+    BODY_AT,
     OWNER,
     PAGE_PREFIX,
+    VALUE_ID_BYTES,
     Record,
     head_of,
     id_in,
@@ -40,7 +40,7 @@ KEPT_S: Final = 1.0
 #: A command gives up if it needs longer to write its pages.
 STAGING_S_MAX: Final = 120.0
 #: The time between two sweeps. A page that both have listed is too old to be waiting for its commit.
-SWEEP_S: Final = 300.0
+PAGE_SWEEP_S: Final = 300.0
 #: The limit of pages, and of values, that a gateway remembers. The sweep finds the others.
 _REMEMBERED_MAX: Final = 100_000
 #: A listing examines all keys of the nodes. The pause after it is this many times as long as the listing.
@@ -90,7 +90,7 @@ class Sweeper:
     async def sweep_regularly(self) -> None:
         """Call `sweep` until the task is cancelled."""
         longest_s = max((each.strings.configuration.op_time_us / 1e6 for each in self._databases.values()), default=0)
-        await _repeat(max(SWEEP_S, STAGING_S_MAX + 30 * longest_s), self.sweep)
+        await _repeat(max(PAGE_SWEEP_S, STAGING_S_MAX + 30 * longest_s), self.sweep)
 
     async def free(self, *, at_once: bool = False) -> int:
         """Delete the remembered pages whose time has come, and return their number."""
@@ -103,7 +103,7 @@ class Sweeper:
             for database, value_ids in (await self._ended()).items():
                 listed = await _pages_by_value(database)
                 unused.setdefault(database, []).extend(slot for each in value_ids for slot in listed.get(each, ()))
-            self._next_listing_s = began_s + min(SWEEP_S, _LISTING_PAUSE * (time.monotonic() - began_s))
+            self._next_listing_s = began_s + min(PAGE_SWEEP_S, _LISTING_PAUSE * (time.monotonic() - began_s))
         for database, slots in unused.items():
             await write_records(database, [(slot, None) for slot in slots])
         return sum(map(len, unused.values()))
@@ -159,7 +159,7 @@ class Sweeper:
             while True:
                 view = View(snapshot, 0)
                 try:
-                    numbers = Pages(view, database, head).numbers(root.data[HEAD_BYTES:])
+                    numbers = Pages(view, database, head).numbers(root.data[BODY_AT:])
                 except NotLoaded:
                     await Loader(database.strings, snapshot, limit).load_missing(view)
                 else:
@@ -173,8 +173,8 @@ async def _pages_by_value(database: Database) -> dict[bytes, set[bytes]]:
     found: dict[bytes, set[bytes]] = {}
     async for keys in stored_keys(database.strings, PAGE_PREFIX):
         for key in keys:
-            if len(key) == len(page_key(bytes(ID_BYTES), OWNER)):
-                found.setdefault(key[len(PAGE_PREFIX) :][:ID_BYTES], set()).add(database.hidden_slot(key))
+            if len(key) == len(page_key(bytes(VALUE_ID_BYTES), OWNER)):
+                found.setdefault(key[len(PAGE_PREFIX) :][:VALUE_ID_BYTES], set()).add(database.hidden_slot(key))
     return found
 
 

@@ -1,7 +1,7 @@
 """Lets clients that wait for one key at different gateways take turns.
 
 Each gateway writes a *ticket* to a hidden record of the key: since when its oldest client waits. It leaves items to a
-gateway with an older ticket, but only for `PATIENCE_US`, because that gateway may have crashed. Tickets are advice:
+gateway with an older ticket, but only for `TURN_US_MAX`, because that gateway may have crashed. Tickets are advice:
 the commit alone decides who gets an item.
 """
 
@@ -20,12 +20,12 @@ from quorumcache.core.model import PUT, SALT_BYTES
 from quorumcache.gateway.redis.database import Database
 from quorumcache.gateway.redis.records import TICKETS_PREFIX
 
-PATIENCE_US = 500_000
+TURN_US_MAX = 500_000
 #: A ticket ends after this time. Its gateway renews it after half of that.
 LEASE_US: Final = 30_000_000
 #: Gateway -> since when its client waits, and when the ticket ends.
 _Tickets = dict[bytes, tuple[int, int]]
-_DECODER: Final = msgspec.msgpack.Decoder(_Tickets)
+_TICKETS: Final = msgspec.msgpack.Decoder(_Tickets)
 
 
 def tickets_slot(database: Database, slot: bytes) -> bytes:
@@ -54,7 +54,7 @@ class Turns:
         older = [rival_us for rival_us in rivals if rival_us < since_us]
         for rival_us in older:
             rivals[rival_us] = rivals[rival_us] or now_us
-        return all(now_us > rivals[rival_us] + PATIENCE_US for rival_us in older)
+        return all(now_us > rivals[rival_us] + TURN_US_MAX for rival_us in older)
 
     def update(self, database: Database, slot: bytes, stored: bytes, since_us: int) -> ChangeSlot | None:
         """Take the `stored` tickets of a key. Return the write that corrects this gateway's ticket, if one is needed.
@@ -81,6 +81,6 @@ class Turns:
 
 def _live(stored: bytes, now_us: int) -> _Tickets:
     try:
-        return {gateway: ticket for gateway, ticket in _DECODER.decode(stored).items() if ticket[1] > now_us}
+        return {gateway: ticket for gateway, ticket in _TICKETS.decode(stored).items() if ticket[1] > now_us}
     except msgspec.DecodeError:
         return {}  # The record is absent or damaged, and the next ticket replaces it.

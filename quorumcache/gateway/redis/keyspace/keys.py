@@ -23,7 +23,7 @@ from quorumcache.gateway.redis.keyspace.pages import Pages
 from quorumcache.gateway.redis.keyspace.view import Name, NotLoaded, View
 from quorumcache.gateway.redis.protocol.errors import WRONG_TYPE, Fault
 from quorumcache.gateway.redis.protocol.globs import Glob
-from quorumcache.gateway.redis.records import ABSENT, HEAD_BYTES, Head, Record, head_of, kind_in, pack_root
+from quorumcache.gateway.redis.records import BODY_AT, NO_RECORD, Head, Record, head_of, kind_in, pack_root
 
 
 @dataclass
@@ -101,7 +101,7 @@ class Keys:
         record = self.view.root(self.slot(key))
         if record.data and record.data[:4] == envelope.MAGIC:
             # A loader's value is kept for some time after its end, in case the loader fails.
-            return ABSENT if 0 < envelope.parse(record.data).fresh_until_us <= self.view.now_us else record
+            return NO_RECORD if 0 < envelope.parse(record.data).fresh_until_us <= self.view.now_us else record
         return record
 
     def expires_at_us(self, key: bytes) -> int:
@@ -118,7 +118,7 @@ class Keys:
         """Delete a key with its pages and its expiry time. Return whether it existed."""
         if self.kind(key) is None:
             return False
-        self.view.put_root(self.slot(key), ABSENT)
+        self.view.put_root(self.slot(key), NO_RECORD)
         return True
 
     def expire(self, key: bytes, at_ms: int | None) -> None:
@@ -191,7 +191,7 @@ class Keys:
         elif head is None:
             value.items = whole_values.unpack(kind, record.data)
         else:
-            value.body = record.data[HEAD_BYTES:]
+            value.body = record.data[BODY_AT:]
             if head.ends_at_us:
                 value.ends_at_us, value.expires_at_us = head.ends_at_us, head.expires_at_us
         return value
@@ -210,7 +210,7 @@ class Keys:
         part = self.database.part_of(value.key)
         if part.is_by_fields and value.kind in (whole_values.HASH, whole_values.SET):
             raise needs_exact_fields(f"this change of a {value.kind}")
-        part.check_size(HEAD_BYTES + len(value.body))
+        part.check_size(BODY_AT + len(value.body))
         slot, expires_at_us = self.slot(value.key), value.expires_at_us or part.default_expiry_us()
         head = value.pages.flush(value.key)
         if value.ends_at_us:

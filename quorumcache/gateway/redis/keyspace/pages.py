@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from quorumcache.gateway.redis.database import Database
 from quorumcache.gateway.redis.keyspace.view import NotLoaded, PageWrite, View
 from quorumcache.gateway.redis.protocol.errors import DAMAGED, Fault
-from quorumcache.gateway.redis.records import ID_BYTES, NUMBER_BYTES, OWNER, Head, page_key
+from quorumcache.gateway.redis.records import NUMBER_BYTES, OWNER, VALUE_ID_BYTES, Head, page_key
 from quorumcache.gateway.redis.structures.tree import PagedMap
 
 
@@ -90,7 +90,7 @@ class Pages:
 
     def _add(self, number: int, content: bytes) -> None:
         self._database.check_size(len(content))
-        self._id = self._id or secrets.token_bytes(ID_BYTES)
+        self._id = self._id or secrets.token_bytes(VALUE_ID_BYTES)
         self._added[number] = content
         self.count += 1
         self.size_bytes += len(content)

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from quorumcache.gateway.redis.database import Database
-from quorumcache.gateway.redis.records import ABSENT, Record, id_in
+from quorumcache.gateway.redis.records import NO_RECORD, Record, id_in
 
 #: A keyspace event: the database, the key, the event's name, and the session that caused it.
 Event = tuple[int, bytes, bytes, int]
@@ -83,7 +83,7 @@ class View:
         if slot in self.roots:
             return self.roots[slot]
         self.read.add(slot)
-        return self.snapshot.roots.get(slot, ABSENT)
+        return self.snapshot.roots.get(slot, NO_RECORD)
 
     def put_root(self, slot: bytes, record: Record) -> None:
         """Change the record of a key."""

@@ -109,7 +109,7 @@ async def test_a_script_lists_and_deletes_keys(two: Two) -> None:
 
 
 async def test_waiting_clients_of_two_gateways_get_items_in_order(two: Two, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(turns, "PATIENCE_US", 60_000_000)
+    monkeypatch.setattr(turns, "TURN_US_MAX", 60_000_000)
     executors, pops = [each.executor for each in two.gateways], list[asyncio.Task[Any]]()
     for r in (two.b, two.a, two.a, two.b):
         pops.append(asyncio.create_task(r.blpop(["line"])))

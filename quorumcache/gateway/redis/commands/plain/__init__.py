@@ -7,4 +7,4 @@ from typing import Final
 
 from quorumcache.gateway.redis.commands.plain import hashes, keys, sets, strings
 
-LOADED: Final = (hashes, keys, sets, strings)
+PLAIN_LOADED: Final = (hashes, keys, sets, strings)
