@@ -38,7 +38,7 @@ async def run(*command: str, given: bytes = b"") -> str:
 
 
 async def test_a_session_of_redis_cli(gateway: RedisGateway) -> None:
-    """redis-cli shows the same output as docs/redis.md."""
+    """redis-cli shows the same output as with Redis."""
     typed = """set greeting hello ex 60
 get greeting
 hset person:7 name Ada mail ada@example.org
@@ -56,10 +56,10 @@ exists greeting
         "OK",
         "hello",
         "2",
-        "mail",
-        "ada@example.org",
         "name",
         "Ada",
+        "mail",
+        "ada@example.org",
         "WRONGTYPE Operation against a key holding the wrong kind of value",
         "1",
         "2",
