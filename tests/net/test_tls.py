@@ -149,7 +149,7 @@ class Impostor:
         except OSError:
             pass  # The client may reset the connection.
         finally:
-            writer.close()
+            writer.transport.abort()  # A TLS shutdown could outlast the test's event loop.
 
 
 # --- attackers between client and node ---
