@@ -9,9 +9,11 @@ take part in commits, however large the change is.
 
 from __future__ import annotations
 
+import os
 import struct
 from typing import Final, NamedTuple
 
+from quorumcache.core.model import SALT_BYTES
 from quorumcache.gateway.redis import whole_values
 from quorumcache.gateway.redis.protocol.errors import DAMAGED, Fault
 
@@ -19,6 +21,8 @@ from quorumcache.gateway.redis.protocol.errors import DAMAGED, Fault
 ROOT_KINDS: Final = ("hash", "set", "list", "zset", "stream")
 #: Strings that begin like this are escaped (client/values/envelope.py).
 ROOT_MARK: Final = b"\xc1qr\x01"
+#: The salt of a value that a gateway may evict begins like this.
+_EVICTABLE: Final = b"\xc1qevic"
 #: Clients see no stored key with one of these beginnings. The first is for messages between gateways.
 HIDDEN: Final = (b"\0\xfe", b"\0\xff")
 PAGE_PREFIX: Final = b"\0\xffp"
@@ -74,6 +78,16 @@ def head_of(data: bytes | None) -> Head | None:
         return None
     _, code, value_id, *counts = _ROOT_HEAD.unpack_from(data)
     return Head(ROOT_KINDS[code], value_id if any(value_id) else b"", *counts)
+
+
+def evictable_salt() -> bytes:
+    """Return a random salt that allows gateways to evict its value."""
+    return _EVICTABLE + os.urandom(SALT_BYTES - len(_EVICTABLE))
+
+
+def is_evictable(salted: bytes) -> bool:
+    """Return whether a gateway may evict a value. Python programs rely on it that their exact values stay."""
+    return salted.startswith(_EVICTABLE) or salted.startswith(ROOT_MARK, SALT_BYTES)
 
 
 def page_key(value_id: bytes, number: int) -> bytes:
