@@ -38,7 +38,9 @@ class Commit:
         self._actor = actor
         self._expected = expected
         self._new = {
-            slot: None if c.kind == DELETE else Content(actor.random_bytes(SALT_BYTES) + c.value, c.expires_at_us)
+            slot: None
+            if c.kind == DELETE
+            else Content((c.salt or actor.random_bytes(SALT_BYTES)) + c.value, c.expires_at_us)
             for slot, c in writes.items()
         }
         self._committed = Committed({slot: b"" if new is None else new.version for slot, new in self._new.items()})

@@ -22,6 +22,7 @@ from quorumcache.gateway.redis.executor.store import (
 from quorumcache.gateway.redis.executor.sweeper import STAGING_S_MAX, Sweeper
 from quorumcache.gateway.redis.keyspace.view import Snapshot, View
 from quorumcache.gateway.redis.protocol.errors import Fault
+from quorumcache.gateway.redis.records import evictable_salt
 
 
 async def commit_view(view: View, sweeper: Sweeper, *, is_rename: bool) -> dict[bytes, bytes] | None:
@@ -82,7 +83,9 @@ def changes_of(view: View) -> dict[bytes, Change]:
     """Return the writes of roots that a complete view needs."""
     loaded = view.snapshot.roots
     return {
-        slot: Change(DELETE) if record.data is None else Change(PUT, record.data, record.expires_at_us)
+        slot: Change(DELETE)
+        if record.data is None
+        else Change(PUT, record.data, record.expires_at_us, evictable_salt())
         for slot, record in view.roots.items()
         if record.data is not None or loaded[slot].data is not None or slot not in view.read
     }

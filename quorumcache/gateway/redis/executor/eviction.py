@@ -2,7 +2,7 @@
 
 Nodes cannot evict exact entries themselves, because a forgotten entry could let an older one return. A delete by
 compare-and-set is safe. As in Redis, the victims are the coldest keys of a sample. A key's last use is its last write
-by anybody, or its last read through this gateway.
+by any gateway, or its last read through this gateway.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from quorumcache.gateway.redis.executor.store import record_of
 from quorumcache.gateway.redis.executor.sweeper import Sweeper
 from quorumcache.gateway.redis.keyspace.view import Event, Name, View
 from quorumcache.gateway.redis.listings import keys_of_shards
-from quorumcache.gateway.redis.records import PROBE_KEY, id_in, size_of
+from quorumcache.gateway.redis.records import PROBE_KEY, id_in, is_evictable, size_of
 
 #: The gateway remembers the last use of this many keys.
 USED_MAX: Final = 200_000
@@ -186,7 +186,7 @@ class Eviction:
 
     def _candidate(self, slot: bytes, name: Name, found: Found) -> _Candidate | None:
         record = record_of(found.header, found.salted)
-        if self.policy == "volatile-lru" and not record.expires_at_us:
+        if not is_evictable(found.salted) or (self.policy == "volatile-lru" and not record.expires_at_us):
             return None
         now_us, idle_s = name.database.strings.time_us, self.idle_s(slot)
         if 0 < record.expires_at_us < now_us + LOCK_US_MAX and size_of(record) <= LOCK_BYTES_MAX:

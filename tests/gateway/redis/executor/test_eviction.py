@@ -18,10 +18,12 @@ VALUE = bytes(400_000)
 async def test_only_cold_keys_are_evicted_and_only_if_the_policy_allows_it() -> None:
     async with (
         LocalCluster(namespaces=[NamespaceInfo("exact", "exact")], bytes_max=4 << 20, tls=False) as cluster,
-        serving(await cluster.client()) as gateway,
+        serving(client := await cluster.client()) as gateway,
         Redis(port=gateway.port, socket_timeout=None) as r,
     ):
         eviction = gateway.executor.eviction
+        await client.namespace("exact").set("of Python", VALUE[:1000])
+        await r.mset({"first": VALUE[:1000], "second": VALUE[:1000]})
         await r.set("lock", "holder", ex=600)
         await r.set("hot", VALUE)
         # One node that claims to be full may be lying.
@@ -41,3 +43,4 @@ async def test_only_cold_keys_are_evicted_and_only_if_the_policy_allows_it() -> 
         eviction.policy, eviction._hopeless_until_s = "allkeys-lru", 0.0
         await fill()
         assert await r.mget("lock", "cold 0", "cold 13") == [b"holder", None, VALUE]
+        assert await r.mget("of Python", "first", "second") == [VALUE[:1000], None, None]
