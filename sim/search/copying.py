@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import types
 from array import array
-from collections import OrderedDict, deque
+from collections import Counter, OrderedDict, deque
 from hashlib import blake2b
 from typing import Any, Final
 
@@ -36,6 +36,8 @@ _LEFT_OUT: Final = frozenset(
         "memory",
         "_first",
         "trips",
+        "lies",
+        "outvoted",
         "verifier",
     }
 )
@@ -66,7 +68,7 @@ def _clone(thing: Any, memo: dict[int, Any]) -> Any:
         return known
     copy: Any
     kind = type(thing)
-    if kind in (dict, OrderedDict):
+    if kind in (dict, OrderedDict, Counter):
         copy = memo[id(thing)] = kind()
         for key, value in thing.items():
             copy[_clone(key, memo)] = _clone(value, memo)
