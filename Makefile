@@ -16,7 +16,7 @@ endif
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help demo up test test-lowest test-postgres test-deploy attack fuzz check bench sim notebooks notebooks-save
+.PHONY: help demo up test test-lowest test-postgres test-programs test-deploy attack fuzz check bench sim notebooks notebooks-save
 
 help:  ## Show this list.
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  make \1\t\2/' | expand -t 22
@@ -38,6 +38,10 @@ test-postgres: $(READY)  ## Run the tests that need a PostgreSQL server; it is i
 
 test-deploy: $(READY)  ## Check deploy/ with its linters and a real Prometheus, as far as they are installed.
 	$(PY) -m pytest -q tests/deploy $(ARGS)
+
+test-programs: $(READY)  ## Run Celery, BullMQ and other Redis libraries against a cluster with a liar. Needs Node.js.
+	tests/programs/install $(PY)
+	$(PY) -m pytest -v tests/programs $(ARGS)
 
 attack: $(READY)  ## Try all attacks of docs/threat-model.md against real sockets, slow ones too.
 	$(PY) -m pytest -q -m attack $(ARGS)

@@ -11,7 +11,7 @@ from quorumcache.gateway.redis.protocol.encoding import OK
 from quorumcache.gateway.redis.protocol.errors import Fault, shown, unknown_subcommand, wrong_arguments
 from quorumcache.gateway.redis.protocol.globs import Glob
 from quorumcache.gateway.redis.protocol.parsing import ARGUMENT_BYTES_MAX
-from quorumcache.gateway.redis.settings import DATABASES
+from quorumcache.gateway.redis.settings import DATABASES, POLICIES
 from quorumcache.gateway.redis.state.messaging.event_classes import parse_letters, show_letters
 from quorumcache.gateway.redis.state.shared import SharedState
 
@@ -23,7 +23,7 @@ async def config(call: Call) -> object:
     gateway, words = call.session.gateway, call.arguments[2:]
     match subcommand := shown(call.arguments[1]).upper():
         case "GET" if words:
-            values = {name.encode(): value.encode() for name, value in settings_of(gateway).items()}
+            values = {name.encode(): value.encode() for name, value in _settings_of(gateway).items()}
             return {
                 name: values[name] for glob in map(Glob, map(bytes.lower, words)) for name in values if glob.fits(name)
             }
@@ -42,7 +42,7 @@ async def config(call: Call) -> object:
     return OK
 
 
-def settings_of(gateway: SharedState) -> dict[str, str]:
+def _settings_of(gateway: SharedState) -> dict[str, str]:
     """Return the gateway's settings under Redis's names."""
     values = {
         "appendonly": "no",
@@ -50,7 +50,7 @@ def settings_of(gateway: SharedState) -> dict[str, str]:
         "lua-time-limit": int(SECONDS_MAX * 1000),
         "maxclients": gateway.connections_max,
         "maxmemory": 0,
-        "maxmemory-policy": "allkeys-lru",
+        "maxmemory-policy": gateway.executor.eviction.policy,
         _EVENTS: show_letters(gateway.notifications.letters),
         "port": gateway.port,
         "proto-max-bulk-len": ARGUMENT_BYTES_MAX,
@@ -83,6 +83,10 @@ def _changes(gateway: SharedState, name: str, text: str) -> list[tuple[object, s
     match name:
         case "maxclients":
             return [(gateway, "connections_max", _within(text, 1, gateway.settings.connections_max))]
+        case "maxmemory-policy":
+            if text.lower() not in POLICIES:
+                raise ValueError(f"argument(s) must be one of the following: {', '.join(POLICIES)}")
+            return [(gateway.executor.eviction, "policy", text.lower())]
         case "notify-keyspace-events":
             return [(notifications, "letters", parse_letters(text)), (notifications, "is_configured", True)]
         case "slowlog-log-slower-than":
@@ -91,7 +95,7 @@ def _changes(gateway: SharedState, name: str, text: str) -> list[tuple[object, s
             return [(activity, "slow_log", deque(activity.slow_log, _within(text, 0, 10_000)))]
         case "timeout":
             return [(gateway, "idle_s", _within(text, 0, 1 << 31))]
-    present = settings_of(gateway).get(name)
+    present = _settings_of(gateway).get(name)
     if present is None:
         raise Fault(f"ERR Unknown option or number of arguments for CONFIG SET - '{name}'")
     if text.lower() != present:

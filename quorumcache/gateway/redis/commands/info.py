@@ -6,7 +6,6 @@ import os
 import time
 from typing import Any, Final
 
-from quorumcache.gateway.redis.commands.config import settings_of
 from quorumcache.gateway.redis.execution.table import COMMANDS, Call, Command, command
 from quorumcache.gateway.redis.protocol import REDIS_VERSION
 from quorumcache.gateway.redis.protocol.errors import Fault, unknown_subcommand, wrong_arguments
@@ -48,7 +47,7 @@ def _facts(gateway: SharedState) -> dict[str, dict[str, Any]]:
             "pubsub_clients": sum(bool(each.subscriptions) for each in gateway.sessions.values()),
         },
         "Memory": {
-            "maxmemory_policy": settings_of(gateway)["maxmemory-policy"],
+            "maxmemory_policy": gateway.executor.eviction.policy,
             "quorumcache_requests_bytes": gateway.held_bytes,
         },
         "Persistence": {"loading": 0},
@@ -56,6 +55,7 @@ def _facts(gateway: SharedState) -> dict[str, dict[str, Any]]:
             "total_connections_received": gateway.connections_count,
             "total_commands_processed": gateway.commands_count,
             "rejected_connections": gateway.refused_count,
+            "evicted_keys": gateway.executor.eviction.evicted_count,
             "pubsub_channels": len(gateway.channels.channels),
             "pubsub_patterns": len(gateway.channels.patterns),
             "quorumcache_relay_on": int(gateway.notifications.relay.is_on),

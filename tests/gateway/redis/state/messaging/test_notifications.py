@@ -119,3 +119,22 @@ async def test_a_broadcast_is_redirected_and_includes_expiry(listener: Connectio
     await far.set("post:1", "v")
     await far.set("user:1", "v", px=500)
     assert await heard(listener, 2) == [[b"user:1"]] * 2
+
+
+async def test_events_have_redis_names_and_come_once(listener: Connection, near: Any, far: Any, client: Client) -> None:
+    await ask(listener, "SUBSCRIBE", "__keyspace@0__:named")
+    for r in (near, far):
+        await r.pipeline().incr("named").expire("named", 600).delete("named").execute()
+        await r.rpush("named", "item")
+        await r.lpop("named")
+        assert await heard(listener, 6) == [b"incrby", b"expire", b"del", b"rpush", b"lpop", b"del"]
+    await client.namespace("exact").set("named", b"by Python")
+    assert await heard(listener) == [b"set"]
+
+
+async def test_a_script_publishes_once_although_it_runs_again(listener: Connection, far: Any, client: Client) -> None:
+    await ask(listener, "SUBSCRIBE", "news")
+    await client.namespace("exact").set("undeclared", b"loaded")
+    await far.eval("redis.call('publish', 'news', redis.call('get', 'undeclared') or 'missing')", 0)
+    await far.publish("news", "end")
+    assert await heard(listener, 2) == [b"loaded", b"end"]
