@@ -3,6 +3,8 @@
 A client increments many different keys at the same time. The table has the client's time and that of all nodes, in
 microseconds for each increment, and how many signatures they make and verify.
 
+The nodes share one process, and with it the caches of headers and trees. Nodes in their own processes need more time.
+
     python bench/exactcore.py [--batches 1,64,256] [--rounds N]
 """
 

@@ -11,23 +11,24 @@ from hashlib import blake2b
 from typing import Final
 
 _new_node_hash: Final = blake2b(b"\x01", digest_size=32).copy
-_ROOT = b"\x03"
+_new_root_hash: Final = blake2b(b"\x03", digest_size=32).copy
 #: `upper_of` keeps the tree from this height up, which takes about a quarter of the leaves' bytes.
 _UPPER_HEIGHT: Final = 3
 _BLOCK: Final = 32 << _UPPER_HEIGHT
 
 
-# A node asks for the root of the same leaves twice, at prepare and at commit. At most 64 of 32 KiB are kept.
-@lru_cache(maxsize=64)
 def root_of(leaves: bytes) -> bytes:
     """Return the root (32 bytes) of `leaves`: one or more 32-byte digests, joined in order."""
     count = len(leaves) >> 5
     if not count or len(leaves) & 31:
         raise ValueError("leaves are 32 bytes each, at least one")
-    level = leaves
-    while len(level) > 32:
-        level = _next_level(level)
-    return blake2b(_ROOT + count.to_bytes(4, "big") + level, digest_size=32).digest()
+    return _root_above(leaves if count == 1 else _parent_of(_levels(leaves)[-1]), count)
+
+
+def _root_above(top: bytes, count: int) -> bytes:
+    state = _new_root_hash()
+    state.update(count.to_bytes(4, "big") + top)
+    return state.digest()
 
 
 def _parent_of(pair: bytes) -> bytes:
@@ -61,16 +62,20 @@ def paths_of(leaves: bytes) -> list[bytes]:
     """Return `path_of` for every leaf. This is quicker than one call for each."""
     paths = [b""]
     for level in reversed(_levels(leaves)):
-        last = len(level) - 32
-        paths = [
-            (level[at ^ 32 : (at ^ 32) + 32] if at ^ 32 <= last else b"") + paths[at >> 6]
-            for at in range(0, len(level), 32)
-        ]
+        below = []
+        at = 0
+        for path in paths:
+            left, right = level[at : at + 32], level[at + 32 : at + 64]
+            below.append(right + path)
+            if right:
+                below.append(left + path)
+            at += 64
+        paths = below
     return paths
 
 
-# Reports and full reads ask for many paths of one batch. The cache holds at most 64 trees of 64 KiB.
-@lru_cache(maxsize=64)
+# Each round of a write needs the same tree, and so do reports. The cache holds at most 128 trees of 64 KiB.
+@lru_cache(maxsize=128)
 def _levels(leaves: bytes) -> tuple[bytes, ...]:
     """Return the levels of the tree from the leaves up, without the top."""
     levels = []
@@ -140,4 +145,4 @@ def root_from_path(leaf: bytes, position: int, count: int, path: bytes) -> bytes
         last >>= 1
     if at != len(path):
         return None
-    return blake2b(_ROOT + count.to_bytes(4, "big") + node, digest_size=32).digest()
+    return _root_above(node, count)

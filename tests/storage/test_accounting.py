@@ -67,7 +67,6 @@ def put(slots: Slots, number: int, size: int, *, alone: bool) -> None:
 
 def grown_of(make: Callable[[], Slots]) -> tuple[float, float]:
     """Return the allocated and the counted bytes for each entry of the slots that `make` returns."""
-    merkle.root_of.cache_clear()
     merkle._levels.cache_clear()
     gc.collect()
     tracemalloc.start(1)

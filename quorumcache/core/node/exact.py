@@ -19,7 +19,7 @@ from quorumcache.core.node.state import NodeState
 from quorumcache.core.node.store.held import Held, Instance
 from quorumcache.core.node.store.instances import Instances
 from quorumcache.core.proofs.certificate import check_value, exact_grant_string, intent_string, vote_string
-from quorumcache.core.proofs.lineage import check_lineage, is_ballot, successor_of
+from quorumcache.core.proofs.lineage import FIRST, check_lineage, is_ballot, successor_of
 
 NOT_SIGNED: Final = "the header is not signed by its writer"
 #: A client dates a header back by at most op_time divided by this number (client/exact/draft.py).
@@ -233,13 +233,12 @@ def _refused(
             detail = "nodes lost this key with their memory; if this lasts, see quorumcache status"
         return m.BallotReply(request.id, now_us, m.SILENT, detail=detail)
     held = slots.current.get(slot)
-    here = b"" if held is None else held.header
-    if (held is not None and held.digest == header.digest) or header.metadata != successor_of(here):
+    lineage = FIRST if held is None else successor_of(held.header, held.digest)
+    if (held is not None and held.digest == header.digest) or header.metadata != lineage:
         return m.BallotReply(request.id, now_us, m.STALE, time_us=shard.floor_us)
-    instance = instances.get(slot)
     if held is not None and header.time_us <= held.time_us:
         return m.BallotReply(request.id, now_us, m.BELOW_FLOOR, time_us=held.time_us)
-    if held is None and header.time_us <= shard.floor_us and not is_open(instance, header):
+    if held is None and header.time_us <= shard.floor_us and not is_open(instances.get(slot), header):
         return m.BallotReply(request.id, now_us, m.BELOW_FLOOR, time_us=shard.floor_us)
     least_us = max(shard.floor_us, now_us - instances.life_us)
     if ballot_us <= least_us:

@@ -8,6 +8,8 @@ from __future__ import annotations
 from functools import lru_cache
 from typing import Final
 
+import msgspec
+
 from quorumcache.core import merkle
 from quorumcache.core import messages as m
 from quorumcache.core.config import Group
@@ -16,52 +18,65 @@ from quorumcache.core.node import commit, exact
 from quorumcache.core.node.state import NodeState
 from quorumcache.core.node.store.held import Held
 from quorumcache.core.node.store.instances import Instances
-from quorumcache.core.proofs.ballots import SignedTogether, ballots_string, leaf_of, tails_of
+from quorumcache.core.proofs.ballots import SignedTogether, ballots_string, leaf_of, proofs_of
 from quorumcache.core.proofs.certificate import Batch, check_value_of, exact_grant_string, intent_string, vote_string
 
 _ONE: Final = b"\x01"
-# The node needs each header three times: for the vote, the lock and the commit.
-_parsed = lru_cache(maxsize=1024)(parse_header)
+
+
+class _Statement(msgspec.Struct, frozen=True, gc=False):
+    """The string of an intent, a vote or a grant, and its leaf."""
+
+    string: bytes
+    leaf: bytes
+
+
+class _Proposal(msgspec.Struct, frozen=True, gc=False):
+    """A header with its root, and the statements about it in the ballot that equals its stamp."""
+
+    header: Header
+    root: bytes
+    intent: _Statement
+    vote: _Statement
+    grant: _Statement
 
 
 def vote_all(node: NodeState, request: m.VoteAll, now_us: int, client: bytes | None) -> m.Reply:
     """Answer a `VoteAll`. Raises Malformed if no correct client would send it."""
-    instances, _, headers, roots = _proposals(node, request)
-    if not _signed_intents(node, request, headers[0].writer, roots):
+    instances, _, proposals = _proposals(node, request)
+    if not _signed_intents(node, request, proposals):
         return m.Reject(request.id, now_us, m.BAD_SIGNATURE, exact.NOT_SIGNED)
-    head = (request.id, request.configuration, request.group)
-    codes, signed = bytearray(), list[bytes]()
-    for header, salted, root in zip(headers, request.salted, roots, strict=True):
-        asked = m.Vote(*head, header.raw, salted, b"", header.stamp)
+    codes, signed = bytearray(), list[_Statement]()
+    for proposal, salted in zip(proposals, request.salted, strict=True):
+        header = proposal.header
         if instances.turns.is_waited_for(header.slot, now_us):
             codes.append(m.BUSY)
             continue
+        asked = m.Vote(request.id, request.configuration, request.group, header.raw, salted, b"", header.stamp)
         refusal = exact.take_vote(node, instances, asked, header, now_us, client, unlocks=False)
         codes.append(0 if refusal is None else refusal.code)
         if refusal is None:
-            signed.append(vote_string(request.configuration, request.group, root, header.stamp))
+            signed.append(proposal.vote)
     return _answered(node, request, now_us, codes, signed)
 
 
 def lock_all(node: NodeState, request: m.LockAll, now_us: int, client: bytes | None) -> m.Reply:
     """Answer a `LockAll`. Raises Malformed if no correct client would send it."""
-    instances, group, headers, roots = _proposals(node, request)
-    intents = _signed_intents(node, request, headers[0].writer, roots)
+    instances, group, proposals = _proposals(node, request)
+    intents = _signed_intents(node, request, proposals)
     if not intents:
         return m.Reject(request.id, now_us, m.BAD_SIGNATURE, exact.NOT_SIGNED)
-    head = (request.id, request.configuration, request.group)
-    pairs = list(zip(roots, headers, strict=True))
-    votes = SignedTogether([vote_string(*head[1:], root, header.stamp) for root, header in pairs])
+    votes = _together([each.vote for each in proposals])
     _check_signed(node, group, votes.string, request.votes)
-    codes, signed = bytearray(), list[bytes]()
-    rows = zip(headers, request.salted, roots, intents.tails(), votes.tails(), strict=True)
-    for header, salted, root, intent, tail in rows:
-        proofs = tuple([Grant(each.node, _ONE, each.signature + tail) for each in request.votes])
-        asked = m.Lock(*head, header.raw, salted, request.signature + intent, header.stamp, proofs)
+    codes, signed = bytearray(), list[_Statement]()
+    rows = zip(proposals, request.salted, intents.tails(), proofs_of(request.votes, votes.leaves), strict=True)
+    for proposal, salted, tail, proofs in rows:
+        header, intent = proposal.header, request.signature + tail
+        asked = m.Lock(request.id, request.configuration, group.id, header.raw, salted, intent, header.stamp, proofs)
         refusal = exact.take_lock(node, instances, asked, header, now_us, client)
         codes.append(0 if refusal is None else refusal.code)
         if refusal is None:
-            signed.append(exact_grant_string(request.configuration, request.group, root, header.stamp))
+            signed.append(proposal.grant)
     return _answered(node, request, now_us, codes, signed)
 
 
@@ -79,12 +94,13 @@ def commit_all(node: NodeState, request: m.CommitAll, now_us: int) -> m.Reply:
         locked, held = instances.get(slot).locked if slot else None, node.slots.current.get(slot)
         found.append(None)
         if locked is not None:
-            header = _parsed(locked.header)
-            root = merkle.root_of(header.digest)
-            message = exact_grant_string(request.configuration, request.group, root, locked.ballot)
-            if leaf_of(message) == leaf:
+            proposal = _proposal_of(request.configuration, request.group, locked.header)
+            header, root, grant = proposal.header, proposal.root, proposal.grant
+            if locked.ballot != header.stamp:
+                grant = _statement(exact_grant_string(request.configuration, request.group, root, locked.ballot))
+            if grant.leaf == leaf:
                 found[place] = locked, header, root
-                string = string or message
+                string = string or grant.string
         if found[place] is None and held is not None:
             message = exact_grant_string(request.configuration, request.group, merkle.root_of(held.digest), held.stamp)
             if leaf_of(message) == leaf:
@@ -93,11 +109,10 @@ def commit_all(node: NodeState, request: m.CommitAll, now_us: int) -> m.Reply:
     if string:
         _check_signed(node, group, string, request.grants)
     codes, floors = bytearray(), list[int]()
-    for here, tail, is_stored in zip(found, tails_of(leaves), stored, strict=True):
+    for here, grants, is_stored in zip(found, proofs_of(request.grants, leaves), stored, strict=True):
         code = m.OK if is_stored else m.NOT_LOCKED
         if here is not None:
             locked, header, root = here
-            grants = tuple([Grant(each.node, _ONE, each.signature + tail) for each in request.grants])
             certificate = Certificate(
                 request.configuration, request.group, root, 1, header.writer, locked.signature, grants, locked.ballot
             )
@@ -111,13 +126,36 @@ def commit_all(node: NodeState, request: m.CommitAll, now_us: int) -> m.Reply:
 # --- common steps ---
 
 
-def _proposals(node: NodeState, request: m.VoteAll | m.LockAll) -> tuple[Instances, Group, list[Header], list[bytes]]:
-    """Check the form and values of the proposals. Return the node's instances, the group, the headers and their roots.
+# The node needs each proposal three times: for the vote, the lock and the commit.
+@lru_cache(maxsize=1024)
+def _proposal_of(configuration: bytes, group: bytes, raw: bytes) -> _Proposal:
+    header = parse_header(raw)
+    root = merkle.root_of(header.digest)
+    return _Proposal(
+        header,
+        root,
+        _statement(intent_string(configuration, group, root)),
+        _statement(vote_string(configuration, group, root, header.stamp)),
+        _statement(exact_grant_string(configuration, group, root, header.stamp)),
+    )
+
+
+def _statement(string: bytes) -> _Statement:
+    return _Statement(string, leaf_of(string))
+
+
+def _together(statements: list[_Statement]) -> SignedTogether:
+    return SignedTogether([each.string for each in statements], b"".join([each.leaf for each in statements]))
+
+
+def _proposals(node: NodeState, request: m.VoteAll | m.LockAll) -> tuple[Instances, Group, list[_Proposal]]:
+    """Check the form and values of the proposals. Return the node's instances, the group and the proposals.
 
     The lineage needs no check here, because the rules accept only the one that follows from the current entry.
     """
     instances, group = exact.instances_of(node), node.served_group(request.group)
-    headers = [_parsed(raw) for raw in request.headers]
+    proposals = [_proposal_of(request.configuration, request.group, raw) for raw in request.headers]
+    headers = [each.header for each in proposals]
     if len(request.salted) != len(headers) or len({header.slot for header in headers}) != len(headers):
         raise Malformed("a request needs as many values as headers, and each slot once")
     if sum([header.size for header in headers]) > m.TOGETHER_BYTES_MAX:
@@ -128,14 +166,14 @@ def _proposals(node: NodeState, request: m.VoteAll | m.LockAll) -> tuple[Instanc
             raise Malformed("headers of several writers cannot share a signature")
         exact.check_slot(node, group, header.slot)
         check_value_of(header, salted)
-    return instances, group, headers, [merkle.root_of(header.digest) for header in headers]
+    return instances, group, proposals
 
 
 def _signed_intents(
-    node: NodeState, request: m.VoteAll | m.LockAll, writer: bytes, roots: list[bytes]
+    node: NodeState, request: m.VoteAll | m.LockAll, proposals: list[_Proposal]
 ) -> SignedTogether | None:
-    """Return the intents for `roots`, or None unless `writer` signed them together."""
-    intents = SignedTogether([intent_string(request.configuration, request.group, root) for root in roots])
+    """Return the intents of `proposals`, or None unless their writer signed them together."""
+    intents, writer = _together([each.intent for each in proposals]), proposals[0].header.writer
     return intents if node.verifier.is_signed(writer, intents.string, request.signature) else None
 
 
@@ -152,12 +190,12 @@ def _check_signed(node: NodeState, group: Group, string: bytes, signed: tuple[Gr
 
 
 def _answered(
-    node: NodeState, request: m.VoteAll | m.LockAll, now_us: int, codes: bytearray, signed: list[bytes]
+    node: NodeState, request: m.VoteAll | m.LockAll, now_us: int, codes: bytearray, signed: list[_Statement]
 ) -> m.BallotsReply:
     """Return the reply with one signature for all votes or grants in `signed`, which the node has recorded."""
     signature = b""
     if signed:
-        string = SignedTogether(signed).string
+        string = _together(signed).string
         signature = node.sign(string)
         # The signature comes back in locks and certificates, and need not be verified then.
         node.verifier.remember(node.key, string, signature)

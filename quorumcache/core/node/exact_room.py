@@ -4,23 +4,42 @@ from __future__ import annotations
 
 from typing import Final
 
-from quorumcache.core.model import DELETE, SALT_BYTES, Header, header_is_mark, header_salted_bytes
+from quorumcache.core.model import (
+    DELETE,
+    HEADER_BYTES_MAX,
+    SALT_BYTES,
+    VALUE_BYTES_MAX,
+    Header,
+    header_is_mark,
+    header_salted_bytes,
+)
 from quorumcache.core.node.admission import cost_of
+from quorumcache.core.node.store.memory import entry_cost
 from quorumcache.core.node.store.slots import Slots
 from quorumcache.core.node.store.values import HOT_OVERHEAD_BYTES
 
 #: The reserve is counted in this many parts of the node's limit, or of the namespace's quota.
 _PARTS: Final = 64
+_RESERVED_PARTS: Final = 3
+_ENTRY_COST_MAX: Final = entry_cost(HEADER_BYTES_MAX, SALT_BYTES + VALUE_BYTES_MAX, needs_reaping=True)
 
 
 def may_vote(slots: Slots, header: Header, now_us: int) -> bool:
     """Return whether there is room to vote for `header`, or to lock it. This may evict keys of other namespaces."""
-    return not slots.frozen and _leaves_free(slots, header, _parts_to_leave(slots, header), now_us)
+    if slots.frozen:
+        return False
+    return _fits_any_entry(slots) or _leaves_free(slots, header, _parts_to_leave(slots, header), now_us)
 
 
 def may_store(slots: Slots, header: Header, now_us: int) -> bool:
     """Return whether storing `header` spares the last part of the reserve. Many votes can count on the same room."""
-    return not _parts_to_leave(slots, header) or _leaves_free(slots, header, 1, now_us)
+    return _fits_any_entry(slots) or not _parts_to_leave(slots, header) or _leaves_free(slots, header, 1, now_us)
+
+
+def _fits_any_entry(slots: Slots) -> bool:
+    """Return whether even the largest entry would spare the whole reserve. This is quicker than `_leaves_free`."""
+    memory = slots.memory
+    return slots.values is None and memory.fits_any_key(_ENTRY_COST_MAX + memory.bytes_max * _RESERVED_PARTS // _PARTS)
 
 
 def _parts_to_leave(slots: Slots, header: Header) -> int:
@@ -28,7 +47,7 @@ def _parts_to_leave(slots: Slots, header: Header) -> int:
         return 0
     held = slots.current.get(header.slot)
     if held is None or SALT_BYTES + header.size > header_salted_bytes(held.header):
-        return 3
+        return _RESERVED_PARTS
     return 0 if header_is_mark(held.header) else 2
 
 

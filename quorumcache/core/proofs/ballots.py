@@ -11,7 +11,7 @@ from hashlib import blake2b
 from typing import Final
 
 from quorumcache.core import merkle
-from quorumcache.core.model import Sign
+from quorumcache.core.model import Grant, Sign
 
 SIGNATURE_BYTES: Final = 64
 #: The most messages under one signature.
@@ -20,7 +20,7 @@ _PATH_FROM: Final = SIGNATURE_BYTES + 4
 #: A signature, the count of leaves, the place among them, and a path of at most 8 levels.
 PROOF_BYTES_MAX: Final = _PATH_FROM + 32 * 8
 _BALLOTS_TAG: Final = b"quorumcache ballots 1\x00"
-_LEAF: Final = b"\x00"
+_new_leaf_hash: Final = blake2b(b"\x00", digest_size=32).copy
 
 
 def ballots_string(root: bytes) -> bytes:
@@ -30,7 +30,9 @@ def ballots_string(root: bytes) -> bytes:
 
 def leaf_of(message: bytes) -> bytes:
     """Return the leaf for `message`, the string that would be signed for a single vote, grant or intent."""
-    return blake2b(_LEAF + message, digest_size=32).digest()
+    state = _new_leaf_hash()
+    state.update(message)
+    return state.digest()
 
 
 def string_under(message: bytes, proof: bytes) -> bytes | None:
@@ -54,16 +56,26 @@ def tails_of(leaves: bytes) -> list[bytes]:
     return [head + place.to_bytes(2, "big") + path for place, path in enumerate(merkle.paths_of(leaves))]
 
 
+def proofs_of(signed: Sequence[Grant], leaves: bytes) -> list[tuple[Grant, ...]]:
+    """Return for each leaf its own votes or grants. Each of `signed` covers all `leaves`."""
+    tails = tails_of(leaves)
+    by_node = [[Grant(each.node, each.bitmap, each.signature + tail) for tail in tails] for each in signed]
+    return list(zip(*by_node, strict=True)) if signed else [()] * len(tails)
+
+
 class SignedTogether:
-    """1 to 256 messages under one signature. `string` is the string to sign, and `leaves` are the messages' leaves."""
+    """1 to 256 messages under one signature. `string` is the string to sign.
+
+    `leaves` are the messages' leaves, joined. Pass them if you know them.
+    """
 
     __slots__ = ("leaves", "string")
 
-    def __init__(self, messages: Sequence[bytes]) -> None:
+    def __init__(self, messages: Sequence[bytes], leaves: bytes = b"") -> None:
         count = len(messages)
         if not 1 <= count <= TOGETHER_MAX:
             raise ValueError(f"1 to {TOGETHER_MAX} are signed together, not {count}")
-        self.leaves = b"".join([leaf_of(message) for message in messages])
+        self.leaves = leaves or b"".join([leaf_of(message) for message in messages])
         self.string = messages[0] if count == 1 else ballots_string(merkle.root_of(self.leaves))
 
     def tails(self) -> list[bytes]:

@@ -14,7 +14,7 @@ import pytest
 from quorumcache.core import merkle
 from quorumcache.core import messages as m
 from quorumcache.core.client.outcome import UNAVAILABLE, Decided, Failed, Unchanged
-from quorumcache.core.model import Grant, digest_of, header_slot
+from quorumcache.core.model import Grant, digest_of, header_slot, header_stamp
 from quorumcache.core.proofs.ballots import SignedTogether
 from quorumcache.core.proofs.certificate import Verifier, exact_grant_string, intent_string, vote_string
 from quorumcache.wire.keys import verify
@@ -401,3 +401,17 @@ def test_a_change_with_nothing_to_do_returns_the_entry_that_it_read() -> None:
     outcomes = [client.outcomes[token] for token in tokens]
     assert [type(outcome) for outcome in outcomes] == [Decided, Unchanged, Decided]
     assert header_slot(outcomes[1].header) == lock_slot("k1")  # type: ignore[union-attr]
+
+
+def test_grants_of_the_first_ballot_do_not_certify_a_lock_of_a_later_one() -> None:
+    cluster = cluster_of()
+    proposals = hands(cluster, 2)
+    voted = vote_all(proposals)
+    grants = signed_by(cluster, lock_all(voted, signed_by(cluster, voted)))
+    cluster.answer(0, proposals[0].lock(proposals[0].ballot(START_US + 99)))
+    head = (voted.configuration, voted.group)
+    granted = SignedTogether([exact_grant_string(*head, each.root, header_stamp(each.header)) for each in proposals])
+    slots = [header_slot(each.header) for each in proposals]
+    reply = cluster.answer(0, m.CommitAll(3, *head, slots, granted.leaves, grants))
+    assert isinstance(reply, m.CommitReply)
+    assert list(reply.codes) == [m.NOT_LOCKED, m.OK]

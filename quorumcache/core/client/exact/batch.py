@@ -15,7 +15,6 @@ from quorumcache.core import merkle
 from quorumcache.core import messages as m
 from quorumcache.core.client.context import Context
 from quorumcache.core.client.exact.draft import (
-    ONE_HEADER,
     Changer,
     Item,
     Proposal,
@@ -41,7 +40,7 @@ from quorumcache.core.model import (
     header_stamp,
     header_time,
 )
-from quorumcache.core.proofs.ballots import SignedTogether
+from quorumcache.core.proofs.ballots import SignedTogether, proofs_of
 from quorumcache.core.proofs.certificate import exact_grant_string, intent_string, vote_string
 from quorumcache.core.round_trips import LATE_US_MIN, VALUE_COST
 
@@ -75,8 +74,8 @@ class ExactBatch(Operation):
         "_phase",
         "_request",
         "_signatures",
-        "_string",
         "_tally",
+        "_to_sign",
         "_value_node",
         "_values",
     )
@@ -319,7 +318,7 @@ class ExactBatch(Operation):
         signature = context.sign(intents.string)
         for item, (header, salted), root, tail in zip(self._items, drafts, roots, intents.tails(), strict=True):
             item.proposal = Proposal(header, salted, signature + tail, root, context.writer)
-        self._string = self._strings(_VOTE_PHASE).string
+        self._to_sign = self._strings(_VOTE_PHASE)
         headers, values = [header for header, _ in drafts], [salted for _, salted in drafts]
         self._begin(_VOTE_PHASE, m.VoteAll(context.new_id(self), digest, group, headers, values, signature), now_us)
 
@@ -330,7 +329,7 @@ class ExactBatch(Operation):
         codes = reply.codes
         if len(codes) != len(self._items) or (
             not any(codes)
-            and not context.verifier.is_signed(configuration.nodes[node].key, self._string, reply.signature)
+            and not context.verifier.is_signed(configuration.nodes[node].key, self._to_sign.string, reply.signature)
         ):
             context.note_lie(node)
             codes = bytes([m.DENIED]) * len(self._items)
@@ -372,7 +371,7 @@ class ExactBatch(Operation):
         request = m.LockAll(
             *head, voted.headers, voted.salted, voted.signature, grants_of(self._signatures, self._tally.needed)
         )
-        self._string = self._strings(_LOCK_PHASE).string
+        self._to_sign = self._strings(_LOCK_PHASE)
         self._begin(_LOCK_PHASE, request, now_us)
 
     # --- commits ---
@@ -380,28 +379,24 @@ class ExactBatch(Operation):
     def _commit(self, now_us: int) -> None:
         context = self._context
         context.forget(self._request.id)
-        slots, granted, grants = (
-            [item.slot for item in self._items],
-            self._strings(_LOCK_PHASE),
-            grants_of(self._signatures, self._tally.needed),
-        )
+        slots, leaves = [item.slot for item in self._items], self._to_sign.leaves
+        grants = grants_of(self._signatures, self._tally.needed)
         head = (context.new_id(self), context.configuration.digest, self._group.id)
-        self._begin(_COMMIT_PHASE, m.CommitAll(*head, slots, granted.leaves, grants), now_us)
+        self._begin(_COMMIT_PHASE, m.CommitAll(*head, slots, leaves, grants), now_us)
         if self._lacking:
-            self._pass_on(granted, grants)
+            self._pass_on(proofs_of(grants, leaves))
 
-    def _pass_on(self, granted: SignedTogether, grants: tuple[Grant, ...]) -> None:
+    def _pass_on(self, proofs: list[tuple[Grant, ...]]) -> None:
         """Send whole entries to the nodes that refused to vote for them or lock them.
 
         Such a node may have lacked the previous entry. Without this one, it would also refuse all later ones.
         """
-        context, tails, entries = self._context, granted.tails(), dict[int, Entry]()
+        context, entries = self._context, dict[int, Entry]()
         digest, proposals = context.configuration.digest, self._proposals()
         for node, places in self._lacking.items():
             for place in places - entries.keys():
-                own, tail = proposals[place], tails[place]
-                proofs = tuple([Grant(each.node, ONE_HEADER, each.signature + tail) for each in grants])
-                entries[place] = own.entry(digest, self._group.id, proofs, header_stamp(own.header))
+                own = proposals[place]
+                entries[place] = own.entry(digest, self._group.id, proofs[place], header_stamp(own.header))
             some = [entries[place] for place in sorted(places)]
             context.send((node,), commit_of(context.unrouted_id(), digest, *some))
 

@@ -29,7 +29,7 @@ from quorumcache.core.proofs.lineage import successor_of
 _EARLY_PART: Final = 8
 _EARLY_STEP: Final = 256
 #: The bitmap of a vote or grant. A proposal is a batch of one header.
-ONE_HEADER: Final = b"\x01"
+_ONE_HEADER: Final = b"\x01"
 
 
 class Change(msgspec.Struct, frozen=True):
@@ -180,4 +180,4 @@ def draft(
 
 def grants_of(signatures: dict[int, bytes], count: int) -> tuple[Grant, ...]:
     """Return `count` votes or grants, made of the `signatures` of the nodes with the lowest numbers."""
-    return tuple([Grant(node, ONE_HEADER, signatures[node]) for node in sorted(signatures)[:count]])
+    return tuple([Grant(node, _ONE_HEADER, signatures[node]) for node in sorted(signatures)[:count]])

@@ -129,11 +129,10 @@ class Instances:
     def put_back(self, slot: bytes, instance: Instance | None) -> None:
         """Set or remove the slot's instance without a note in the journal."""
         before = self._table.pop(slot, None)
-        if before is not None:
-            self._slots.memory.charge_promises(BALLOTS, -_cost(slot, before))
+        if change := _cost(slot, instance) - _cost(slot, before):
+            self._slots.memory.charge_promises(BALLOTS, change)
         if instance is not None:
             self._table[slot] = instance
-            self._slots.memory.charge_promises(BALLOTS, _cost(slot, instance))
         elif self._slots.allowances is not None:
             self._slots.allowances.vote_ended(slot)
 
@@ -202,10 +201,14 @@ class Instances:
 
 
 def _lock_cost(locked: Locked) -> int:
-    votes = sum(_VOTE_BYTES + len(vote.signature) - SIGNATURE_BYTES for vote in locked.votes)
-    return _LOCK_BYTES + len(locked.header) + len(locked.salted) + len(locked.signature) - SIGNATURE_BYTES + votes
+    cost = _LOCK_BYTES + len(locked.header) + len(locked.salted) + len(locked.signature) - SIGNATURE_BYTES
+    for vote in locked.votes:
+        cost += _VOTE_BYTES + len(vote.signature) - SIGNATURE_BYTES
+    return cost
 
 
-def _cost(slot: bytes, instance: Instance) -> int:
+def _cost(slot: bytes, instance: Instance | None) -> int:
+    if instance is None:
+        return 0
     cost = _INSTANCE_BYTES + 2 * len(slot)
     return cost if instance.locked is None else cost + _lock_cost(instance.locked)

@@ -180,7 +180,7 @@ class Memory:
         batch.held_count -= 1
         if batch.held_count == 0:
             self.bytes_used -= batch_cost(batch)
-            if self._batches.get(batch.certificate) is batch:
+            if self.batch_with(batch.certificate) is batch:
                 del self._batches[batch.certificate]
         if self._by_namespace:
             pool = self.pool_of(key)
@@ -342,15 +342,19 @@ def batch_cost(batch: Batch) -> int:
 
     It counts because one small entry can keep the 1,024 leaves and wide bitmaps of its batch in memory.
     """
-    grants = batch.certificate.grants
+    certificate, leaves = batch.certificate, batch.leaves
+    grants = certificate.grants
     each = GRANT_OVERHEAD_BYTES + (len(grants[0].bitmap) if grants else 0)
-    upper = merkle.upper_bytes(len(batch.leaves) >> 5)  # Counted before it is computed, so that the sum stays the same.
-    proofs = 0
-    if batch.certificate.ballot:
+    cost = BATCH_OVERHEAD_BYTES + len(batch.counts) + len(grants) * each
+    if leaves:
+        # The upper tree counts before it is computed, so that the sum stays the same.
+        cost += len(leaves) + merkle.upper_bytes(len(leaves) >> 5)
+    if certificate.ballot:
         # In exact namespaces a signature may come with a path, the writer's too.
-        signed = (batch.certificate.signature, *[grant.signature for grant in grants])
-        proofs = sum(map(len, signed)) - SIGNATURE_BYTES * len(signed)
-    return BATCH_OVERHEAD_BYTES + len(batch.leaves) + upper + len(batch.counts) + len(grants) * each + proofs
+        cost += len(certificate.signature) - SIGNATURE_BYTES
+        for grant in grants:
+            cost += len(grant.signature) - SIGNATURE_BYTES
+    return cost
 
 
 def entry_cost(header_bytes: int, salted_bytes: int, *, needs_reaping: bool) -> int:
