@@ -41,7 +41,7 @@ def _tohex(value: Any = None, digits: Any = 8, *_: Any) -> list[Any]:
     return [text[max(0, 8 - abs(count)) :]]
 
 
-FUNCTIONS: Final[dict[bytes, Function]] = {
+BIT_FUNCTIONS: Final[dict[bytes, Function]] = {
     b"tobit": _unary(int),
     b"bnot": _unary(operator.invert),
     b"bswap": _unary(lambda number: int.from_bytes(number.to_bytes(4, "big"), "little")),

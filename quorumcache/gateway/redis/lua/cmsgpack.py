@@ -69,7 +69,7 @@ def _unpack_limit(text: Any = None, limit: Any = None, offset: Any = 0, *_: Any)
     return [-1 if unpacker.tell() == len(data) else start + unpacker.tell(), *values]
 
 
-FUNCTIONS: Final[dict[bytes, Function]] = {
+CMSGPACK_FUNCTIONS: Final[dict[bytes, Function]] = {
     b"pack": _pack,
     b"unpack": lambda text=None, *_: _unpack_limit(text, math.inf)[1:],
     b"unpack_one": lambda text=None, offset=0, *_: _unpack_limit(text, 1, offset),

@@ -9,14 +9,25 @@ from typing import Any, Final
 from lupa import lua51
 
 from quorumcache.gateway.redis.lua import bit, cjson, cmsgpack, patterns, sandbox, structs
-from quorumcache.gateway.redis.lua.values import NESTING_MAX, VALUE_BYTES_MAX, Budget, Function, ScriptError, reply_of
+from quorumcache.gateway.redis.lua.values import (
+    LUA_VALUE_BYTES_MAX,
+    NESTING_MAX,
+    Budget,
+    Function,
+    ScriptError,
+    reply_of,
+)
 from quorumcache.gateway.redis.protocol import REDIS_VERSION
 from quorumcache.gateway.redis.protocol.errors import Fault
 
 LUA_MEMORY_BYTES_MAX: Final = 64 << 20
-_NO_MEMORY: Final = f"ERR the script needs more than {LUA_MEMORY_BYTES_MAX >> 20} MiB"
-_VERSION: Final = REDIS_VERSION.encode(), int.from_bytes(map(int, REDIS_VERSION.split(".")))
-_LIBRARIES: Final = {b"bit": bit.FUNCTIONS, b"cmsgpack": cmsgpack.FUNCTIONS, b"struct": structs.FUNCTIONS}
+_OUT_OF_MEMORY: Final = f"ERR the script needs more than {LUA_MEMORY_BYTES_MAX >> 20} MiB"
+_VERSION_IN_LUA: Final = REDIS_VERSION.encode(), int.from_bytes(map(int, REDIS_VERSION.split(".")))
+_LIBRARIES: Final = {
+    b"bit": bit.BIT_FUNCTIONS,
+    b"cmsgpack": cmsgpack.CMSGPACK_FUNCTIONS,
+    b"struct": structs.STRUCT_FUNCTIONS,
+}
 _COMPILER: Final = b"local code, problem = loadstring(...) return code and string.dump(code), problem"
 
 
@@ -57,22 +68,22 @@ class Interpreter:
         """Return the script's result as a reply. Raises ScriptFailed, Fault, or the exception of a function."""
         lua = self._lua
         try:
-            start = lua.compile(bytecode_of(sandbox.SOURCE, b"=sandbox"))
-            given = bytecode_of(source), lua.table_from(keys), lua.table_from(argv), seconds, VALUE_BYTES_MAX
+            start = lua.compile(bytecode_of(sandbox.PRELUDE, b"=sandbox"))
+            given = bytecode_of(source), lua.table_from(keys), lua.table_from(argv), seconds, LUA_VALUE_BYTES_MAX
             lua.set_max_memory(LUA_MEMORY_BYTES_MAX)
-            is_good, result, line = start(self._host, *given, *_VERSION)
+            is_good, result, line = start(self._host, *given, *_VERSION_IN_LUA)
             lua.set_max_memory(0)
             if is_good:
                 return reply_of(result, Budget())
         except (lua51.LuaError, ScriptError) as error:
             if not self._stopped_by:
-                raise Fault(_NO_MEMORY if isinstance(error, MemoryError) else f"ERR {error}") from None
+                raise Fault(_OUT_OF_MEMORY if isinstance(error, MemoryError) else f"ERR {error}") from None
         finally:
             del self._lua  # The runtime refers to `_host`. Without the cycle, its memory is freed at once.
         if self._stopped_by:
             raise self._stopped_by.pop()
         text = result.decode("utf-8", "backslashreplace")
-        raise ScriptFailed(_NO_MEMORY if text == "ERR not enough memory" else text, line)
+        raise ScriptFailed(_OUT_OF_MEMORY if text == "ERR not enough memory" else text, line)
 
     def _host(self, library: bytes, name: bytes, *arguments: Any) -> Any:
         lua = self._lua

@@ -12,7 +12,7 @@ _STEPS_MAX: Final = 1 << 27
 #: Lua's matcher calls itself for each repetition, without a limit of its own.
 _PATTERN_BYTES_MAX: Final = 1024
 #: One item of a pattern. Group 1 is an item that scans the text by itself. Group 2 is the sign of a repetition.
-_ITEM: Final = re.compile(rb"(%b..|%[0-9])|[()]|(?:\[\^?+(?:%.|.)(?:%.|[^\]%])*+\]|%.|.)([*+?-]?)", re.DOTALL)
+_PATTERN_ITEM: Final = re.compile(rb"(%b..|%[0-9])|[()]|(?:\[\^?+(?:%.|.)(?:%.|[^\]%])*+\]|%.|.)([*+?-]?)", re.DOTALL)
 
 
 def check(pattern: bytes, text_bytes: int, is_anchored: bool, is_plain: bool) -> list[Any]:
@@ -22,7 +22,7 @@ def check(pattern: bytes, text_bytes: int, is_anchored: bool, is_plain: bool) ->
     elif len(pattern) > _PATTERN_BYTES_MAX:
         raise ScriptError(f"a pattern has at most {_PATTERN_BYTES_MAX} bytes here")
     else:
-        items = [item for item in _ITEM.finditer(pattern, is_anchored) if item[0] not in (b"(", b")")]
+        items = [item for item in _PATTERN_ITEM.finditer(pattern, is_anchored) if item[0] not in (b"(", b")")]
         if items and not items[-1][1]:
             items.pop()  # Nothing can fail after the last item, so its repetition never backtracks.
         choices = sum(bool(item[1]) or item[2] in (b"*", b"+", b"-") for item in items) + (not is_anchored)

@@ -8,7 +8,7 @@ from typing import Final
 #:
 #: `host(library, name, ...)` calls a Python function. It returns a table with `n` results, a table with `problem`, or
 #: nothing if the script has to stop.
-SOURCE: Final = rb"""
+PRELUDE: Final = rb"""
 local host, bytecode, keys, argv, seconds, bytes_max, version, version_number = ...
 local clock, sethook, getinfo, load, setfenv = os.clock, debug.sethook, debug.getinfo, loadstring, setfenv
 local pcall, xpcall, error, type, tostring, rawget, unpack = pcall, xpcall, error, type, tostring, rawget, unpack

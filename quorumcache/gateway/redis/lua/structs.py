@@ -16,7 +16,9 @@ _FORMAT_BYTES_MAX: Final = 64 << 10
 _INTEGER_BYTES_MAX: Final = 32
 _OPTION: Final = re.compile(r"[!iIc][0-9]{0,9}|[^ ]")
 #: Letter -> its default size. Lower-case integers are signed. "c" is a string, and "x" is padding.
-_SIZES: Final = dict.fromkeys("bBcx", 1) | dict.fromkeys("hH", 2) | dict.fromkeys("iIf", 4) | dict.fromkeys("lLTd", 8)
+_FIELD_SIZES: Final = (
+    dict.fromkeys("bBcx", 1) | dict.fromkeys("hH", 2) | dict.fromkeys("iIf", 4) | dict.fromkeys("lLTd", 8)
+)
 
 
 class _Field(NamedTuple):
@@ -45,8 +47,8 @@ def _fields(layout: Any) -> Iterator[_Field]:
                 raise ScriptError(f"alignment {alignment} is not a power of 2")
         elif letter == "s":
             yield _Field(letter, 0, order, 1)
-        elif letter in _SIZES:
-            size = int(digits or _SIZES[letter])
+        elif letter in _FIELD_SIZES:
+            size = int(digits or _FIELD_SIZES[letter])
             if letter != "c" and not 0 < size <= _INTEGER_BYTES_MAX:
                 raise ScriptError(f"integral size {size} is not between 1 and {_INTEGER_BYTES_MAX}")
             yield _Field(letter, size, order, 1 if letter == "c" else min(size, alignment))
@@ -117,4 +119,4 @@ def _size(layout: Any = None, *_: Any) -> list[Any]:
     return [size]
 
 
-FUNCTIONS: Final[dict[bytes, Function]] = {b"pack": _pack, b"unpack": _unpack, b"size": _size}
+STRUCT_FUNCTIONS: Final[dict[bytes, Function]] = {b"pack": _pack, b"unpack": _unpack, b"size": _size}

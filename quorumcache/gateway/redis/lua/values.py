@@ -15,8 +15,8 @@ from quorumcache.gateway.redis.protocol.errors import Fault
 
 #: The limits of everything that leaves Lua at once, such as a script's result. Lua's memory limit is not enough,
 #: because a table can refer to the same value many times.
-ITEMS_MAX: Final = 1 << 20
-VALUE_BYTES_MAX: Final = 64 << 20
+LUA_ITEMS_MAX: Final = 1 << 20
+LUA_VALUE_BYTES_MAX: Final = 64 << 20
 NESTING_MAX: Final = 100
 
 #: A function of a library for scripts. It takes Lua values and returns its results. Lists and dicts become tables.
@@ -37,8 +37,8 @@ class Budget:
         """Count one item. Raises ScriptError beyond the limits."""
         self._items += 1
         self._bytes += (len(value) if type(value) is bytes else 0) + (len(key) if type(key) is bytes else 0)
-        if self._items > ITEMS_MAX or self._bytes > VALUE_BYTES_MAX:
-            raise ScriptError(f"a value has at most {ITEMS_MAX} items and {VALUE_BYTES_MAX >> 20} MiB here")
+        if self._items > LUA_ITEMS_MAX or self._bytes > LUA_VALUE_BYTES_MAX:
+            raise ScriptError(f"a value has at most {LUA_ITEMS_MAX} items and {LUA_VALUE_BYTES_MAX >> 20} MiB here")
 
 
 def number_of(value: Any) -> float:

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 _LOGGED_WORDS_MAX: Final = 32
 _LOGGED_BYTES_MAX: Final = 128
-_QUOTED: Final = {byte: f"\\x{byte:02x}" for byte in range(256) if not 32 <= byte < 127} | {
+_MONITOR_ESCAPES: Final = {byte: f"\\x{byte:02x}" for byte in range(256) if not 32 <= byte < 127} | {
     ord(plain): "\\" + letter for plain, letter in zip('\\"\n\r\t\a\b', '\\"nrtab', strict=True)
 }
 #: Commands that may have a password -> how many of their first words may be shown.
@@ -31,7 +31,7 @@ class Activity:
     def show(self, database: int, source: str, words: list[bytes]) -> None:
         """Send a command to the monitors."""
         if self.monitors:
-            text = " ".join(f'"{word.decode("latin-1").translate(_QUOTED)}"' for word in _redacted(words))
+            text = " ".join(f'"{word.decode("latin-1").translate(_MONITOR_ESCAPES)}"' for word in _redacted(words))
             for send in list(self.monitors.values()):
                 send(f"{time.time():.6f} [{database} {source}] {text}")
 

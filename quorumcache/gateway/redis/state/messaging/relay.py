@@ -23,7 +23,7 @@ from quorumcache.gateway.redis.state.messaging.mailbox import PARCEL_BYTES_MAX, 
 #: PUBLISH waits while more than this is unsent. Commits cannot wait, so their news are dropped above the maximum.
 _OUTBOX_BYTES_GOAL: Final = 1 << 20
 _OUTBOX_BYTES_MAX: Final = PARCEL_BYTES_MAX // 2
-_ITEM_BYTES: Final = 128
+_NEWS_BYTES: Final = 128
 #: Keyspace events are collected for this time, so that a busy gateway seldom reads the directory.
 _COLLECT_S: Final = 0.05
 _FAREWELL_S: Final = 1.0
@@ -156,10 +156,10 @@ class Relay:
         self._outbox.append(news)
         self._posted_s = max(self._posted_s, since_s)
         if isinstance(news, Published):
-            self._outbox_bytes += _ITEM_BYTES + len(news.channel) + len(news.message)
+            self._outbox_bytes += _NEWS_BYTES + len(news.channel) + len(news.message)
             self._has_message.set()
         else:
-            self._outbox_bytes += _ITEM_BYTES + sum([_ITEM_BYTES + 2 * len(event[1]) for event in news.events])
+            self._outbox_bytes += _NEWS_BYTES + sum([_NEWS_BYTES + 2 * len(event[1]) for event in news.events])
 
     async def drain(self) -> None:
         """Wait if much is unsent. Raises the errors of the client."""
