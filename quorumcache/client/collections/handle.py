@@ -84,7 +84,7 @@ class Handle:
 
         A concurrent write is either deleted too, or creates the key again.
         """
-        check_written(await self._operations.write(self._base, DELETE, b"", 0))
+        await self._delete()
 
     async def ttl(self) -> float | None:
         """Return the seconds until the key expires, `math.inf` if it never does, or None if it does not exist.
@@ -104,6 +104,9 @@ class Handle:
         return True
 
     # --- for subclasses ---
+
+    async def _delete(self) -> None:
+        check_written(await self._operations.write(self._base, DELETE, b"", 0))
 
     async def _read(self, slot: bytes) -> Found | None:
         """Read one slot of the key; None if the key is not there. Raises Unavailable if that is not certain."""

@@ -5,14 +5,15 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any, ClassVar
 
-from quorumcache.client.collections.handle import PAGE, FieldsPage, Handle, Name, Snapshot, generation_text, name_of
+from quorumcache.client.collections.handle import PAGE, FieldsPage, Name, Snapshot, generation_text, name_of
+from quorumcache.client.collections.shared import SharedHandle
 from quorumcache.client.runtime.outcomes import values_of
 from quorumcache.client.values.keys import distinct_keys
 from quorumcache.core.model import DELETE, KIND_AT, PUT, header_slot
 from quorumcache.core.types.base import field_slot, name_field
 
 
-class MapHandle(Handle):
+class MapHandle(SharedHandle):
     """A map that many writers change at once. For each name, the latest write wins. Different names never conflict.
 
     Names are str or bytes of up to 1,023 bytes, and come back as str. Values go through the client's serializer.

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from typing import ClassVar
 
-from quorumcache.client.collections.handle import PAGE, FieldsPage, Handle, Name, Snapshot, generation_text, name_of
+from quorumcache.client.collections.handle import PAGE, FieldsPage, Name, Snapshot, generation_text, name_of
+from quorumcache.client.collections.shared import SharedHandle
 from quorumcache.core.model import DELETE, KIND_AT, PUT, header_slot
 from quorumcache.core.types.base import field_slot, name_field
 
 
-class SetHandle(Handle):
+class SetHandle(SharedHandle):
     """A set that many writers change at once. For each element, the latest add or remove wins.
 
     Elements are str or bytes of up to 1,023 bytes, and come back as str.

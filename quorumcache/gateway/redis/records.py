@@ -13,14 +13,11 @@ import os
 import struct
 from typing import Final, NamedTuple
 
+from quorumcache.client.values.envelope import ROOT_KINDS, ROOT_MARK
 from quorumcache.core.model import SALT_BYTES
 from quorumcache.gateway.redis import whole_values
 from quorumcache.gateway.redis.protocol.errors import DAMAGED, Fault
 
-#: The index of a type is its code in a root.
-ROOT_KINDS: Final = ("hash", "set", "list", "zset", "stream")
-#: Strings that begin like this are escaped (client/values/envelope.py).
-ROOT_MARK: Final = b"\xc1qr\x01"
 #: The salt of a value that a gateway may evict begins like this.
 _EVICTABLE: Final = b"\xc1qevic"
 #: Clients see no stored key with one of these beginnings. The first is for messages between gateways.

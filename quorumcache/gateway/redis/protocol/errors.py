@@ -62,6 +62,13 @@ def fault_of(error: QuorumCacheError) -> Fault:
     return Fault(f"{word} {error}")
 
 
+def error_in(fault: Fault) -> QuorumCacheError:
+    """Return the exception of the client library for an error reply."""
+    word, _, text = str(fault).partition(" ")
+    kinds = {word: kind for kind, word in _WORDS} | {"OOM": OutcomeUnknown, "ERR": InvalidValue}
+    return kinds.get(word, InvalidValue)(text)
+
+
 def unknown_command(arguments: list[bytes]) -> Fault:
     """Return Redis's error for an unknown command."""
     name = shown(arguments[0])

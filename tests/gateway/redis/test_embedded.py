@@ -1,0 +1,57 @@
+"""Python programs and Redis clients share the hashes and sets of the default database."""
+
+import asyncio
+import math
+
+import pytest
+from redis.asyncio import Redis
+
+from quorumcache.client import Client
+from quorumcache.errors import PermissionDenied
+from quorumcache.gateway.redis import RedisGateway
+from quorumcache.testing import LocalCluster
+from tests.gateway.redis.conftest import WITH_EXACT
+
+SPACES = WITH_EXACT
+LIAR = "forged-value"
+pytestmark = pytest.mark.asyncio(loop_scope="module")
+
+
+@pytest.mark.parametrize("count", [3, 400], ids=["one record", "pages"])
+async def test_a_map_follows_the_hash_that_a_gateway_changed(gateway: RedisGateway, client: Client, count: int) -> None:
+    items, person = {f"field {n}": b"%40d" % n for n in range(count)}, client.map_("person")
+    async with Redis(port=gateway.port) as r:
+        await person.set("name", b"Ada")
+        await r.hset("person", mapping=items)
+        items["name"] = b"Ada"
+        assert await person.items() == (await person.snapshot()).value == items
+        assert (await person.size(), await person.get("name"), await person.ttl()) == (count + 1, b"Ada", math.inf)
+        assert await person.get_many(["name", "none"]) == {"name": b"Ada"}
+        first = await person.scan(count)
+        second = await person.scan(count, first.cursor)
+        assert (len(second.items), second.cursor, first.items | second.items) == (1, None, items)
+
+        await asyncio.gather(
+            person.remove("name"), r.hset("person", "redis", ""), *(person.set(f"new {n}", b"x") for n in range(20))
+        )
+        assert await r.hlen("person") == count + 21
+        assert await person.expire(1000)
+        assert 0 < await r.ttl("person") <= 1000
+        await person.delete()
+        assert (await r.exists("person"), await person.exists()) == (0, False)
+
+
+async def test_a_set_follows_too_but_no_key_of_another_type(
+    gateway: RedisGateway, client: Client, cluster: LocalCluster
+) -> None:
+    tags, readers_tags = client.set_("tags"), (await cluster.client(None)).set_("tags")
+    async with Redis(port=gateway.port) as r:
+        await r.sadd("tags", "red", "blue")
+        await tags.add("green")
+        await tags.remove("red")
+        assert await r.smembers("tags") == {b"blue", b"green"}
+        assert await readers_tags.members() == {"blue", "green"}
+        assert (await tags.contains("blue"), await tags.contains("red")) == (True, False)
+        assert await client.map_("tags").items() == {}
+        with pytest.raises(PermissionDenied):
+            await readers_tags.add("black")
