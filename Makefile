@@ -21,7 +21,7 @@ unexport PYTHONDONTWRITEBYTECODE
 help:  ## Show this list.
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  make \1\t\2/' | expand -t 22
 
-demo: $(READY)  ## Four nodes, one of them lying, writers racing: about 15 seconds.
+demo: $(READY)  ## Four nodes, one of them lying, writers racing: about 20 seconds.
 	$(PY) -m quorumcache.cli demo $(ARGS)
 
 up: $(READY)  ## Run a local 4-node cluster until Ctrl-C.
