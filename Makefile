@@ -16,7 +16,7 @@ endif
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help demo up test test-lowest test-postgres test-programs test-deploy attack fuzz check bench sim notebooks notebooks-save
+.PHONY: help demo up test test-lowest test-postgres test-programs test-like-redis test-deploy attack fuzz check bench sim notebooks notebooks-save
 
 help:  ## Show this list.
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  make \1\t\2/' | expand -t 22
@@ -42,6 +42,9 @@ test-deploy: $(READY)  ## Check deploy/ with its linters and a real Prometheus, 
 test-programs: $(READY)  ## Run Celery, BullMQ and other Redis libraries against a cluster with a liar. Needs Node.js.
 	tests/programs/install $(PY)
 	$(PY) -m pytest -v tests/programs $(ARGS)
+
+test-like-redis: $(READY)  ## Compare the gateway's replies to random commands with those of redis-server.
+	$(PY) -m pytest -q -rs tests/gateway/redis/test_differential.py $(ARGS)
 
 attack: $(READY)  ## Try all attacks of docs/threat-model.md against real sockets, slow ones too.
 	$(PY) -m pytest -q -m attack $(ARGS)

@@ -22,6 +22,7 @@ from quorumcache.gateway.redis.commands import (
     renaming,
     scripts,
     sets,
+    sort,
     sorted_sets,
     streams,
     strings,
@@ -32,5 +33,5 @@ LOADED: Final = (
     *(admin, clients, config),
     *(connection, counters, field_expiry, hashes, info, keys, listing, objects, plain),
     *(pubsub, renaming, scripts, sets, strings, transactions),
-    *(bitmaps, hyperloglog, lists, sorted_sets, streams),
+    *(bitmaps, hyperloglog, lists, sort, sorted_sets, streams),
 )

@@ -24,6 +24,7 @@ _INTEGER_MAX: Final = (1 << 63) - 1
 #: Redis uses long doubles and shows 17 digits.
 _FLOATS: Final = Context(prec=17)
 _FLOAT_BYTES_MAX: Final = 64
+_INFINITE_SUM: Final = "ERR increment would produce NaN or Infinity"
 _counter: Final = partial(atomic, flags="write denyoom fast", keys=ONE_KEY, group="string")
 
 
@@ -34,7 +35,7 @@ def checked_sum(number: int, by: int) -> int:
     return number + by
 
 
-def as_float(word: bytes, error: str = NOT_A_FLOAT) -> Decimal:
+def as_float(word: bytes, error: str = NOT_A_FLOAT, if_infinite: str = _INFINITE_SUM) -> Decimal:
     """Return a finite number. Raises Fault."""
     try:
         if not word or len(word) > _FLOAT_BYTES_MAX or word != word.strip() or b"_" in word:
@@ -43,7 +44,7 @@ def as_float(word: bytes, error: str = NOT_A_FLOAT) -> Decimal:
     except (InvalidOperation, UnicodeDecodeError):
         raise Fault(error) from None
     if not number.is_finite():
-        raise Fault(error if number.is_nan() else "ERR increment would produce NaN or Infinity")
+        raise Fault(error if number.is_nan() else if_infinite)
     if abs(number.adjusted()) > 4 * _FLOAT_BYTES_MAX:
         raise Fault(error)
     return number

@@ -28,11 +28,11 @@ _TIME_MS_MAX: Final = (1 << 46) - 1
 _hash: Final = partial(atomic, keys=ONE_KEY, group="hash")
 
 
-def _names(words: list[bytes]) -> list[bytes]:
+def _names(words: list[bytes], bad_count: str = "ERR Number of fields must be a positive integer") -> list[bytes]:
     """Parse `FIELDS count name...`."""
     if words[0].upper() != b"FIELDS":
         raise Fault("ERR Mandatory argument FIELDS is missing or not at the right position")
-    if at_least(1, words[1], "ERR Parameter `numFields` should be greater than 0") != len(words) - 2:
+    if at_least(1, words[1], bad_count) != len(words) - 2:
         raise Fault("ERR The `numfields` parameter must match the number of arguments")
     return words[2:]
 
@@ -50,7 +50,7 @@ def hexpire(call: Call, keys: Keys) -> object:
     if at_ms > _TIME_MS_MAX:
         raise Fault(f"ERR invalid expire time in '{call.command.name}' command")
     conditions = {words.pop(0).upper()} if words[0].upper() in CONDITIONS else set()
-    names, replies = _names(words), []
+    names, replies = _names(words, "ERR Parameter `numFields` should be greater than 0"), []
     found.fields.prefetch(names)
     for name in names:
         field = found.field(name)

@@ -46,7 +46,7 @@ class Field(msgspec.Struct, array_like=True):
     expires_at_ms: Annotated[int, msgspec.Meta(ge=0, le=TIME_US_MAX // 1000)] = 0
 
 
-_DECODER: Final = msgspec.msgpack.Decoder(Field)
+_FIELD_DECODER: Final = msgspec.msgpack.Decoder(Field)
 
 
 class Hash:
@@ -70,7 +70,7 @@ class Hash:
     def field(self, name: bytes) -> Field | None:
         """Return a field, or None."""
         stored = self.fields.get(name)
-        return None if stored is None else decoded(_DECODER, stored)
+        return None if stored is None else decoded(_FIELD_DECODER, stored)
 
     def get(self, name: bytes) -> bytes | None:
         """Return the value of a field, or None."""
@@ -117,7 +117,7 @@ def field_of(keys: Keys, key: bytes, name: bytes) -> bytes | None:
 
 
 def _in_order(items: list[tuple[bytes, bytes]]) -> dict[bytes, bytes]:
-    fields = [(name, decoded(_DECODER, stored)) for name, stored in items]
+    fields = [(name, decoded(_FIELD_DECODER, stored)) for name, stored in items]
     return {name: field.value for name, field in sorted(fields, key=lambda item: item[1].order)}
 
 
@@ -154,7 +154,7 @@ def hincrby(call: Call, keys: Keys) -> object:
 
 @_hash("hincrbyfloat", 4, "write denyoom fast", summary="Increments a field's decimal value.")
 def hincrbyfloat(call: Call, keys: Keys) -> object:
-    by = as_float(call.arguments[3])
+    by = as_float(call.arguments[3], if_infinite="ERR value is NaN or Infinity")
     return _change(call, keys, lambda old: float_words(as_float(old, "ERR hash value is not a float"), by))
 
 

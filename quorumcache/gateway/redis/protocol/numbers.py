@@ -21,7 +21,7 @@ DEADLINES: Final = {
 OPTIONS: Final = {b"EX": (1000, False), b"PX": (1, False), b"EXAT": (1000, True), b"PXAT": (1, True)}
 _DIGITS_MAX: Final = 20
 _INTEGER_MAX: Final = (1 << 63) - 1
-_DOUBLE: Final = re.compile(rb"[+-]?(?:inf|infinity|(\d++\.?\d*+|\.\d++)(?:e[+-]?\d++)?)", re.IGNORECASE)
+_DOUBLE_TEXT: Final = re.compile(rb"[+-]?(?:inf|infinity|(\d++\.?\d*+|\.\d++)(?:e[+-]?\d++)?)", re.IGNORECASE)
 
 
 def integer(word: bytes, error: str = NOT_AN_INTEGER) -> int:
@@ -62,7 +62,7 @@ def index_range(first: int, last: int, length: int) -> tuple[int, int]:
 
 def double(word: bytes, error: str = NOT_A_FLOAT) -> float:
     """Return a decimal number or an infinity. As in Redis, digits that round to infinity or to zero are refused."""
-    match = _DOUBLE.fullmatch(word)
+    match = _DOUBLE_TEXT.fullmatch(word)
     if match is None:
         raise Fault(error)
     number = float(word)

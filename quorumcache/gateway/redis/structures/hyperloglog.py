@@ -30,7 +30,7 @@ _NO_ESTIMATE: Final = bytes(10) + b"\x80"
 _HEADER_BYTES: Final = 16
 _SPARSE_REGISTERS_MAX: Final = 1000
 _SPARSE_VALUE_MAX: Final = 32
-_RUN: Final = re.compile(rb"\0+|(.)\1{0,3}", re.DOTALL)
+_EQUAL_REGISTERS: Final = re.compile(rb"\0+|(.)\1{0,3}", re.DOTALL)
 # Base64 is the quickest way to cut bytes into groups of 6 bits. It begins with the highest bits, hence the reversals.
 _LETTERS: Final = (string.ascii_uppercase + string.ascii_lowercase + string.digits + "+/").encode()
 _FROM_LETTERS: Final = bytes.maketrans(_LETTERS, bytes(range(64)))
@@ -63,7 +63,7 @@ def pack(registers: bytearray) -> bytes:
     if len(used) > _SPARSE_REGISTERS_MAX or max(used, default=0) > _SPARSE_VALUE_MAX:
         return _DENSE + _NO_ESTIMATE + base64.b64decode(registers[::-1].translate(_TO_LETTERS))[::-1]
     codes = bytearray()
-    for run in _RUN.finditer(registers):
+    for run in _EQUAL_REGISTERS.finditer(registers):
         value, more = registers[run.start()], run.end() - run.start() - 1
         if value:
             codes.append(0x80 | (value - 1) << 2 | more)

@@ -30,7 +30,7 @@ Id = Annotated[bytes, msgspec.Meta(min_length=16, max_length=16)]
 _Count = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
 ID_MIN: Final = bytes(16)
 ID_MAX: Final = b"\xff" * 16
-COUNT_MAX: Final = (1 << 63) - 1
+_STREAM_COUNT_MAX: Final = (1 << 63) - 1
 
 
 class Totals(msgspec.Struct, array_like=True):
@@ -66,7 +66,7 @@ class Delivery(msgspec.Struct, array_like=True):
 
 
 _FIELDS: Final = msgspec.msgpack.Decoder(list[bytes])
-_TOTALS: Final = msgspec.msgpack.Decoder(Totals)
+_STREAM_TOTALS: Final = msgspec.msgpack.Decoder(Totals)
 _POSITION: Final = msgspec.msgpack.Decoder(Position)
 _CONSUMER: Final = msgspec.msgpack.Decoder(Consumer)
 _DELIVERY: Final = msgspec.msgpack.Decoder(Delivery)
@@ -92,7 +92,7 @@ class Stream:
         self.tree = PagedMap(pages, body)
         self.entries = Section(self.tree, b"e")
         self.positions = Section(self.tree, b"g")
-        self.totals = decoded(_TOTALS, self.tree.get(b"f") or b"") if body else Totals()
+        self.totals = decoded(_STREAM_TOTALS, self.tree.get(b"f") or b"") if body else Totals()
 
     def write_totals(self) -> None:
         self.tree.put(b"f", _encode(self.totals))
@@ -101,7 +101,7 @@ class Stream:
         """Append an entry, whose id has to be above `totals.last_id`."""
         self.entries.put(id_, _encode(fields))
         self.totals.last_id = id_
-        self.totals.added = min(self.totals.added + 1, COUNT_MAX)
+        self.totals.added = min(self.totals.added + 1, _STREAM_COUNT_MAX)
 
     def find(self, ids: list[bytes]) -> dict[bytes, list[bytes]]:
         """Return the fields and values of all entries with `ids` that exist."""
@@ -164,7 +164,7 @@ class Group:
         first = stream.end_id(last=False)
         for id_ in ids:
             if read is not None and last_id >= first and not stream.has_gap_from(last_id):
-                read = min(read + 1, COUNT_MAX)
+                read = min(read + 1, _STREAM_COUNT_MAX)
             else:
                 read = stream.added_until(id_) if id_ in (first, ids[-1]) else None
             last_id = id_
@@ -222,7 +222,7 @@ class Group:
         """Make entries pending, or replace their earlier deliveries."""
         self.acknowledge(list(deliveries))
         for (id_, delivery), key in zip(deliveries.items(), self._consumer_keys(deliveries), strict=True):
-            delivery.count = min(delivery.count, COUNT_MAX)
+            delivery.count = min(delivery.count, _STREAM_COUNT_MAX)
             self._deliveries.put(id_, _encode(delivery))
             self.stream.tree.put(key)
 

@@ -34,7 +34,7 @@ EDITS_MAX = 128
 _EDITS_BYTES_MAX: Final = 4096
 #: A page has at most 1 MiB. It must have room for one item, or for the two keys between three children.
 ITEM_BYTES_MAX: Final = 1023 << 10
-KEY_BYTES_MAX: Final = 511 << 10
+ITEM_KEY_BYTES_MAX: Final = 511 << 10
 _FIRST_SCAN_ITEMS: Final = 16
 
 Item = tuple[bytes, bytes]
@@ -243,8 +243,8 @@ class Tree:
 
 
 def _check_size(key: bytes, value: bytes) -> None:
-    if len(key) > KEY_BYTES_MAX:
-        raise Fault(f"ERR a field name or member has at most {KEY_BYTES_MAX >> 10} KiB")
+    if len(key) > ITEM_KEY_BYTES_MAX:
+        raise Fault(f"ERR a field name or member has at most {ITEM_KEY_BYTES_MAX >> 10} KiB")
     if len(key) + len(value) > ITEM_BYTES_MAX:
         raise Fault(f"ERR an item has at most {ITEM_BYTES_MAX >> 10:,} KiB. Split it, or store it elsewhere")
 

@@ -11,7 +11,7 @@ from msgspec.msgpack import encode
 
 from quorumcache.gateway.redis.protocol.errors import Fault
 from quorumcache.gateway.redis.structures import node, tree
-from quorumcache.gateway.redis.structures.tree import ITEM_BYTES_MAX, KEY_BYTES_MAX, PagedList, PagedMap
+from quorumcache.gateway.redis.structures.tree import ITEM_BYTES_MAX, ITEM_KEY_BYTES_MAX, PagedList, PagedMap
 from tests.support.pages import MemoryPages
 
 
@@ -99,11 +99,11 @@ def test_the_largest_items_fit_pages_of_one_mib_and_larger_ones_are_refused() ->
     pages = MemoryPages()
     paged = PagedMap(pages)
     for last in range(5):
-        paged.put(bytes(KEY_BYTES_MAX - 1) + bytes([last]), bytes(ITEM_BYTES_MAX - KEY_BYTES_MAX))
+        paged.put(bytes(ITEM_KEY_BYTES_MAX - 1) + bytes([last]), bytes(ITEM_BYTES_MAX - ITEM_KEY_BYTES_MAX))
         assert len(paged.save()) < node.PAGE_BYTES
         assert max(map(len, pages.stored.values())) < (1 << 20) - 512
     with pytest.raises(Fault, match="at most 511 KiB"):
-        paged.put(bytes(KEY_BYTES_MAX + 1))
+        paged.put(bytes(ITEM_KEY_BYTES_MAX + 1))
     with pytest.raises(Fault, match="at most 1,023 KiB"):
         paged.put(b"k", bytes(ITEM_BYTES_MAX))
 

@@ -1,5 +1,5 @@
 """The commands of sorted sets. An import registers them."""
 
-from quorumcache.gateway.redis.commands.sorted_sets import members, ranges
+from quorumcache.gateway.redis.commands.sorted_sets import algebra, members, ranges
 
-__all__ = ["members", "ranges"]
+__all__ = ["algebra", "members", "ranges"]

@@ -13,6 +13,7 @@ from quorumcache.gateway.redis.commands.paged import (
     store_result,
     timeout_s,
 )
+from quorumcache.gateway.redis.commands.picking import cursor_of, random_positions, scan_items, scan_options
 from quorumcache.gateway.redis.execution.table import ONE_KEY, Call, atomic, counted_keys
 from quorumcache.gateway.redis.keyspace.keys import Blocked, Keys, Value
 from quorumcache.gateway.redis.protocol.encoding import NULL_ARRAY, Pairs
@@ -22,9 +23,9 @@ from quorumcache.gateway.redis.protocol.errors import (
     Fault,
     wrong_arguments,
 )
-from quorumcache.gateway.redis.protocol.numbers import at_least, double
+from quorumcache.gateway.redis.protocol.numbers import at_least, double, double_text, negatable
 from quorumcache.gateway.redis.protocol.words import Words
-from quorumcache.gateway.redis.structures.sorted_set import Scored, SortedSet
+from quorumcache.gateway.redis.structures.sorted_set import Scored, SortedSet, unpack_score
 
 _ADD_OPTIONS: Final = (b"NX", b"XX", b"GT", b"LT", b"CH", b"INCR")
 _command = partial(atomic, group="sorted-set")
@@ -140,6 +141,31 @@ def zrank(call: Call, keys: Keys) -> object:
     if call.command.name == "zrevrank":
         rank = len(members) - 1 - rank
     return [rank, score] if options else rank
+
+
+@_command("zrandmember", -2, "readonly", ONE_KEY, summary="Returns random members.")
+def zrandmember(call: Call, keys: Keys) -> object:
+    _, key, *options = call.arguments
+    count, words = negatable(options[0]) if options else 1, Words(options[1:])
+    with_scores = words.accept(b"WITHSCORES")
+    words.end()
+    _, members = open_sorted(keys, key)
+    picked = members.by_member.items_at(random_positions(keys.random, len(members), count))
+    if not options:
+        return picked[0][0] if picked else None
+    return scored_reply([(member, unpack_score(score)) for member, score in picked], with_scores)
+
+
+@_command("zscan", -3, "readonly", ONE_KEY, summary="Lists members and scores page by page.")
+def zscan(call: Call, keys: Keys) -> object:
+    cursor_of(call.arguments[2])
+    _, members = open_sorted(keys, call.arguments[1])
+    if not members:
+        return [b"0", []]
+    cursor, items = scan_items(call, members.by_member, scan_options(call.arguments[3:]))
+    # Redis lists a small sorted set in the order of its scores, and programs have come to expect that.
+    items.sort(key=lambda item: item[1])
+    return [cursor, [word for member, score in items for word in (member, double_text(unpack_score(score)))]]
 
 
 def _pop(keys: Keys, key: bytes, is_lowest: bool, count: int) -> list[Scored]:

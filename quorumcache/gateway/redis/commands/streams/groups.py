@@ -99,6 +99,8 @@ def xgroup(call: Call, keys: Keys) -> object:
     group = stream.group(name) if action in ("create", "destroy") else existing_group(stream, key, name)
     reply: object = 1
     if action in ("create", "setid"):
+        if len(rest) > 4:
+            raise bad_options(call)
         last_id = stream.totals.last_id if rest[0] == b"$" else parse_id(rest[0], ends=action == "setid")
         if action == "create" and group is not None:
             raise Fault("BUSYGROUP Consumer Group name already exists")

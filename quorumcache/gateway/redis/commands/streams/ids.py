@@ -15,7 +15,7 @@ from quorumcache.gateway.redis.structures.stream import ID_MAX, ID_MIN
 _INVALID: Final = "ERR Invalid stream ID specified as stream command argument"
 _ID: Final = re.compile(rb"\+?([0-9]{1,60})(?:-\+?([0-9]{1,60}))?")
 _PART_MAX: Final = (1 << 64) - 1
-_ENDS: Final = {b"-": ID_MIN, b"+": ID_MAX}
+_END_IDS: Final = {b"-": ID_MIN, b"+": ID_MAX}
 
 
 def id_text(id_: bytes) -> bytes:
@@ -36,8 +36,8 @@ def is_id(word: bytes) -> bool:
 
 def parse_id(word: bytes, sequence: int = 0, *, ends: bool = False) -> bytes:
     """Return an id, with `sequence` if the word has none. With `ends`, - and + are the lowest and highest id."""
-    if ends and word in _ENDS:
-        return _ENDS[word]
+    if ends and word in _END_IDS:
+        return _END_IDS[word]
     if not is_id(word):
         raise Fault(_INVALID)
     milliseconds, _, given = word.partition(b"-")

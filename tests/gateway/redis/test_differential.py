@@ -1,0 +1,202 @@
+"""Random commands get the same replies from the gateway as from a real Redis server, with the same RESP types.
+
+`comparable` removes the differences that docs/redis-commands.md lists. That page also says how to run all seeds.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import io
+import time
+from collections.abc import Callable, Iterator
+from random import Random
+
+import pytest
+
+from quorumcache.gateway.redis import RedisGateway
+from quorumcache.gateway.redis.keyspace.keys import Blocked
+from quorumcache.gateway.redis.protocol.encoding import encode
+from quorumcache.gateway.redis.structures import node, tree
+from tests.gateway.redis.conftest import WITH_EXACT
+from tests.support.real_redis import SERVER, Connection, Reply, read_reply, real_redis
+from tests.support.redis_grammar import TEMPLATES, draw_command, templates
+from tests.support.redis_in_memory import InMemory
+
+pytestmark = pytest.mark.skipif(SERVER is None, reason="there is no redis-server to compare with")
+SPACES = WITH_EXACT
+
+UNORDERED = b"KEYS HKEYS HVALS HGETALL HRANDFIELD SMEMBERS SUNION SINTER SDIFF SPOP SRANDMEMBER ZRANDMEMBER".split()
+IN_SECONDS = b"TTL EXPIRETIME HTTL HEXPIRETIME".split()
+IN_MILLISECONDS = b"PTTL PEXPIRETIME HPTTL HPEXPIRETIME".split()
+TIME_FIELDS = (b"idle", b"inactive", b"seen-time", b"active-time")
+#: Fields of XINFO about Redis's memory, or about features that the gateway lacks.
+IGNORED_FIELDS = (b"radix-tree", b"idmp-", b"pids-", b"iids-", b"nacked-")
+
+
+@pytest.fixture(scope="module")
+def server() -> Iterator[str]:
+    with real_redis() as path:
+        yield path
+
+
+@pytest.fixture
+def real(server: str) -> Iterator[Connection]:
+    with Connection(server) as connection:
+        connection.ask(b"FLUSHALL")
+        yield connection
+
+
+@pytest.fixture(autouse=True)
+def small_pages(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(node, "PAGE_BYTES", 100)
+    monkeypatch.setattr(tree, "EDITS_MAX", 20)
+
+
+def in_memory(protocol: int) -> Callable[..., Reply]:
+    database = InMemory(resp3=protocol == 3)
+
+    def ask(*words: bytes) -> Reply:
+        database.now_ms = time.time_ns() // 1_000_000
+        reply, out = database.run(*words), []
+        encode(out, reply.reply if isinstance(reply, Blocked) else reply, protocol == 3)
+        return read_reply(io.BytesIO(b"".join(out)))
+
+    return ask
+
+
+class Time(int):
+    """Milliseconds that equal others within ten minutes. Replies such as -1 for "never" have to be the same."""
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, int) and abs(self - other) <= (600_000 if min(self, other) >= 0 else 0)
+
+
+def as_times(reply: Reply, unit_ms: int = 1) -> Reply:
+    if reply.mark == "*":
+        return Reply("*", [as_times(part, unit_ms) for part in reply.content])
+    return Reply(":", Time(int(reply.content) * unit_ms)) if reply.mark == ":" else reply
+
+
+def unordered(reply: Reply, *, in_pairs: bool) -> Reply:
+    parts = reply.content
+    if in_pairs and parts and parts[0].mark != "*":
+        parts = list(zip(parts[::2], parts[1::2], strict=True))
+    return Reply(reply.mark, sorted(parts))
+
+
+def deliveries(reply: Reply) -> Reply:
+    """Return a list of pending entries. Each ends with a time and a count."""
+    return Reply(reply.mark, [[*row[:-2], as_times(row[-2]), row[-1]] for _, row in reply.content])
+
+
+def report(reply: Reply) -> Reply:
+    """Return a reply of XINFO: names with values, or a list of such replies."""
+    parts = reply.content
+    if not parts or parts[0].mark != "$":
+        return Reply(reply.mark, [report(part) for part in parts])
+    nested = {b"groups": report, b"consumers": report, b"pending": deliveries}
+    fields = []
+    for (_, name), value in zip(parts[::2], parts[1::2], strict=True):
+        if name in nested and value.mark == "*":
+            fields.append((name, nested[name](value)))
+        elif not name.startswith(IGNORED_FIELDS):
+            fields.append((name, as_times(value) if name in TIME_FIELDS else value))
+    return Reply(reply.mark, fields)
+
+
+def as_scores(reply: Reply) -> Reply:
+    if reply.mark == "*" and reply.content:
+        return Reply("*", [as_scores(part) for part in reply.content])
+    return Reply(reply.mark, b"0") if reply.content == b"-0" else reply
+
+
+def comparable(words: list[bytes], reply: Reply) -> Reply:
+    name = words[0]
+    if reply.mark == "-" or reply.content is None:
+        return reply
+    if name.startswith((b"Z", b"BZ")):
+        reply = as_scores(reply)
+    if b"ALPHA" in words:  # Redis compares texts only up to their first zero byte.
+        return Reply(reply.mark, [part.content.partition(b"\0")[0] for part in reply.content])
+    if name in UNORDERED:
+        return unordered(reply, in_pairs=name == b"HGETALL" or words[-1].startswith(b"WITH"))
+    if name.endswith(b"SCAN"):
+        cursor, found = reply.content
+        return Reply("*", [cursor, unordered(found, in_pairs=name != b"SSCAN" and b"NOVALUES" not in words)])
+    if name in IN_SECONDS or name in IN_MILLISECONDS:
+        return as_times(reply, 1000 if name in IN_SECONDS else 1)
+    if name == b"XPENDING" and len(words) > 3:
+        return deliveries(reply)
+    return report(reply) if name == b"XINFO" else reply
+
+
+def commands(real: Connection, groups: list[str], seed: int, count: int) -> list[list[bytes]]:
+    draw, choices = Random(seed), templates(groups, is_redis_8=real.version() >= (8, 0))
+    return [draw_command(draw, draw.choice(choices)) for _ in range(count)]
+
+
+def ask_redis(real: Connection, words: list[bytes]) -> Reply:
+    if words[0].startswith(b"SORT"):
+        # After a number such as 1e400 in any command, Redis's SORT fails until a valid score has cleared `errno`.
+        real.ask(b"ZADD", b"unused", b"XX", b"1.5", b"a")
+    return real.ask(*words)
+
+
+def compare(ours: Callable[..., Reply], real: Connection, drawn: list[list[bytes]]) -> None:
+    for number, words in enumerate(drawn):
+        assert comparable(words, ours(*words)) == comparable(words, ask_redis(real, words)), (number, words)
+
+
+@pytest.mark.parametrize("seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(2, 20))])
+@pytest.mark.parametrize("group", [*TEMPLATES, "all"])
+def test_commands_in_memory_reply_like_redis(real: Connection, group: str, seed: int) -> None:
+    protocol = 2 + seed % 2
+    real.ask(b"HELLO", b"%d" % protocol)
+    groups = list(TEMPLATES) if group == "all" else [group]
+    compare(in_memory(protocol), real, commands(real, groups, seed, 10 * len(templates(groups, is_redis_8=True))))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("group", TEMPLATES)
+def test_keyspace_events_are_those_of_redis(server: str, real: Connection, group: str) -> None:
+    if real.version() < (8, 0):
+        pytest.skip("the gateway sends the events of Redis 8")
+    database = InMemory()
+    real.ask(b"CONFIG", b"SET", b"notify-keyspace-events", b"KA")
+    with Connection(server) as listener:
+        listener.ask(b"PSUBSCRIBE", b"*")
+        for words in commands(real, [group], 1, 1000):
+            reply, expected = ask_redis(real, words), []
+            real.ask(b"PUBLISH", b"end", b"")
+            while (message := listener.read().content)[2].content != b"end":
+                expected.append((message[2].content.partition(b":")[2], message[3].content))
+            database.run(*words)
+            if reply.mark != "-":
+                assert [event[1:3] for event in database.view.events] == expected, words
+
+
+def test_hyperloglogs_count_like_redis_and_move_in_both_directions(real: Connection) -> None:
+    draw, ours = Random(1), in_memory(2)
+    for count in (0, 10, 500, 20_000):
+        compare(ours, real, [[b"PFADD", b"p", *(draw.randbytes(draw.randrange(20)) for _ in range(count))]])
+        real.ask(b"SET", b"moved", ours(b"GET", b"p").content)
+        ours(b"SET", b"moved", real.ask(b"GET", b"p").content)
+        assert len({ask(b"PFCOUNT", key) for ask in (ours, real.ask) for key in (b"p", b"moved")}) == 1
+
+
+@pytest.mark.asyncio(loop_scope="module")
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize(
+    ("protocol", "count"), [(2, 150), *(pytest.param(protocol, 3000, marks=pytest.mark.slow) for protocol in (2, 3))]
+)
+async def test_a_gateway_with_a_lying_node_replies_like_redis(
+    gateway: RedisGateway, real: Connection, protocol: int, count: int
+) -> None:
+    def run() -> None:
+        with Connection(gateway.port) as ours:
+            for side in (ours, real):
+                side.ask(b"HELLO", b"%d" % protocol)
+            drawn = commands(real, list(TEMPLATES), protocol + count, count)
+            compare(ours.ask, real, [[b"FLUSHDB"], *drawn, [b"DBSIZE"]])
+
+    await asyncio.to_thread(run)
