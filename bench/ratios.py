@@ -117,6 +117,7 @@ async def rows(options: Any) -> AsyncIterator[Row]:
             for count in options.nodes if "nodes" in options.only else ():
                 print(f"starting {count} nodes ...", file=sys.stderr)
                 with running_cluster(tls=options.tls, nodes=count) as (large, large_writer, many):
+                    await asyncio.sleep(count)  # Each pair of nodes first opens several TLS sessions.
                     async with quorumcache_pair(large, large_writer) as (_, put):
                         cost = partial(client_cost_us, put, many, seconds)
                         yield Row(f"us of a set, nodes: {count}", cost, plain_set, 1.5 if count <= 10 else 2.0, True)
@@ -144,7 +145,9 @@ def main() -> None:
     parser = arguments("Measure quorumcache beside its peers, and print each ratio with its goal.")
     parser.set_defaults(seconds=1.0)
     parser.add_argument("--only", type=lambda text: text.split(","), default=PARTS, metavar=",".join(PARTS))
-    parser.add_argument("--nodes", type=int, nargs="+", default=[10, 100], help="the sizes of the large clusters")
+    parser.add_argument(
+        "--nodes", type=int, nargs="+", default=[10], help="sizes of large clusters; 100 needs many cores"
+    )
     parser.add_argument("--rounds", type=int, default=5, help="how often the two sides take turns")
     options = parser.parse_args()
     if unknown := set(options.only) - set(PARTS):
