@@ -122,7 +122,7 @@ def apply(
 
 
 def _check_over(file: Path, config: Configuration, found: Path, last: Configuration | None) -> None:
-    """Raise ConfigurationError if the draft `found` is missing for any other reason than that it was applied."""
+    """Raise ConfigurationError for the missing draft `found`, unless it is missing because it was applied."""
     from quorumcache.errors import ConfigurationError
 
     if found.absolute() != file.with_name("next.toml").absolute():

@@ -92,7 +92,7 @@ def note_epochs(of_file: int, of_cluster: int) -> None:
 def key_path(cluster: Path, key: Path | None) -> Path:
     """Return the writer's key file: the one that the user named, or the only one beside the cluster file.
 
-    Raises Misuse if that does not decide it.
+    Raises Misuse if the user named none, and there is not exactly one such file.
     """
     from quorumcache.wire.founding import writer_key_paths
 

@@ -110,7 +110,7 @@ def delete(
     data_keys: DataKeysOption = None,
     timeout: TimeoutOption = 5.0,
 ) -> None:
-    """Delete a key, or all keys with a prefix. A key that does not exist is no error.
+    """Delete a key, or all keys with a prefix. It is not an error if the key does not exist.
 
     Example: [bold]quorumcache delete hello[/bold], or [bold]quorumcache delete --prefix user:[/bold]
     """

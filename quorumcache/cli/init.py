@@ -223,7 +223,7 @@ def init(
         ),
     ] = True,
 ) -> None:
-    """Found a cluster: write the signed DIR/cluster.toml, and a key file for each node, writer and administrator.
+    """Create a cluster: write the signed DIR/cluster.toml, and a key file for each node, writer and administrator.
 
     cluster.toml is public: every node and client gets a copy. Move each key file to the one machine that uses it. The
     administrator's key signs every later change, so keep it offline.

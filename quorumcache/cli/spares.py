@@ -76,7 +76,7 @@ def sign_spares(
     if wanted and replace(wanted, salt=signed.plan.salt) != signed.plan:
         if config in signed.plan.successors or config.epoch <= signed.plan.first.epoch:
             raise Misuse(f"{plan} has another plan. Take it back first: quorumcache admin withdraw {plan}")
-        signed = SignedPlan(wanted)  # The cluster has moved beyond the plan in the file.
+        signed = SignedPlan(wanted)  # The plan in the file does not cover the cluster's present epoch.
     if signed.plan.first != config:
         raise Misuse(f"{plan} was made for another configuration than {file}, of epoch {signed.plan.first.epoch}")
     show_spares(signed.plan, plan)

@@ -36,7 +36,7 @@ def supervise(
     evidence: Annotated[
         Path | None, typer.Option(help="A directory from quorumcache audit --out. Its convictions count too.")
     ] = None,
-    interval: Annotated[float, typer.Option(min=0.1, max=3600, help="Seconds between two looks at the nodes.")] = 5.0,
+    interval: Annotated[float, typer.Option(min=0.1, max=3600, help="Seconds between two checks of the nodes.")] = 5.0,
     log_format: LogFormatOption = "text",
 ) -> None:
     """Replace dead or convicted nodes by spares, one at a time, until Ctrl-C or SIGTERM.

@@ -112,7 +112,7 @@ def up(
 def _cluster_in(
     directory: Path, f: int, size: tuple[int | None, int], base_port: int | None, tls: bool
 ) -> SignedConfiguration:
-    """Return the cluster in a directory. If there is none, found one there."""
+    """Return the cluster in a directory. If there is none, create one there."""
     from quorumcache.errors import Misuse
     from quorumcache.net.http_server import free_ports
     from quorumcache.wire.founding import (

@@ -20,7 +20,7 @@ FALSE_READ: Final = "false_read"
 HIDDEN_WRITE: Final = "hidden_write"
 WITHHELD_VALUE: Final = "withheld_value"
 INVALID_REPLY: Final = "invalid_reply"
-#: Each offence in words that follow "it".
+#: Offence -> its description, which completes the sentence "The node ...".
 OFFENCES: Final = {
     FORGED_ENTRY: "sent a forged or damaged entry",
     FALSE_READ: "answered a fast read with a value that it does not hold",
@@ -32,7 +32,8 @@ OFFENCES: Final = {
 MINUTE_US: Final = 60_000_000
 #: An accusation ends this long after its last lie.
 ACCUSATION_LIFE_US: Final = 15 * MINUTE_US
-#: A witness with something to report testifies this often. Its counts are shown until it has missed three turns.
+#: A witness with something to report testifies this often. Its counts are shown until three testimonies in a row are
+#: missing.
 TESTIFY_US: Final = 10_000_000
 COUNTS_LIFE_US: Final = 35_000_000
 ACCUSATIONS_MAX: Final = 16

@@ -61,7 +61,7 @@ class _PlanFile(msgspec.Struct, forbid_unknown_fields=True):
 def sign_plan(signed: SignedPlan, key: SigningKey, record: Path, is_withdrawn: IsWithdrawn) -> SignedPlan:
     """Return the plan with the signatures of `key` added. Arguments and errors are those of `sign_successor`.
 
-    In each epoch that the plan can reach, it counts as the one draft that the key signs.
+    A key signs only one draft for each epoch. The plan counts as that draft in each epoch that it can reach.
     """
     plan = signed.plan
     if key.public not in plan.first.admins:

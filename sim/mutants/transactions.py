@@ -1,4 +1,7 @@
-"""Mutants of transactions (protocol 18). Seeds catch those of `catalogue`, and the search those of `searched`."""
+"""Mutants of transactions (protocol 18).
+
+Seeded runs catch the mutants in `catalogue`. The exhaustive search catches those in `searched`.
+"""
 
 from __future__ import annotations
 

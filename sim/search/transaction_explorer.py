@@ -26,8 +26,8 @@ from sim.engine.transactions import change_for
 from sim.search.explorer import configuration_of
 from sim.world.record import Access
 
-#: The faults. A swap's outcome is unknown, and it may take effect at any later time. A read misses wrongly. So much
-#: time passes that nodes forget all tombstones.
+#: The three faults, in order: a swap with an unknown outcome that may take effect at any later time; a false miss; and
+#: a pause so long that nodes forget all tombstones.
 LATE_SWAP, FALSE_MISS, LONG_STALL = "late swap", "false miss", "long stall"
 _STALL_US: Final = 10**9
 

@@ -1,6 +1,6 @@
 """Lets maps and sets follow a key that a Redis gateway has moved to the exact namespace (docs/redis-databases.md).
 
-A read looks there only if it finds nothing in its own namespace. A write looks there first.
+A read checks the exact namespace only if the key's own namespace has nothing. A write checks it first.
 """
 
 from __future__ import annotations
@@ -120,7 +120,7 @@ class SharedHandle(Handle):
             return None
         if not root.salted.startswith(ROOT_MARK + bytes([ROOT_KINDS.index(kind)]), SALT_BYTES):
             return None
-        # The only import against the order of the folders. It keeps the client from repeating the gateway's code.
+        # This is the only import that breaks the order in docs/architecture.md. It avoids a copy of the gateway's code.
         from quorumcache.gateway.redis.embedded import RedisCollection
 
         return _Moved(root, RedisCollection(operations, key, kind))

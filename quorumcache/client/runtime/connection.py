@@ -144,7 +144,7 @@ class Connection:
     async def _open(self, is_patient: bool, _flight: SharedCall[None]) -> None:
         if not self.engine.has_begun:
             await self._find_key()
-        if not self.engine.has_begun:  # A concurrent call with the other `is_patient` may have been first.
+        if not self.engine.has_begun:  # A concurrent call with a different `is_patient` may have come first.
             # Sessions outlive the call that opens them: they must not keep its context variables.
             Context().run(self.engine.begin)
         await self._reach_nodes(is_patient)
@@ -179,7 +179,7 @@ class Connection:
         engine, loop = self.engine, self.engine.loop
         began_s = loop.time()
         end_s, look_s = began_s + self._wait_s_max, began_s + min(LOOK_S, self._wait_s_max / 4)
-        enough_s: float | None = None  # Since when all but f are connected.
+        enough_s: float | None = None  # Since when at most f nodes are missing.
         while engine.up_count < len(engine.links):
             present_s, until_s = loop.time(), end_s
             if engine.is_lost and not is_patient:

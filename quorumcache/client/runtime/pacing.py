@@ -20,7 +20,7 @@ class Batch(Protocol):
     finished: bool
 
 
-#: So many operations are sent without waiting, because a larger batch would save little.
+#: This many queued operations are sent without waiting, because a larger batch would save little.
 FULL_BATCH: Final = 64
 #: With busy nodes, operations wait at most this many times as long as with idle ones.
 STRETCH_MAX: Final = 15

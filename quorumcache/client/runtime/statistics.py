@@ -1,7 +1,7 @@
 """Counts a client's operations, for its metrics and the dashboard.
 
-Every outcome is counted. Timing every operation would cost too much. So in the durations and the namespaces, one random
-operation of a batch stands for all that were sent since the previous such sample.
+Every outcome is counted. Timing every operation would cost too much. So durations and counts by namespace are
+estimates. One random operation of a batch stands for all operations that were sent since the previous sample.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ class Statistics:
         #: The estimated number of operations in each namespace.
         self.namespaces: defaultdict[str, int] = defaultdict(int)
         self._now_us = now_us
-        self._random = Random().random  # The application may rely on the sequence of the global generator.
+        self._random = Random().random  # A separate generator, because the application may have seeded the global one.
         self._types: defaultdict[type, int] = defaultdict(int)
         self._failures = dict.fromkeys((o.UNAVAILABLE, o.UNKNOWN, o.NO_PERMISSION, o.MISMATCH), 0)
         self._samplers: defaultdict[str, _Sampler] = defaultdict(_Sampler)
@@ -71,7 +71,7 @@ class Statistics:
             sampler.skipped_count += count
             return now_us
         slot, tokens = queued_at(int(self._random() * count))
-        if tokens and hasattr(tokens[0], "set_result"):  # The core's own tokens never come to `ended`.
+        if tokens and hasattr(tokens[0], "set_result"):  # `ended` never sees the core's own operations.
             self._timed[tokens[0]] = (operation, slot, (sampler.skipped_count + count) * len(tokens), now_us)
             sampler.next_us, sampler.skipped_count = now_us + SAMPLE_US_MIN, 0
         return now_us
@@ -84,7 +84,7 @@ class Statistics:
         """Count operations that ended: pairs of token and outcome."""
         timed, found, found_count = self._timed, o.Found, 0
         for token, outcome in done:
-            if type(outcome) is found:  # Hits are the cheapest operations, so they get the cheapest count.
+            if type(outcome) is found:  # Hits are the fastest operations, so counting them must cost least.
                 found_count += 1
             elif type(outcome) is o.Failed:
                 self._failures[outcome.kind] = self._failures.get(outcome.kind, 0) + 1

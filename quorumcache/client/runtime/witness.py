@@ -1,4 +1,4 @@
-"""Tells the nodes which lies a client has caught, and its figures for the dashboard (core/testimony.py)."""
+"""Sends a client's reports to the nodes: lies that it caught, and figures for the dashboard (core/testimony.py)."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ class Witness:
         self._process = _random.getrandbits(61)
         self._lies = LieLog()
         self._has_unreported = False
-        #: The totals at the last turns. The first of them is a minute old.
+        #: Recent snapshots of the totals. The first of them is a minute old.
         self._totals = deque([_Figures(Counter(), Counter(), Counter())], MINUTE_US // TESTIFY_US)
         self._due_us = now_us + TESTIFY_US
         self._posting: asyncio.Task[None] | None = None

@@ -318,7 +318,7 @@ class FullKeyRead(Operation):
 
     @property
     def bound_us(self) -> int | None:
-        """Return the lowest time that q views show the generation not to exceed, or None with fewer views.
+        """Return the lowest upper bound for the generation's time that q views support, or None with fewer views.
 
         No later generation was complete when this read began.
         """
@@ -326,7 +326,7 @@ class FullKeyRead(Operation):
         return nth_lowest(bounds, self._context.configuration.q)
 
     def _highest_good(self, q: int) -> Entry | None:
-        """Return the highest base that heads a good set, or None.
+        """Return the highest base that is the latest entry of some good set, or None.
 
         A base qualifies if q views have either a base up to its rank, or no base and a floor below its generation.
         """

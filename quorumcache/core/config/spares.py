@@ -76,7 +76,8 @@ class SparePlan:
         places = [node.index for node in self.first.nodes if node.name in self.replaceable]
         level = [self.first]
         for number, (key, address) in enumerate(self.spares, 1):
-            # With the digest in its name, the node is in no other plan or draft. Their signatures could add up.
+            # The digest in the node's name makes this successor unique. Otherwise signatures from different plans or
+            # drafts could be combined.
             name = f"spare{number}-{self.digest.hex()[:6]}"
             for before in level:
                 leaving = [before.nodes[place].name for place in places]

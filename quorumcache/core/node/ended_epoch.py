@@ -18,7 +18,7 @@ _FOR_JOINERS: Final = "reports of an epoch that has ended are for the nodes of t
 
 
 class Ended:
-    """The remains of `node` after `ending` has sealed its epoch.
+    """The state that is left of `node` after `ending` has sealed its epoch.
 
     It stays beside the next epoch's node until the nodes that join have recovered, and also if this node leaves the
     cluster. Its slots no longer change. Raises ValueError if the epoch is not sealed.

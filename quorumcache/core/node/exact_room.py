@@ -18,7 +18,7 @@ from quorumcache.core.node.store.memory import entry_cost
 from quorumcache.core.node.store.slots import Slots
 from quorumcache.core.node.store.values import HOT_OVERHEAD_BYTES
 
-#: The reserve is counted in this many parts of the node's limit, or of the namespace's quota.
+#: The node's limit, or the namespace's quota, is divided into `_PARTS` parts. `_RESERVED_PARTS` are the reserve.
 _PARTS: Final = 64
 _RESERVED_PARTS: Final = 3
 _ENTRY_COST_MAX: Final = entry_cost(HEADER_BYTES_MAX, SALT_BYTES + VALUE_BYTES_MAX, needs_reaping=True)
@@ -32,12 +32,15 @@ def may_vote(slots: Slots, header: Header, now_us: int) -> bool:
 
 
 def may_store(slots: Slots, header: Header, now_us: int) -> bool:
-    """Return whether storing `header` spares the last part of the reserve. Many votes can count on the same room."""
+    """Return whether storing `header` leaves the last part of the reserve free.
+
+    `may_vote` does not ensure that, because many votes can rely on the same free room.
+    """
     return _fits_any_entry(slots) or not _parts_to_leave(slots, header) or _leaves_free(slots, header, 1, now_us)
 
 
 def _fits_any_entry(slots: Slots) -> bool:
-    """Return whether even the largest entry would spare the whole reserve. This is quicker than `_leaves_free`."""
+    """Return whether even the largest entry would leave the reserve free. This is quicker than `_leaves_free`."""
     memory = slots.memory
     return slots.values is None and memory.fits_any_key(_ENTRY_COST_MAX + memory.bytes_max * _RESERVED_PARTS // _PARTS)
 

@@ -83,7 +83,7 @@ def evictable_salt() -> bytes:
 
 
 def is_evictable(salted: bytes) -> bool:
-    """Return whether a gateway may evict a value. Python programs rely on it that their exact values stay."""
+    """Return whether a gateway may evict a value. Exact values that Python programs wrote must stay."""
     return salted.startswith(_EVICTABLE) or salted.startswith(ROOT_MARK, SALT_BYTES)
 
 

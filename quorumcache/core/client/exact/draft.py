@@ -58,7 +58,10 @@ class Unconditional(msgspec.Struct, frozen=True):
 
 
 class Swap(msgspec.Struct, frozen=True):
-    """A `Changer` that replaces one very header, or no entry. It alone sees marks, tombstones and expired entries."""
+    """A `Changer` that replaces one specific header, or fills an empty slot.
+
+    No other `Changer` sees marks, tombstones and expired entries.
+    """
 
     header: bytes
     change: Change

@@ -508,7 +508,7 @@ class ExactWrite(Operation):
                 self._report_full(len(self._full_nodes))
 
     def _report_full(self, node_count: int) -> bool:
-        """Tell the driver that so many nodes have no room. Return whether it makes room."""
+        """Tell the driver how many nodes have no room. Return whether the driver makes room."""
         on_full, proposal = self._context.on_full, self._proposal
         assert proposal is not None
         return on_full is not None and on_full(self._slot, len(proposal.salted), node_count)

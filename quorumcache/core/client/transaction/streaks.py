@@ -33,7 +33,10 @@ class Streaks:
         return max([now_us, *(rested_us for began_us, rested_us in streaks if now_us - began_us >= most_us)])
 
     def committed(self, slots: Iterable[bytes], started_us: int, now_us: int) -> None:
-        """Note a commit. A rest lets another client notice the free slots, and make a commit like this one."""
+        """Note a commit.
+
+        A rest has to be long enough for another client to notice the free slots, and to make a similar commit.
+        """
         rest_us = min(MARK_POLL_US_MAX + now_us - started_us, _REST_US_MAX)
         for slot in slots:
             began_us, rested_us = self._by_slot.pop(slot, (0, started_us))

@@ -42,7 +42,7 @@ PROMISED_BATCH_OVERHEAD_BYTES: Final = 320
 PROMISE_BYTES_MAX: Final = (
     PROMISE_OVERHEAD_BYTES + PROMISED_BATCH_OVERHEAD_BYTES + 3 * HEADER_BYTES_MAX + 32 * BATCH_COUNT_MAX
 )
-#: Stands for a writer in the sums: the votes and locks of compare-and-set of all writers together.
+#: A made-up writer, under which the memory of all votes and locks of compare-and-set is counted.
 BALLOTS: Final = b""
 #: Namespaces without a quota always share at least one part in eight of the node's memory, whatever the quotas say.
 _COMMON_PART_MIN: Final = 8

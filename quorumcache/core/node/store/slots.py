@@ -469,7 +469,10 @@ class Slots(Promises):
         return self.newest_us(slot) < now_us - self.age_us and not self.shard(slot).recovering
 
     def schedule_reap(self, slot: bytes, stamp: bytes, ends_us: int) -> None:
-        """Plan to remove the entry with `stamp` so long after `ends_us` that no older entry can still arrive."""
+        """Plan to remove the entry with `stamp`.
+
+        The removal waits after `ends_us` until no older entry can still arrive.
+        """
         if len(self._reap) >= self._reap_max:
             # Remove the plans of entries that were overwritten. Do it again when the list has grown by half.
             current = self.current

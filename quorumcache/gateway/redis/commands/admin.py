@@ -41,7 +41,10 @@ def slowlog(call: Call) -> object:
 
 @command("wait", 3, "no_script", group="generic", summary="Returns how many further nodes confirmed each write.")
 async def wait(call: Call) -> object:
-    """A coroutine, so that it runs after the earlier writes of a pipeline. One node stands for Redis's master."""
+    """Count one node as Redis's master, and the others as replicas.
+
+    This is a coroutine, so that it runs after the earlier writes of a pipeline.
+    """
     integer(call.arguments[1])
     if integer(call.arguments[2]) < 0:
         raise Fault("ERR timeout is negative")

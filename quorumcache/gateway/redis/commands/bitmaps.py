@@ -83,7 +83,10 @@ def _unit(words: list[bytes]) -> int:
 
 
 def _bit_range(data: bytes, first: int, last: int, unit: int) -> tuple[int, int]:
-    """Return the start and stop in bits. Unlike in lists, an end before the beginning means the first unit."""
+    """Return the start and stop in bits.
+
+    Unlike in lists, a negative end that points before the string means its first byte or bit.
+    """
     length = len(data) * 8 // unit
     start, stop = index_range(first, max(last, -length), length)
     return start * unit, stop * unit

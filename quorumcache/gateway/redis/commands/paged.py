@@ -29,7 +29,10 @@ def store(keys: Keys, value: Value, tree: Tree, event: str) -> None:
 
 
 def store_result(keys: Keys, value: Value, tree: Tree, event: str) -> None:
-    """Do the same as `store` for the destination of a command such as ZUNIONSTORE: an empty result is no `event`."""
+    """Do the same as `store` for the destination of a command such as ZUNIONSTORE.
+
+    An empty result does not publish `event`.
+    """
     if len(tree):
         store(keys, value, tree, event)
     else:

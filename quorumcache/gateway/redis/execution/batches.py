@@ -1,4 +1,6 @@
-"""Cuts a connection's requests into batches that run together, and reports each batch to those who observe it."""
+"""Cuts a connection's requests into batches that run together, and reports each batch to monitors, the slow log and
+tracking.
+"""
 
 from __future__ import annotations
 
@@ -53,7 +55,7 @@ class Batches:
                 self._commands.append((command, request))
                 publishes += command.name == "publish"
                 if publishes == len(batch) < CALLS_MAX and room > 1:
-                    continue  # The room limits the size of replies, and these are tiny.
+                    continue  # `room` bounds the size of replies, and replies to PUBLISH are tiny.
             room -= 1 + len(request) // 8  # A command with many keys may produce as much as several commands.
         if batch:
             session.active_s, session.only_publishes = time.monotonic(), publishes == len(batch)
@@ -74,7 +76,8 @@ class Batches:
         if commands and 0 <= gateway.activity.slower_than_us <= took_s * 1e6 and session.is_authenticated:
             gateway.activity.log_slow(commands[-1][1], int(took_s * 1e6), session.address, session.name)
         if (tracker := session.tracker) is not None:
-            # An invalidation during the batch has removed the keys, but the replies may have later values.
+            # Track the keys again. An invalidation during the batch ends their tracking, but the client may still cache
+            # later values from the replies.
             gateway.notifications.tracking.remember(session.id, self._tracked)
             if session.queue is None and not (commands and commands[0][0].name == "client"):
                 tracker.has_exception = False

@@ -1,4 +1,4 @@
-"""The short way for GET in exact databases. Most reads find a string, and then need no generator and no timer."""
+"""The fast path for GET in exact databases. Most reads find a string, and then need no generator and no timer."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ Ended = Callable[[Exception | None], None]
 
 
 class RunningGets:
-    """Reads the keys of `calls`. Any outcome but a simple string goes on to the command's generator."""
+    """Reads the keys of `calls`. The command's generator handles every outcome except a simple string."""
 
     __slots__ = ("_calls", "_ended", "_reads", "_replies", "_rest", "_session")
 
@@ -29,7 +29,7 @@ class RunningGets:
         self._rest: RunningSteps | None = None
 
     def start(self) -> bool:
-        """Send the reads. Return False, and send nothing, if the commands need the long way."""
+        """Send the reads. Return False, and send nothing, if the commands cannot use the fast path."""
         gateway = self._session.gateway
         try:
             self._reads = [ReadSlot(call.database.exact_slot(call.arguments[1])) for _, call in self._calls]

@@ -116,7 +116,8 @@ async def run_function(
 def _needs_order(calls: list[Call]) -> bool:
     """Return whether commands with different keys have to take effect in their order.
 
-    Order costs a commit of several keys. Bulk work goes without it: one repeated command, or commands for strings.
+    Keeping the order needs a commit of several keys, which is slow. So bulk work is not ordered: one repeated command,
+    or only commands of the groups "string" and "generic".
     """
     groups = {call.command.group for call in calls}
     if "scripting" in groups or any(call.command.name in ("sort", "sort_ro", "copy", "move") for call in calls):

@@ -50,7 +50,7 @@ from quorumcache.gateway.redis.records import NO_RECORD, Record
 KEYS_MAX: Final = 4096
 #: Bulk work with more keys goes key by key, because such a commit could outlast its time on busy nodes.
 BULK_KEYS_MAX: Final = 1024
-#: A batch asks for priority after it has lost for this time.
+#: A batch asks for priority (priority.py) after it has had conflicts for this time.
 _LOSING_S: Final = 0.1
 #: A batch waits this long for room. An evicted key leaves a tombstone for about 20 s.
 _ROOM_S_MAX: Final = 30.0
@@ -111,7 +111,7 @@ class Batch:
             ((slot, (database, key)),) = self._names.items()
             is_write = any(job.is_write for job in self._jobs)
             first = ChangeSlot(slot, Unconditional(self._change)) if is_write else ReadSlot(slot)
-            # A key that was in use probably exists, and then nothing has to be looked for outside.
+            # A recently used key probably exists here, so skip the reads in the namespaces for maps and sets.
             probes = database.probes(key) if services.eviction.idle_s(slot) is None else ()
             if begin_pipeline(services.client, [first, *probes], self):
                 return

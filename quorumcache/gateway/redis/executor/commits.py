@@ -28,7 +28,8 @@ from quorumcache.gateway.redis.records import evictable_salt
 async def commit_view(view: View, sweeper: Sweeper, *, is_rename: bool) -> dict[bytes, bytes] | None:
     """Write the new pages, then commit the roots. Return their versions, or None after a conflict."""
     snapshot, changes = view.snapshot, changes_of(view)
-    # One root with its pages is consistent. A page that is gone probably means that the root has changed.
+    # A read of one root and its pages is consistent without a commit. The exception is a missing page, which probably
+    # means that the root has changed.
     if not changes and len(view.read) <= 1 and not snapshot.items and None not in snapshot.pages.values():
         return {}
     database, pages = database_of(view), view.new_pages()
@@ -53,7 +54,10 @@ async def commit_view(view: View, sweeper: Sweeper, *, is_rename: bool) -> dict[
 
 
 async def write_outside(view: View, loader: Loader) -> None:
-    """Delete what the written keys replace in namespaces of type map and set, or set its expiry time."""
+    """Update the namespaces of type map and set after a commit.
+
+    Delete the keys there that the commit has replaced. For keys that stay there, set the expiry time.
+    """
     with _after_commit():
         for slot in view.roots.keys() - loader.outside.keys():
             await loader.add_root(slot, view.names[slot], view.snapshot.roots[slot], ())
@@ -132,7 +136,7 @@ async def _stage(database: Database, pages: list[tuple[bytes, bytes]]) -> None:
 
 @contextmanager
 def _after_commit() -> Iterator[None]:
-    """Replace errors, because they would claim that nothing was written."""
+    """Turn errors into OUTCOMEUNKNOWN, because they would otherwise claim that nothing was written."""
     try:
         yield
     except (Fault, QuorumCacheError) as error:

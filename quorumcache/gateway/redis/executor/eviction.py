@@ -47,7 +47,7 @@ _SAMPLE_BYTES_MAX: Final = 16 << 20
 _PROBE_BYTES: Final = 256 << 10
 #: The pause after a round that freed nothing, and after a probe.
 _REST_S: Final = 1.0
-#: A value of this size that expires within this time may be a lock, and is never evicted.
+#: A value of up to this size that expires within `LOCK_US_MAX` may be a lock, and is never evicted.
 LOCK_BYTES_MAX: Final = 64
 LOCK_US_MAX: Final = 3600_000_000
 _LOG: Final = logging.getLogger(__name__)
@@ -147,7 +147,8 @@ class Eviction:
         if sample and time.monotonic() > self._median_s + _TOMBSTONE_S:
             self._median_s, self._median_us = time.monotonic(), sample[len(sample) // 2].used_us
         for candidate in sample[: 1 + len(sample) // _VICTIMS_PART]:
-            # The median keeps the rounds from evicting all small values while they wait for the first room.
+            # Deleting a small value frees room only when its tombstone is gone. Without the limit at the median, the
+            # rounds would evict all small values during that wait.
             if wanted_bytes > 0 and (candidate.size_bytes >= _SMALL_BYTES or candidate.used_us <= self._median_us):
                 victims.append(candidate)
                 wanted_bytes -= candidate.size_bytes
@@ -196,7 +197,9 @@ class Eviction:
 
 
 async def _probe(database: Database, size_bytes: int) -> None:
-    """Write a larger value and delete it, because a lying node must not cause evictions by itself.
+    """Test whether the nodes are really full: write a larger value, and delete it.
+
+    A lying node must not cause evictions by itself.
 
     If a correct node is full, the others are nearly full. They refuse this value, and that calls `on_full` again.
     """

@@ -39,7 +39,7 @@ _LOG: Final = logging.getLogger(__name__)
 
 
 class _Group:
-    """The jobs of a future batch. `holds` has their slots and chains."""
+    """The jobs of a future batch. `holds` has their slots, and each `Job.chain`."""
 
     __slots__ = ("holds", "jobs", "names")
 

@@ -42,7 +42,7 @@ class Job:
     chain: Hashable | None = None
     #: Does the job key by key if it is too large for one commit.
     fallback: Callable[[], Awaitable[Any]] | None = None
-    #: A RENAME of a string that is too large for one commit takes two.
+    #: Whether the job is a RENAME. If its string is too large for one commit, it uses two commits.
     is_rename: bool = False
     #: After this time on the loop's clock, no further attempt begins.
     deadline_s: float = 0.0

@@ -42,7 +42,7 @@ def raise_if_failed(outcome: Outcome) -> None:
 
 
 def version_after(decided: Decided) -> bytes:
-    """Return the version that a compare-and-set has written. A deleted key has no bytes."""
+    """Return the version that a compare-and-set has written. The version of a deleted key is empty."""
     return b"" if header_is_delete(decided.header) else version_of(decided.header)
 
 
@@ -121,7 +121,7 @@ class Loader:
         self._snapshot.roots[slot] = record
 
     def close(self) -> None:
-        """Give the memory limit back."""
+        """Release the memory that the reads have reserved."""
         self._limit.end()
 
     def forget_roots(self) -> None:

@@ -39,7 +39,7 @@ from quorumcache.gateway.redis.records import (
 KEPT_S: Final = 1.0
 #: A command gives up if it needs longer to write its pages.
 STAGING_S_MAX: Final = 120.0
-#: The time between two sweeps. A page that both have listed is too old to be waiting for its commit.
+#: The time between two sweeps. A page that two sweeps in a row have listed is too old to be waiting for its commit.
 PAGE_SWEEP_S: Final = 300.0
 #: The limit of pages, and of values, that a gateway remembers. The sweep finds the others.
 _REMEMBERED_MAX: Final = 100_000
@@ -146,7 +146,8 @@ class Sweeper:
                 return set()  # The value has changed meanwhile, or is damaged.
         if not slots or root.data is None:
             return slots
-        # A crashed gateway may have left a locked root that points to these pages. This write decides its fate.
+        # A crashed gateway may have left a locked root that points to these pages. After this write, that root is
+        # either committed or can never be.
         rewrite = {slot: Change(PUT, root.data, root.expires_at_us)}
         result = await commit(database.strings._operations, {slot: root.version}, rewrite)
         return slots if isinstance(result, Committed) else set()

@@ -1,1 +1,1 @@
-"""The keys of exact databases as atomic commands see them. Nothing here does IO: execution/ loads and commits."""
+"""The keys of exact databases as atomic commands see them. Nothing here does IO: executor/ loads and commits."""

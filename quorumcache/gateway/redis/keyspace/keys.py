@@ -68,7 +68,10 @@ class Keys:
 
     @cached_property
     def random(self) -> Random:
-        """Random numbers that are the same in each run, so that the next run needs the pages that were loaded."""
+        """Random numbers that are the same in each run.
+
+        Otherwise each run could pick items from pages that are not loaded yet.
+        """
         return Random(self._seed)
 
     def of(self, database: Database) -> Keys:

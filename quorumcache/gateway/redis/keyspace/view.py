@@ -41,7 +41,7 @@ class Snapshot:
 
 
 class PageWrite(NamedTuple):
-    """A new page, or a stored page that is freed. `content` is None then."""
+    """A new page, or a stored page that is freed. A freed page has the `content` None."""
 
     database: Database
     value_id: bytes

@@ -79,7 +79,7 @@ class Interpreter:
             if not self._stopped_by:
                 raise Fault(_OUT_OF_MEMORY if isinstance(error, MemoryError) else f"ERR {error}") from None
         finally:
-            del self._lua  # The runtime refers to `_host`. Without the cycle, its memory is freed at once.
+            del self._lua  # The runtime refers to `_host`. Breaking this cycle frees its memory at once.
         if self._stopped_by:
             raise self._stopped_by.pop()
         text = result.decode("utf-8", "backslashreplace")

@@ -1,6 +1,7 @@
 """The commands of plain databases. They need no compare-and-set, so each key, field and member is written by itself.
 
-Each function is a generator of operations (execution/steps.py), and joins the atomic command of the same name.
+Each function is a generator of operations (execution/steps.py), and is registered with the atomic command of the same
+name.
 """
 
 from typing import Final

@@ -28,7 +28,8 @@ from quorumcache.gateway.redis.protocol.words import Words
 from quorumcache.gateway.redis.structures.node import ITEMS_MAX
 from quorumcache.gateway.redis.structures.stream import ID_MAX, ID_MIN, Stream
 
-#: Trimming with ~ deletes entries in steps of this size, and at most `_TRIM_LIMIT` by default. Both are Redis's.
+#: Trimming with ~ deletes entries in steps of this size, and at most `_TRIM_LIMIT` by default. Redis uses the same
+#: numbers.
 _TRIM_STEP: Final = 100
 _TRIM_LIMIT: Final = 10_000
 _command = partial(atomic, group="stream")
@@ -59,7 +60,7 @@ class _Trim:
     limit: int | None = None
 
     def accept(self, words: Words) -> bool:
-        """Read one option. Return False if the next word is none."""
+        """Read one option. Return False if the next word is not one of these options."""
         if words.accept(b"LIMIT", 1):
             self.limit = _not_negative(words.take(), "LIMIT")
             return True

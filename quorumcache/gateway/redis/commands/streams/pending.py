@@ -92,7 +92,7 @@ class _Claim:
     """The options of XCLAIM."""
 
     at_ms: int
-    #: The number of deliveries to set; negative to count this one.
+    #: The number of deliveries to set. If it is negative, the claim counts as one more delivery.
     count: int = -1
     is_forced: bool = False
     only_ids: bool = False

@@ -1,1 +1,1 @@
-"""Messages that are no replies: published messages, keyspace events and invalidations (docs/redis-messages.md)."""
+"""Messages other than replies: published messages, keyspace events and invalidations (docs/redis-messages.md)."""

@@ -59,7 +59,7 @@ class Follower:
         self.watch = client.watch(b"", interval=_FOLLOW_INTERVAL_S)
         #: Set when the expiry times of all older keys are known.
         self.scanned = asyncio.Event()
-        #: Whether somebody relies on the follower already, and has to hear of keys that expired during a scan.
+        #: Whether a client is already listening. It has to be told if keys may have expired during a scan.
         self.is_relied_on = False
         self._needs_scan = asyncio.Event()
         self._expiries = Expiries()

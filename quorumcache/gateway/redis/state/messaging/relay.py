@@ -1,7 +1,8 @@
 """Passes published messages and keyspace events between the gateways of a cluster.
 
-A gateway with subscribers enters them in the directory. A gateway with news reads the directory, and writes to the
-mailboxes of the gateways that want the news. Without such gateways it writes nothing.
+A gateway with subscribers enters them in the directory. A gateway with *news*, a message or the events of a commit,
+reads the directory, and writes to the mailboxes of the gateways that want the news. Without such gateways it writes
+nothing.
 """
 
 from __future__ import annotations
@@ -20,7 +21,8 @@ from quorumcache.gateway.redis.state.messaging.background import Background, log
 from quorumcache.gateway.redis.state.messaging.directory import LEASE_S, NO_INTEREST, Directory, Interest
 from quorumcache.gateway.redis.state.messaging.mailbox import PARCEL_BYTES_MAX, Mailbox, Sender
 
-#: PUBLISH waits while more than this is unsent. Commits cannot wait, so their news are dropped above the maximum.
+#: PUBLISH waits while more than this is unsent. Commits cannot wait, so their events are dropped above
+#: `_OUTBOX_BYTES_MAX`.
 _OUTBOX_BYTES_GOAL: Final = 1 << 20
 _OUTBOX_BYTES_MAX: Final = PARCEL_BYTES_MAX // 2
 _NEWS_BYTES: Final = 128
