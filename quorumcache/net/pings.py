@@ -29,7 +29,7 @@ class Pings:
         self._since_s = 0.0
 
     async def next(self, websocket: Any) -> aiohttp.WSMessage:
-        """Return the next message that is no ping or pong. Raises Unreadable if there are too many of these."""
+        """Return the next message other than a ping or pong. Raises Unreadable if there are too many of these."""
         while True:
             message: aiohttp.WSMessage = await websocket.receive()
             if not await self.took(websocket, message):

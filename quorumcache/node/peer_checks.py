@@ -68,9 +68,8 @@ class PeerChecks:
         due = set(itertools.islice(self._turns, math.ceil(len(self._peers) / CHECK_ROUNDS_MAX)))
         for index, peer in self._peers.items():
             if self._sessions.links[index].problem == os.strerror(errno.ECONNREFUSED):
-                self._peers[index] = (
-                    _Checked()
-                )  # The peer is down. After its restart, these checks must not count as unanswered.
+                # The peer is down. After its restart, these checks must not count as unanswered.
+                self._peers[index] = _Checked()
                 continue
             if peer.steps is not None and now_s >= peer.end_s:
                 self._end(index, UNANSWERED)

@@ -122,7 +122,10 @@ class Restorer:
         return await self._restore_plain(operations, entries[0])
 
     async def _restore_plain(self, operations: Operations, entry: Entry) -> Result:
-        """Write the stored bytes unchanged. `Client.set` would escape the marks of loaders and of the Redis gateway."""
+        """Write the stored bytes unchanged.
+
+        `Client.set` would escape the prefixes of loaders and of the Redis gateway.
+        """
         slot, value, expires_at_us = header_slot(entry.header), entry.value, header_expires_at(entry.header)
         if self._backup.namespaces[operations.namespace].encryption == "client":
             assert self._data_keys is not None, "the client has refused the namespace otherwise"

@@ -161,7 +161,7 @@ def proof(channel: Channel, sign: Callable[[bytes], bytes]) -> bytes:
 def check_proof(data: bytes, hello: Hello, channel: Channel) -> None:
     """Verify the client's Proof, and set `channel.client` to the proven key.
 
-    Raises Unreadable if `data` is no Proof, and WrongKey if it does not prove the key that the Hello named.
+    Raises Unreadable if `data` is not a Proof, and WrongKey if it does not prove the key that the Hello named.
     """
     if not verify(hello.client, channel.claim, _decode(_proof, data).signature):
         raise WrongKey
@@ -169,7 +169,7 @@ def check_proof(data: bytes, hello: Hello, channel: Channel) -> None:
 
 
 def read_hello(data: bytes) -> Hello:
-    """Return the client's first message. Raises Unreadable if `data` is none."""
+    """Return the client's first message. Raises Unreadable if `data` is not a Hello."""
     hello = _decode(_hello, data)
     if len(hello.client) not in (0, 32):
         raise Unreadable(f"a client's key of {len(hello.client)} bytes")

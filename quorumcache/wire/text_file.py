@@ -17,7 +17,7 @@ _BYTE_ORDER_MARKS: Final = (
 
 
 class NotText(ValueError):
-    """The bytes are no text in an encoding that can be recognised. The message says why, and how to convert them."""
+    """The bytes are not text in any known encoding. The message says why, and how to convert them."""
 
 
 def encoding_of(head: bytes) -> str:

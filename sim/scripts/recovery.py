@@ -99,7 +99,7 @@ def stale_first_report(director: Director) -> Iterator[int]:
 
 
 def only_floors_remain(director: Director) -> Iterator[int]:
-    """All correct nodes that have the newest entry lose their state. Only their floors speak against an older one."""
+    """All correct nodes that have the newest entry lose their state. Only their floors rule out an older entry."""
     yield from _write_without_nodes_behind(director)
     for node in director.keepers:
         director.tell("wipe", node.number, "at once")

@@ -67,7 +67,7 @@ class Disk:
         journal.clear()
 
     def lose(self, count: int) -> None:
-        """Simulate a power failure: undo the last `count` writes, or LOST_MAX if there are fewer."""
+        """Simulate a power failure: undo the last `count` writes, but at most LOST_MAX."""
         for _ in range(min(count, len(self._before))):
             entries, promises, shards, instances = self._before.pop()
             self.instances.update(instances)

@@ -130,7 +130,7 @@ def follow(trusted: Configuration, steps: Sequence[Step], verify: Verify) -> tup
 
 
 class Ending:
-    """One node's way out of an epoch: it serves, then it seals, then it may begin the next one.
+    """Tracks how one node ends an epoch: the node serves, then seals, and then may begin the next epoch.
 
     `key` is the node's. `remembered` is the successor for which it sealed before it restarted. Every step may be
     repeated. Seals that arrive before the successor are ignored and have to be sent again.

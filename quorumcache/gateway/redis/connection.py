@@ -116,7 +116,7 @@ class Connection(asyncio.Protocol):
         return self._waiter is not None and not self._is_running
 
     def push(self, message: Any) -> None:
-        """Send a message that is no reply. If replies are being made, it is sent after them."""
+        """Send a message other than a reply. If replies are being made, it is sent after them."""
         data = _encoded(message, self.session.resp3)
         self._pushes.append(data)
         self._pushed_bytes += len(data)

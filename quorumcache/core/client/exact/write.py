@@ -466,7 +466,8 @@ class ExactWrite(Operation):
         credible_us = context.clock.time_us(now_us) + 3 * context.configuration.max_skew_us
         if reply.code == m.SILENT:
             self._recovering |= {node}
-        if reply.code == m.SILENT or len(self._recovering) <= context.configuration.f:  # Else they are the cause.
+        # If more than f nodes are recovering, keep that as the reason for the error.
+        if reply.code == m.SILENT or len(self._recovering) <= context.configuration.f:
             self._reason = refusal_text(context.configuration.nodes[node].name, reply.code, reply.detail)
         if reply.code == m.STALE:
             return self._take_stale(node, reply.entry)

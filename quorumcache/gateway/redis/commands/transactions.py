@@ -147,7 +147,7 @@ async def _commit(session: Session, calls: list[Call | Fault], watched: _Watched
             except Fault as fault:
                 replies[number] = fault
             except NotLoaded:
-                continue  # The job runs again. The later commands name their missing pages first.
+                continue  # The job has to run again. First let the later commands note their missing pages.
         return replies
 
     is_write = any(call.command.is_write for call in inside.values())

@@ -99,7 +99,8 @@ def _way_of_all(calls: list[Numbered]) -> str | None:
 async def run(session: Session, requests: list[list[bytes]], *, queues: bool) -> tuple[list[Any], list[bool]]:
     """Run requests in order. Return the replies, and for each whether it has to be encoded in RESP3.
 
-    With `queues`, requests after MULTI are queued until EXEC. Without it, they are that queue, and none waits.
+    With `queues`, requests after MULTI are queued until EXEC. Without it, the requests are the queue that EXEC runs,
+    and none of them blocks.
     """
     gateway = session.gateway
     replies: list[Any] = [None] * len(requests)
@@ -152,7 +153,7 @@ async def _run_together(session: Session, calls: list[Numbered], replies: list[A
         await run_calls(gateway.client, gateway.deadlines, session.memory, calls, replies)
         bound(session, replies, calls[0][0])
     else:
-        session.memory.end()  # A batch may need the turn for large replies that this session has.
+        session.memory.end()  # Give up this session's turn for large replies, because a batch may need it.
         await run_jobs(calls, replies)
         bound(session, replies, calls[0][0])
         session.memory.made(len(calls), session.replies_bytes - before_bytes)

@@ -46,7 +46,7 @@ def at_least(least: int, word: bytes, error: str) -> int:
 
 
 def negatable(word: bytes) -> int:
-    """Return an integer whose negative has 64 bits too."""
+    """Return an integer that still fits into 64 bits when it is negated."""
     number = integer(word)
     if number < -_INTEGER_MAX:
         raise Fault(f"ERR value is out of range, value must between {-_INTEGER_MAX} and {_INTEGER_MAX}")

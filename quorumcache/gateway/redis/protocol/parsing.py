@@ -12,7 +12,8 @@ ARGUMENTS_MAX: Final = 131_072
 #: The size limit of one argument. Values have at most 1 MiB, so a longer argument would be refused anyway.
 ARGUMENT_BYTES_MAX: Final = 2 << 20
 COMMAND_BYTES_MAX: Final = 16 << 20
-#: A larger number in a header is a fault of the protocol, as in Redis. A smaller one gets an error as its reply.
+#: A larger number in a header ends the connection, as in Redis. A request that only exceeds the other limits gets an
+#: error reply.
 DECLARED_MAX: Final = 512 << 20
 LINE_BYTES_MAX: Final = 64 << 10
 _HEADER_BYTES_MAX: Final = 32

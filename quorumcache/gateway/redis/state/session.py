@@ -23,7 +23,7 @@ class Link(Protocol):
     """The connection of a session."""
 
     def push(self, message: Any) -> None:
-        """Send a message that is no reply."""
+        """Send a message other than a reply."""
 
     def hold(self, until: asyncio.Future[None]) -> None:
         """Keep replies back until the future ends. Later commands run meanwhile."""

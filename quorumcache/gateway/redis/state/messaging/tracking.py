@@ -18,7 +18,7 @@ class Tracker:
     """The options of one session's tracking. `send` takes the keys to drop, or None for all."""
 
     send: Callable[[list[bytes] | None], None]
-    #: Of "bcast", "optin", "optout" and "noloop".
+    #: Any of "bcast", "optin", "optout" and "noloop".
     flags: frozenset[str]
     prefixes: tuple[bytes, ...]
     redirect: int
