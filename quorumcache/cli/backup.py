@@ -48,14 +48,18 @@ def backup(
     Example: [bold]quorumcache backup monday.backup --cluster my-cluster[/bold]
     """
     from quorumcache.cli.event_loops import run_loop
+    from quorumcache.gateway.redis.records import head_of
     from quorumcache.ops.backup import back_up
     from quorumcache.ops.backup_file import create_backup
+
+    def has_pages(value: bytes) -> bool:
+        return (head := head_of(value)) is not None and head.pages_count > 0
 
     secret = options.read_key(key)
     with create_backup(file) as writer:
         signed = options.follow_epochs(cluster, timeout)[0]
         names = names_in(namespaces) or [space.name for space in signed.configuration.namespaces]
-        counts = run_loop(back_up(signed, secret, names, writer, timeout_s=timeout))
+        counts = run_loop(back_up(signed, secret, names, writer, timeout_s=timeout, has_pages=has_pages))
     typer.echo(f"Wrote {file}, {bytes_text(file.stat().st_size)}. {_counts_text(counts)}")
 
 

@@ -6,8 +6,9 @@ A client lists and reads the keys, so a backup withstands lying nodes as any rea
 from __future__ import annotations
 
 import asyncio
+import logging
 import random
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from typing import Final
 
 from quorumcache.client import Client
@@ -17,7 +18,16 @@ from quorumcache.client.values.keys import key_bytes
 from quorumcache.core import messages as m
 from quorumcache.core.client.outcome import Found
 from quorumcache.core.config import SignedConfiguration
-from quorumcache.core.model import Entry, Malformed, header_slot, header_stamp, slot_of
+from quorumcache.core.model import (
+    SALT_BYTES,
+    Entry,
+    Malformed,
+    header_slot,
+    header_stamp,
+    header_time,
+    slot_of,
+    slot_parts,
+)
 from quorumcache.core.proofs.certificate import Verifier
 from quorumcache.core.types import FIELD_TYPES
 from quorumcache.core.types.base import field_slot, generation_of, name_field
@@ -35,6 +45,8 @@ KEY_READS_MAX: Final = 3
 FIELD_PAGES_MAX: Final = 1024
 _ALL_BUCKETS: Final = bytes(range(256))
 
+_log = logging.getLogger("quorumcache.backup")
+
 
 async def back_up(
     signed: SignedConfiguration,
@@ -43,10 +55,12 @@ async def back_up(
     writer: BackupWriter,
     *,
     timeout_s: float,
+    has_pages: Callable[[bytes], bool] = lambda value: False,
 ) -> dict[str, int]:
     """Write all keys of `namespaces` to `writer`, and return the number of keys in each.
 
     `signed` must be the cluster's present configuration. Raises Unavailable if it changes, or if a key cannot be read.
+    `has_pages` tells whether an exact value is the root of a large Redis collection.
     """
     configuration = signed.configuration
     # A client wants data keys for encrypted namespaces. Any keys will do, because a backup never decrypts.
@@ -61,10 +75,34 @@ async def back_up(
         chain = sorted(verifier.chain.values(), key=lambda each: -each.epoch)
         writer.begin(signed, chain[1:], list(counts), client.time_us)
         for operations in spaces:
+            began_us, roots = client.time_us, []
             async for entries in _Reader(operations, sessions, verifier).all_keys():
                 writer.add(entries)
                 counts[operations.namespace] += 1
+                if operations.is_exact and has_pages(entries[0].salted[SALT_BYTES:]):
+                    roots.append(entries[0].header)
+            await _warn_of_changes(operations, roots, began_us)
     return counts
+
+
+async def _warn_of_changes(operations: Operations, roots: list[bytes], began_us: int) -> None:
+    """Log each collection that may have changed since `began_us`. `roots` has the headers that the backup holds.
+
+    A collection keeps its pages as long as its root stays the same. Otherwise the backup may have missed some.
+    """
+    # A stamp can be earlier than its write.
+    quiet_us = began_us - operations.configuration.op_time_us - 2 * operations.configuration.max_skew_us
+    for at in range(0, len(roots), KEYS_AT_ONCE):
+        headers = roots[at : at + KEYS_AT_ONCE]
+        outcomes = await asyncio.gather(*(operations.read(header_slot(header), full=True) for header in headers))
+        for header, now in zip(headers, outcomes, strict=True):
+            if header_time(header) >= quiet_us or not isinstance(now, Found) or now.header != header:
+                _log.warning(
+                    "the backup may lack parts of the Redis collection %r in %s, which changed during the backup or "
+                    "just before it. Stop the writes to this key, and make another backup",
+                    slot_parts(header_slot(header))[1].decode(errors="replace"),
+                    operations.namespace,
+                )
 
 
 class _Reader:

@@ -7,7 +7,12 @@ import pytest
 
 from quorumcache.cli import exit_codes
 from quorumcache.client import Client
+from quorumcache.client.exact.transaction import commit
+from quorumcache.core.client.exact.draft import Change
 from quorumcache.core.config import NamespaceInfo, amend, to_toml
+from quorumcache.core.model import PUT, Entry
+from quorumcache.gateway.redis.records import Head, pack_root
+from quorumcache.ops.backup_file import BackupWriter
 from quorumcache.testing import LocalCluster
 from quorumcache.wire.sealing import read_data_keys
 from tests.support.changing_cluster import live
@@ -125,3 +130,34 @@ async def test_a_key_with_too_many_siblings_does_not_stop_a_restore(
         assert "restored: 1\n" in await _run("restore", file, *options, code=8)
         assert "b'many' in s is left out" in caplog.text
         assert await client.siblings("many").values() == [b"v", b"v"]
+
+
+async def test_a_backup_names_the_large_collections_that_changed_meanwhile(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with LocalCluster(namespaces=SPACES[:1], tls=False) as cluster:
+        (tmp_path / "cluster.toml").write_text(to_toml(cluster.signed))
+        operations = (await cluster.client()).namespace("exact")._operations
+
+        async def write(key: str, pages_count: int) -> None:
+            root = pack_root(Head("list", pages_count=pages_count), b"")
+            await commit(operations, {}, {operations.slot(key): Change(PUT, root)})
+
+        async def named_by_backup(file: str) -> list[str]:
+            caplog.clear()
+            output = await _run("backup", tmp_path / file, "--cluster", tmp_path)
+            return [key for key in ("small", "quiet", "busy") if f"collection {key!r}" in output + caplog.text]
+
+        await asyncio.gather(write("small", 0), write("quiet", 2), write("busy", 2))
+        monkeypatch.setattr(Client, "time_us", property(lambda _: 1))  # All writes came after the backup's start.
+        assert await named_by_backup("first") == ["quiet", "busy"]
+
+        add, loop = BackupWriter.add, asyncio.get_running_loop()
+
+        def add_during_writes(writer: BackupWriter, entries: list[Entry]) -> None:
+            add(writer, entries)
+            asyncio.run_coroutine_threadsafe(write("busy", 3), loop).result()
+
+        monkeypatch.setattr(BackupWriter, "add", add_during_writes)
+        monkeypatch.setattr(Client, "time_us", property(lambda _: operations.cluster_us() + 3_600_000_000))
+        assert await named_by_backup("second") == ["busy"]
