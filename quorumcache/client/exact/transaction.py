@@ -29,7 +29,7 @@ _PAUSE_S_MAX: Final = 0.25
 
 
 async def read_versions(operations: Operations, slots: Iterable[bytes]) -> dict[bytes, Versioned]:
-    """Return the stored bytes and version of each exact slot. Only a commit confirms that they are of one moment."""
+    """Return the stored bytes and version of each exact slot. Each slot is read at its own moment."""
     wanted = list(slots)
 
     def begin(token: Token) -> None:
@@ -128,12 +128,12 @@ class Transaction:
         if error is None:
             await self._commit()
         elif isinstance(error, Exception) and not isinstance(error, QuorumCacheError) and len(self._read) > 1:
-            # Values of different moments may have caused the error. The caller then gets a conflict instead.
+            # A key that changed between two reads may have caused the error. If one did, raise a conflict instead.
             self._writes = {}
             await self._commit()
 
     async def _commit(self) -> None:
-        """Commit, and try again after a rival that has changed none of the keys that were read."""
+        """Commit. After a conflict, try again unless a key that the transaction read has changed."""
         operations = self._operations
         expected = {slot: each.version for slot, each in self._read.items()}
         retries = Retries(operations.configuration.op_time_us / 1e6)
@@ -156,7 +156,7 @@ class Transaction:
 
 
 class Retries:
-    """The pauses between the attempts of a transaction, for `wait` in all."""
+    """The pauses between the attempts of a transaction. `wait` limits the time of all attempts together."""
 
     def __init__(self, wait: Duration) -> None:
         self._wait_s = seconds_of(wait, "wait", or_zero=True)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping
 from typing import Final
 
 import msgspec
@@ -19,15 +19,13 @@ from quorumcache.core.client.outcome import (
     Failed,
     Outcome,
 )
-from quorumcache.core.client.transaction.marks import Content, Identity, Mark, Seen, last_expiry_us
-from quorumcache.core.client.transaction.resolve import abort, marks_of, read_resolved, release
+from quorumcache.core.client.transaction.marks import WRITTEN_BYTES_MAX, Content, Identity, Mark, Seen, last_expiry_us
+from quorumcache.core.client.transaction.resolve import abort, marks_of, read_resolved, release, swap_all
 from quorumcache.core.client.transaction.steps import Actor, Program, Stop, Swaps
 from quorumcache.core.model import DELETE, SALT_BYTES, VALUE_BYTES_MAX, digest_of, slot_parts
 
 #: A transaction is decided within this many op_times, or never. Nodes remember a tombstone for longer.
 OP_TIMES_MAX: Final = 2
-#: The most bytes of a mark apart from values and keys.
-_MARK_BYTES: Final = 200
 _UNCONFIRMED: Final = Failed(UNKNOWN, "the transaction was sent but not confirmed; all its writes count, or none")
 
 
@@ -69,12 +67,13 @@ class Commit:
         expires_at_us = self._expiry_us(written)
         refusal = (
             (yield from self._mark(identity, anchor, written, expires_at_us))
+            or self._expired()
             or (yield from self._validate([slot for slot in before if slot not in self._marked]))
             or (yield from self._decide(identity, anchor, expires_at_us))
         )
         actor.outcome = refusal or self._committed
         if refusal is not None:
-            yield actor.store(self._marked, {slot: before[slot].content for slot in self._marked})
+            yield from swap_all(actor, actor.store(self._marked, {slot: before[slot].content for slot in self._marked}))
         elif self._marked:
             yield from release(actor, identity, anchor, self._marked)
         return actor.outcome
@@ -89,8 +88,17 @@ class Commit:
             }
         )
 
+    def _expired(self) -> Conflict | None:
+        """Return a conflict if a value that was read has expired. A swap does not notice that (rule 3)."""
+        expired = {
+            slot: Seen(each.header)
+            for slot, each in self._before.items()
+            if slot in self._expected and each.content is not None and each.content.is_expired(self._actor.cluster_us)
+        }
+        return self._conflict(expired) if expired else None
+
     def _confirm_reads(self) -> Program[Conflict | Failed | None]:
-        """End a transaction without writes. A version never returns, but a missing key may have existed meanwhile."""
+        """Validate a transaction without writes, if one of its keys is missing: that key may have existed meanwhile."""
         if len(self._before) == 1 or all(each.content is not None for each in self._before.values()):
             return None
         return (yield from self._validate(list(self._before)))
@@ -119,16 +127,26 @@ class Commit:
         refusal: Conflict | Failed | None = self._too_large(swaps)
         if refusal is not None:
             return refusal
-        for slot, outcome in (yield Swaps(swaps)).items():
-            if isinstance(outcome, Decided):
-                self._marked[slot] = Seen(outcome.header, None, marks[slot])
-            elif isinstance(outcome, Failed):
-                refusal = _without_effect(outcome)
-            else:
-                refusal = refusal or Conflict({})
+        for wave in Swaps(swaps).waves():
+            for slot, outcome in (yield wave).items():
+                if isinstance(outcome, Decided):
+                    self._marked[slot] = Seen(outcome.header, None, marks[slot])
+                elif isinstance(outcome, Failed):
+                    refusal = _without_effect(outcome)
+                else:
+                    refusal = refusal or Conflict({})
+            if refusal := refusal or self._too_late():
+                break
         return refusal
 
     def _too_large(self, swaps: Mapping[bytes, Swap]) -> Failed | None:
+        total = sum(_size(self._before[slot].content) + _size(self._new[slot]) for slot in swaps)
+        if total > WRITTEN_BYTES_MAX:
+            return Failed(
+                TOO_LARGE,
+                f"nothing was written: the old and the new values of the transaction have {total} bytes together; "
+                f"at most {WRITTEN_BYTES_MAX} are allowed: split it",
+            )
         slot = max(swaps, key=lambda each: len(swaps[each].change.value))
         name, key, _ = slot_parts(slot)
         namespace, size = self._actor.configuration.namespace(name), len(swaps[slot].change.value)
@@ -149,9 +167,14 @@ class Commit:
             return _without_effect(stop.failed)
         if not all(is_unchanged(self._before[slot], now) for slot, now in seen.items()):
             return self._conflict(seen)
-        if self._actor.spent_us >= OP_TIMES_MAX * self._actor.configuration.op_time_us:
-            return Failed(UNAVAILABLE, "nothing was written: the transaction took too long")
-        return None
+        return self._too_late()
+
+    def _too_late(self) -> Failed | None:
+        limit_us = OP_TIMES_MAX * self._actor.configuration.op_time_us
+        if self._actor.spent_us < limit_us:
+            return None
+        detail = f"nothing was written: the transaction took more than {limit_us / 1e6:g} s. If it is large, split it"
+        return Failed(UNAVAILABLE, detail)
 
     def _decide(self, identity: Identity, anchor: bytes, expires_at_us: int) -> Program[Conflict | Failed | None]:
         """Commit with one swap of the anchor (rule 5). Return None if it won. Raises Stop if that stays unknown."""
@@ -166,12 +189,14 @@ class Commit:
         outcome = (yield step)[anchor]
         if isinstance(outcome, Failed) and outcome.kind == UNKNOWN:
             return (yield from self._find_out(identity, anchor))
+        if isinstance(outcome, Failed):
+            return _without_effect(outcome)
         del self._marked[anchor]
         if isinstance(outcome, Decided):
             if decision.others:
                 self._marked[anchor] = Seen(outcome.header, None, decision)
             return None
-        return _without_effect(outcome) if isinstance(outcome, Failed) else Conflict({})
+        return Conflict({})
 
     def _find_out(self, identity: Identity, anchor: bytes) -> Program[Conflict | None]:
         """Learn from the anchor whether an unconfirmed decision won. Abort the transaction if it is still open."""
@@ -196,18 +221,13 @@ class Commit:
         return None
 
 
-def fits(old_bytes: int, new_bytes: int, slots: Collection[bytes], value_bytes_max: int) -> bool:
-    """Return whether values of these sizes are sure to fit into one mark of a transaction that writes `slots`."""
-    return old_bytes + new_bytes + _MARK_BYTES + sum(map(len, slots)) <= value_bytes_max
-
-
 def is_unchanged(before: Seen, now: Seen) -> bool:
     """Return whether a slot had one content all the time between two reads, and has no mark (rule 3)."""
     return now.header == before.header if before.content is None else now.version == before.version
 
 
 def _size(content: Content | None) -> int:
-    return 0 if content is None else len(content.salted)
+    return 0 if content is None else len(content.salted) - SALT_BYTES
 
 
 def _without_effect(failed: Failed) -> Failed:

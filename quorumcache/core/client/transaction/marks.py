@@ -25,8 +25,9 @@ from quorumcache.core.model import (
     value_hash_of,
 )
 
-#: The most slots that one transaction writes.
-WRITES_MAX: Final = 4096
+#: The most slots that one transaction writes, and the most bytes of their old and new values together.
+WRITES_MAX: Final = 2048
+WRITTEN_BYTES_MAX: Final = 32 << 20
 #: An envelope (client/values/envelope.py) that expired in 1970. Clients that do not know marks read it as a miss.
 _PREFIX: Final = b"\xc1qc\x01\x02" + (1).to_bytes(12, "big")
 
@@ -43,6 +44,10 @@ class Content(msgspec.Struct, frozen=True, array_like=True):
     def version(self) -> bytes:
         """Return what `version_of` returns for an entry with this content."""
         return value_hash_of(self.salted) + self.expires_at_us.to_bytes(8, "big")
+
+    def is_expired(self, cluster_us: int) -> bool:
+        """Return whether the value's time is over at `cluster_us`."""
+        return 0 < self.expires_at_us <= cluster_us
 
 
 class Identity(msgspec.Struct, frozen=True, array_like=True):

@@ -68,7 +68,7 @@ def read_resolved(actor: Actor, slots: Iterable[bytes], *, may_peek: bool = Fals
 
 
 def _overdue(actor: Actor, seen: Mapping[bytes, Seen], slots: list[bytes]) -> dict[Identity, list[bytes]]:
-    """Return those of `slots` for whose transactions the client waits no longer (rule 7)."""
+    """Return the transactions that the client has waited for long enough, each with its marked slots (rule 7)."""
     patience_us = actor.configuration.op_time_us // PATIENCE_PART
     overdue: dict[Identity, list[bytes]] = {}
     for slot in slots:
@@ -96,7 +96,7 @@ def _resolve(actor: Actor, identity: Identity, slots: list[bytes]) -> Program[No
     elif is_committed or (yield from abort(actor, identity, anchor, seen[anchor])):
         seen = yield from actor.read(slot for slot in slots if slot != anchor)
         contents = {slot: mark.new if is_committed else mark.old for slot, mark in marks_of(identity, seen).items()}
-        yield from _swap_all(actor, actor.store(seen, contents))
+        yield from swap_all(actor, actor.store(seen, contents))
 
 
 def abort(actor: Actor, identity: Identity, anchor: bytes, seen: Seen) -> Program[bool]:
@@ -110,31 +110,36 @@ def abort(actor: Actor, identity: Identity, anchor: bytes, seen: Seen) -> Progra
         content = seen.content  # The anchor's mark may still be on its way. It does not fit a new header.
     else:
         return True
-    return (yield from _swap_all(actor, actor.store({anchor: seen}, {anchor: content})))
+    return (yield from swap_all(actor, actor.store({anchor: seen}, {anchor: content})))
 
 
 def release(actor: Actor, identity: Identity, anchor: bytes, seen: Mapping[bytes, Seen]) -> Program[None]:
     """Replace all marks of a committed transaction by their new contents, the anchor's last (rule 6). Raises Stop."""
     marks = marks_of(identity, seen)
     last = actor.store(seen, {anchor: marks.pop(anchor).new})
-    while not (yield from _swap_all(actor, actor.store(seen, {slot: mark.new for slot, mark in marks.items()}))):
+    while not (yield from swap_all(actor, actor.store(seen, {slot: mark.new for slot, mark in marks.items()}))):
         seen = yield from actor.read(marks)
         marks = marks_of(identity, seen)
         if marks:
             yield from actor.pause(HELD)
-    yield from _swap_all(actor, last)
+    yield from swap_all(actor, last)
 
 
-def _swap_all(actor: Actor, swaps: Swaps) -> Program[bool]:
+def swap_all(actor: Actor, swaps: Swaps) -> Program[bool]:
     """Return whether all `swaps` are known to have won. Raises Stop if the client may not make them."""
     for slot in swaps.by_slot:
         if not actor.may(WRITE, slot):
             raise Stop(Failed(NO_PERMISSION, "only a client that may write its keys can end it, by reading them"))
-    outcomes = (yield swaps).values()
-    for outcome in outcomes:
-        if isinstance(outcome, Failed) and outcome.kind == NO_PERMISSION:
-            raise Stop(outcome)
-    return all(isinstance(outcome, Decided) for outcome in outcomes)
+    have_won = True
+    for wave in swaps.waves():
+        outcomes = (yield wave).values()
+        for outcome in outcomes:
+            if isinstance(outcome, Failed) and outcome.kind == NO_PERMISSION:
+                raise Stop(outcome)
+        if any(isinstance(outcome, Failed) for outcome in outcomes):
+            return False  # Each further wave could take another op_time.
+        have_won &= all(isinstance(outcome, Decided) for outcome in outcomes)
+    return have_won
 
 
 def _peek(actor: Actor, identity: Identity, slots: list[bytes]) -> Program[dict[bytes, Seen]]:
@@ -145,6 +150,6 @@ def _peek(actor: Actor, identity: Identity, slots: list[bytes]) -> Program[dict[
     peeked = {}
     for slot, mark in marks_of(identity, seen).items():
         content = mark.new if mark.is_committed or (decision is not None and decision.is_committed) else mark.old
-        is_expired = content is not None and 0 < content.expires_at_us <= actor.cluster_us
+        is_expired = content is not None and content.is_expired(actor.cluster_us)
         peeked[slot] = Seen(seen[slot].header, None if is_expired else content, mark)
     return peeked

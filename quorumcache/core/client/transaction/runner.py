@@ -25,16 +25,15 @@ from quorumcache.core.client.outcome import (
 )
 from quorumcache.core.client.transaction import resolve
 from quorumcache.core.client.transaction.commit import Commit
-from quorumcache.core.client.transaction.marks import WRITES_MAX, Seen, seen_in, version_of
+from quorumcache.core.client.transaction.marks import WRITES_MAX, WRITTEN_BYTES_MAX, Seen, seen_in, version_of
 from quorumcache.core.client.transaction.steps import Actor, Pause, Program, Reads, Stop
 from quorumcache.core.client.transaction.streaks import Streaks
 from quorumcache.core.config import Configuration
 from quorumcache.core.config.rights import DELETE_ROLE, WRITE
 from quorumcache.core.model import DELETE, slot_parts
 
-#: The most slots that one transaction reads or writes, and the most bytes of its new values.
+#: The most slots that one transaction reads or writes.
 _TRANSACTION_SLOTS_MAX: Final = 16_384
-WRITTEN_BYTES_MAX: Final = 32 << 20
 
 
 class Callback(msgspec.Struct, frozen=True, eq=False):
@@ -84,7 +83,7 @@ class Transactions:
         self.host = host
         self._jobs: dict[_Job, None] = {}
         self._ready: list[_Job] = []
-        #: A slot that a running commit writes -> the jobs that wait for its end. They would only abort each other.
+        #: A slot that a running commit writes -> the jobs that wait for that commit, so that they do not abort it.
         self._held: dict[bytes, list[_Job]] = {}
         self._paused: list[tuple[int, int, _Job]] = []
         self._pause_count = 0

@@ -6,7 +6,7 @@ The simulator's search runs the same programs in every order.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterable, Mapping
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from typing import Final, TypeVar
 
 import msgspec
@@ -16,11 +16,15 @@ from quorumcache.core.client.outcome import UNAVAILABLE, Failed, Found, Missed, 
 from quorumcache.core.client.transaction.marks import Content, Seen, change_to, seen_in
 from quorumcache.core.config import Configuration
 from quorumcache.core.config.rights import DELETE_ROLE
+from quorumcache.core.messages.exact import TOGETHER_BYTES_MAX
 from quorumcache.core.model import slot_parts
 
 #: A pause has a random length. Its upper limit doubles with each pause, from `MARK_POLL_US` to `MARK_POLL_US_MAX`.
 MARK_POLL_US: Final = 4_000
 MARK_POLL_US_MAX: Final = 32_000
+#: The most swaps, and bytes of their values, that a program has in flight. More would time out in the nodes' queues.
+WAVE_SWAPS_MAX: Final = 256
+WAVE_BYTES_MAX: Final = TOGETHER_BYTES_MAX
 
 
 class Reads(msgspec.Struct, frozen=True):
@@ -33,6 +37,18 @@ class Swaps(msgspec.Struct, frozen=True):
     """Run these compare-and-sets, each by itself."""
 
     by_slot: dict[bytes, Swap]
+
+    def waves(self) -> Iterator[Swaps]:
+        """Split the swaps into parts that are small enough to be sent at once."""
+        wave: dict[bytes, Swap] = {}
+        size = 0
+        for slot, swap in self.by_slot.items():
+            if wave and (len(wave) == WAVE_SWAPS_MAX or size + len(swap.change.value) > WAVE_BYTES_MAX):
+                yield Swaps(wave)
+                wave, size = {}, 0
+            wave[slot] = swap
+            size += len(swap.change.value)
+        yield Swaps(wave)
 
 
 class Pause(msgspec.Struct, frozen=True):

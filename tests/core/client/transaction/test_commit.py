@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import itertools
 from dataclasses import replace
 
 import pytest
 
-from quorumcache.core.client.exact.draft import Change
-from quorumcache.core.client.outcome import Committed, Conflict, Failed, Versions
-from quorumcache.core.client.transaction.commit import fits
+from quorumcache.core.client.coordinator import Coordinator
+from quorumcache.core.client.exact.draft import Change, Changer
+from quorumcache.core.client.outcome import Committed, Conflict, Failed, Versioned, Versions
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.core.model import PUT
 from quorumcache.core.node.state import NodeLimits
@@ -72,7 +73,7 @@ def test_marks_keep_to_the_limits_of_the_namespace() -> None:
     spaces = (NamespaceInfo("locks", "exact", value_bytes_max=2000, ttl_s_max=2),)
     cluster = Cluster(configuration=replace(exact_configuration(), namespaces=spaces))
     client = cluster.client()
-    size = max(size for size in range(2000) if fits(size, size, [A, B], 2000))
+    size = (2000 - 200 - len(A + B)) // 2  # As docs/transactions.md says.
 
     def write(size: int) -> object:
         writes = dict.fromkeys([A, B], Change(PUT, bytes(size), cluster.now_us + 1_000_000))
@@ -108,3 +109,57 @@ def test_a_client_rests_once_after_a_streak_of_commits() -> None:
         client.core.wake(cluster.now_us)
         assert isinstance(outcome_of(client, token), Committed)
     assert rests == [False] * 5 + [True, False, False]
+
+
+def test_rule_3_a_value_that_expires_before_its_mark_is_a_conflict() -> None:
+    """Otherwise one transaction extends a lease, although another one has already acted on the lease's end."""
+    cluster = Cluster(configuration=exact_configuration())
+    client, other = cluster.client(), cluster.client()
+    lease = {A: Change(PUT, b"lease", cluster.now_us + 500_000)}
+    first = run(client, lambda token: client.core.transactions.commit({}, lease, token))
+    assert isinstance(first, Committed)
+    token = begin(client, {"a": b"extended", "b": b"work"}, first.versions)
+    play(client, 1)
+    cluster.now_us += 1_000_000
+    assert isinstance(outcome_of(other, begin(other, {"c": b"taken over"}, {A: b""})), Committed)
+    assert outcome_of(client, token) == Conflict({A: Versioned(None, 0, b"")})
+    assert not marks_in(cluster)
+    assert value_of(other, "a") is value_of(other, "b") is None
+
+
+def test_large_marks_go_in_waves_that_each_have_their_own_time() -> None:
+    cluster = Cluster(configuration=exact_configuration())
+    client = cluster.client()
+    token = begin(client, dict.fromkeys("abc", bytes(600_000)))
+    play(client, 1)
+    for count in (1, 2, 3):
+        cluster.now_us += client.core.configuration.op_time_us // 2
+        play(client, 3)
+        assert marks_in(cluster) == count
+    assert isinstance(outcome_of(client, token), Committed)
+    assert not marks_in(cluster)
+
+
+def test_old_values_count_for_the_limit_of_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("quorumcache.core.client.transaction.commit.WRITTEN_BYTES_MAX", 200)
+    client = Cluster(configuration=exact_configuration()).client()
+    assert isinstance(outcome_of(client, begin(client, dict.fromkeys("ab", bytes(100)))), Committed)
+    refused = outcome_of(client, begin(client, {"a": b"1", "b": None}))
+    assert isinstance(refused, Failed)
+    assert "201 bytes together" in refused.detail
+
+
+def test_a_refused_decision_leaves_no_mark(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = Cluster(configuration=exact_configuration())
+    client, swaps, exact = cluster.client(), itertools.count(1), Coordinator.exact
+
+    def refuse_the_third(core: Coordinator, slot: bytes, change: Changer, token: object) -> None:
+        if next(swaps) == 3:
+            core.deny(token, "too many writes")
+        else:
+            exact(core, slot, change, token)
+
+    monkeypatch.setattr(Coordinator, "exact", refuse_the_third)
+    assert isinstance(outcome_of(client, begin(client, {"a": b"1", "b": b"1"})), Failed)
+    assert not marks_in(cluster)
+    assert value_of(client, "a") is None
