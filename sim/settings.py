@@ -88,6 +88,8 @@ SCRIPT_NEEDS: Final = {
     "stale_first_report": Needs(),
     "only_floors_remain": Needs(),
     "revoked_write_back": Needs(epochs=True),
+    "overtaken_twice": Needs(),
+    "revoked_tombstone": Needs("map", epochs=True),
 }
 
 

@@ -13,6 +13,7 @@ from quorumcache.core import messages as m
 from quorumcache.core.model import ABSENT_DIGEST, Entry, digest_of, header_slot
 from quorumcache.core.proofs.certificate import grant_string
 from quorumcache.core.quorum import full_bitmap
+from quorumcache.core.types.base import base_slot_of
 from sim.world.nodes import NodeProcess
 
 #: The name under which `run.lies` lists scripted answers.
@@ -63,7 +64,9 @@ class Role:
                 values[at : at + 2] = [b"", b""] if shown is None else [shown.header, shown.salted]
             return m.ReadReply(request.id, honest.clock_us, digests, values)
         if isinstance(request, m.ReadFull) and isinstance(honest, m.ReadFullReply):
-            answers = list(honest.answers)
+            # The base of a key is shown without fields, because the true fields may be of another generation.
+            pairs = zip(request.slots, honest.answers, strict=True)
+            answers = [m.FullAnswer(None, 0) if base_slot_of(each) == slot else answer for each, answer in pairs]
             answers[request.slots.index(slot)] = m.FullAnswer(shown, 0)
             return m.ReadFullReply(request.id, honest.clock_us, answers)
         if isinstance(request, m.Report) and isinstance(honest, m.ReportReply):

@@ -45,6 +45,7 @@ class View(Protocol):
     features: tuple[str, ...]
     #: The history of the feature "transactions".
     accesses: list[Access]
+    expiries_us: dict[bytes, int]
     op_time_us: int
     max_skew_us: int
 

@@ -7,12 +7,36 @@ search is that of Wing and Gong (1993), over all keys at once. Runs that may los
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from typing import Final, NamedTuple
 
 from sim.checkers.base import Checker
 from sim.world.record import Access
 
 
-def is_serializable(history: Sequence[Access], initial: Mapping[bytes, bytes]) -> bool:
+class Expiries(NamedTuple):
+    """When values expire, and how far a client's clock may be from the true time."""
+
+    by_value_us: Mapping[bytes, int]
+    error_us: int
+
+    def allow(self, access: Access, stored: bytes | None, read: bytes | None, reached_us: int) -> bool:
+        """Return whether `access` may get `read` from a slot with `stored`, in an order that has reached this time."""
+        expiry_us = self.by_value_us.get(stored or b"")
+        if expiry_us is None:
+            return read == stored
+        if read is None:
+            return access.end_us is None or access.end_us >= expiry_us - self.error_us
+        # A plain compare-and-set judges the expiry at its read, and takes effect later.
+        time_us = access.start_us if len(access.reads) == 1 else max(access.start_us, reached_us)
+        return read == stored and time_us <= expiry_us + self.error_us
+
+
+_NO_EXPIRIES: Final = Expiries({}, 0)
+
+
+def is_serializable(
+    history: Sequence[Access], initial: Mapping[bytes, bytes], expiries: Expiries = _NO_EXPIRIES
+) -> bool:
     """Return whether `history` has a valid order. An access without an end may take effect late, or never."""
     ends = [(1 << i, each.end_us) for i, each in enumerate(history) if each.end_us is not None]
     required = sum(bit for bit, _ in ends)
@@ -23,8 +47,11 @@ def is_serializable(history: Sequence[Access], initial: Mapping[bytes, bytes]) -
         done, values = stack.pop()
         if not required & ~done:
             return True
+        reached_us = max((each.start_us for i, each in enumerate(history) if done >> i & 1), default=0)
         for i, each in enumerate(history):
-            if done >> i & 1 or earlier[i] & ~done or any(values.get(key) != v for key, v in each.reads.items()):
+            if done >> i & 1 or earlier[i] & ~done:
+                continue
+            if not all(expiries.allow(each, values.get(key), read, reached_us) for key, read in each.reads.items()):
                 continue
             after = values | each.writes
             state = (done | 1 << i, frozenset(after.items()))
@@ -43,5 +70,7 @@ class Serializability(Checker):
     def finished(self) -> None:
         """Check the whole history."""
         view = self.view
-        if view.keeps_state and view.evil_writers.issuperset(view.revoked) and not is_serializable(view.accesses, {}):
+        if not view.keeps_state or not view.evil_writers.issuperset(view.revoked):
+            return
+        if not is_serializable(view.accesses, {}, Expiries(view.expiries_us, 2 * view.configuration.max_skew_us)):
             self.fail(f"no serial order explains the {len(view.accesses)} transactions, reads and writes")

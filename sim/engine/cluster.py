@@ -86,6 +86,8 @@ class Cluster:
         self.keys = [(kind, slot_of(kind.encode(), b"key %d" % i)) for i, kind in enumerate(plan.types)]
         self.exact_slots = [slot_of(EXACT_TYPE.encode(), b"key %d" % i) for i in range(plan.exact)]
         self.accesses: list[Access] = []
+        #: A value of `accesses` -> when it expires.
+        self.expiries_us: dict[bytes, int] = {}
         self.authentic: dict[bytes, list[Op]] = {}
         #: The shrinker can remove the feature "epochs" from a plan. The run then has no spare nodes.
         total = config.nodes + (plan.spares if "epochs" in plan.features else 0)

@@ -16,6 +16,8 @@ from sim.world.record import Access
 #: The most operations of a run. The search for a serial order grows faster than their number.
 _ACCESSES_MAX: Final = 400
 _AUDIT_TRIES: Final = 5
+#: With the feature "expire", most values live for a random time below one of these.
+_LIVES_US: Final = (30_000, 300_000, 3_000_000)
 
 
 class TransactionLoad:
@@ -57,7 +59,13 @@ class TransactionLoad:
 
     def _new_value(self) -> bytes | None:
         self._values += 1
-        return None if self._draw.random() < 0.15 else b"value %d" % self._values
+        value = None if self._draw.random() < 0.15 else b"value %d" % self._values
+        if value and "expire" in self._cluster.plan.features and self._draw.random() < 0.7:
+            self._cluster.expiries_us[value] = self._cluster.now_us + self._draw.randrange(self._draw.choice(_LIVES_US))
+        return value
+
+    def _change(self, value: bytes | None) -> Change:
+        return change_for(value, self._cluster.expiries_us.get(value or b"", 0))
 
     def _get(self, client: ClientProcess, slot: bytes) -> None:
         cluster, start_us = self._cluster, self._cluster.now_us
@@ -76,7 +84,7 @@ class TransactionLoad:
 
         def change(header: bytes, salted: bytes, _cluster_us: int) -> Change:
             access.reads, access.writes = {slot: salted[SALT_BYTES:] if header else None}, {slot: value}
-            return change_for(value)
+            return self._change(value)
 
         client.core.exact(slot, change, client.token(self._note(access)))
 
@@ -87,7 +95,7 @@ class TransactionLoad:
                 access = Access({slot: each.value for slot, each in found.items()}, writes, self._cluster.now_us)
                 client.core.transactions.commit(
                     {slot: each.version for slot, each in found.items()},
-                    {slot: change_for(value) for slot, value in writes.items()},
+                    {slot: self._change(value) for slot, value in writes.items()},
                     client.token(self._note(access)),
                 )
 
@@ -106,6 +114,6 @@ class TransactionLoad:
         return end
 
 
-def change_for(value: bytes | None) -> Change:
+def change_for(value: bytes | None, expires_at_us: int = 0) -> Change:
     """Return the change that writes `value`, or deletes the key if that is None."""
-    return Change(DELETE) if value is None else Change(PUT, value)
+    return Change(DELETE) if value is None else Change(PUT, value, expires_at_us)

@@ -56,7 +56,7 @@ def _ends_with_what_was_over(patches: Patches) -> None:
 
 @add(
     "6, read: an entry that more than f nodes refuse as REVOKED does not count as an answer",
-    features_add=(*TYPED, "revoke", "delete"),
+    scenario="revoked_tombstone",
 )
 def _revoked_base_hides(patches: Patches) -> None:
     patches.set(FullKeyRead, "_ban", lambda self, digest, node: None)

@@ -239,13 +239,7 @@ def _no_grace_in_prepare(patches: Patches) -> None:
     patches.wrap(WriteBatch, "_evaluate", make)
 
 
-@add(
-    "4, write 3: an overtaken write first completes the write that overtook it",
-    features_add=("contention", "client_crash", "loss", "far"),
-    schemes=("subset", "lurk", "edge"),
-    byzantine_writers=2,
-    byzantine_nodes=1,
-)
+@add("4, write 3: an overtaken write first completes the write that overtook it", scenario="overtaken_twice")
 def _overtaken_does_not_complete(patches: Patches) -> None:
     def mutant(self: WriteBatch, pending: PendingWrite, stamp: bytes, above: bytes, now_us: int, *_: Any) -> None:
         self._context.finish_write(pending, Written(stamp, overtaken=True))

@@ -40,5 +40,7 @@ SCRIPTS: Final = {
         recovery.stale_first_report,
         recovery.only_floors_remain,
         epochs.revoked_write_back,
+        clocks.overtaken_twice,
+        fields.revoked_tombstone,
     )
 }

@@ -1,9 +1,10 @@
-"""Scripts about clocks (protocol 7): stamps at the limit that the clocks allow."""
+"""Scripts about clocks (protocol 7): stamps that overtake others, or are at the limit that the clocks allow."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 
+from quorumcache.core import messages as m
 from sim.scripts.director import Director
 
 
@@ -40,4 +41,25 @@ def edge_of_the_clock(director: Director) -> Iterator[int]:
     yield from director.wipe()
     director.spread(older, [forgetful])
     yield director.between(1_000, 5_000)
+    yield from director.read_without_keepers()
+
+
+def overtaken_twice(director: Director) -> Iterator[int]:
+    """Each attempt of a write meets a later stamp, in an entry that only f correct nodes have.
+
+    The writer has to complete that entry before it reports success. Otherwise a reader still gets the first entry.
+    """
+    writer, keepers, others = director.writer, director.keepers, [director.forgetful, *director.behind]
+    yield from director.write_first_entry()
+    director.cut(director.liars, [writer])
+    director.cut(keepers, [*others, *director.liars])
+    op = director.start(writer, "write")
+    for _ in range(2):
+        director.hold(m.Prepare, [writer], keepers)
+        yield director.cluster.configuration.grace_us + director.skew_us
+        yield from director.promised([*keepers, *others])
+        director.spread(director.proposal, keepers)
+        yield director.between(2_000, 4_000)
+        director.release([writer], keepers)
+    yield from director.ended(op)
     yield from director.read_without_keepers()

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from quorumcache.core import messages as m
-from quorumcache.core.model import PUT, stamp_of, stamp_time
+from quorumcache.core.client.outcome import Found, Outcome
+from quorumcache.core.model import DELETE, PUT, stamp_of, stamp_time
 from quorumcache.core.types.base import field_slot
 from quorumcache.core.types.counter import encode_totals
 from sim.adversary.field_attacks import Part, sign
@@ -139,3 +140,35 @@ def begun_again(director: Director) -> Iterator[int]:
     director.release([writer], [late, *rest, *director.liars])
     yield from director.ended(again)
     yield from director.ended(director.start_keyed(director.reader, "read"))
+
+
+def revoked_tombstone(director: Director) -> Iterator[int]:
+    """Byzantine nodes show a revoked writer's deletion of a key, and answer before the last correct nodes.
+
+    All correct nodes have the key, so the read has to find it in a run without other faults. The script checks that
+    itself, because the checkers excuse any miss of a key that a Byzantine writer has written.
+    """
+    cluster, reader, role = director.cluster, director.reader, director.role
+    _, base = director.key
+    for liar in director.liars:
+        liar.lies = ()
+    written = director.start_keyed(director.writer, "put 1")
+    yield from director.ended(written)
+    yield director.skew_us  # The attacker's stamp has to be above that of the key.
+    deletion = sign(director.attacker, [Part(base, DELETE)], cluster.now_us, director.draw.getrandbits(64))
+    director.attacker.prepare(deletion, list(cluster.configuration.group_of(base).members))
+    yield director.between(4_000, 10_000)
+    if written.outcome != OK or len(deletion.grants) < cluster.configuration.q:
+        return
+    director.order(director.revocation(), director.keepers[0])
+    yield director.between(200_000, 300_000)
+    yield from director.ended(director.start_keyed(reader, "read"))  # The reader learns the epoch.
+    role.slot, role.shown = base, deletion.entry()
+    director.hold(m.ReadFull, [reader], director.keepers)
+    outcomes: list[Outcome] = []
+    reader.core.read(written.slot, reader.token(outcomes.append), full=True)
+    yield director.between(4_000, 10_000)
+    director.release([reader], director.keepers)
+    yield director.op_time_us
+    if cluster.config.features == () and not any(isinstance(each, Found) for each in outcomes):
+        cluster.fail("revocation", "a revoked writer's deletion hid a key that all correct nodes have")

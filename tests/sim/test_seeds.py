@@ -35,13 +35,20 @@ def test_the_first_seeds_pass(seeds: range) -> None:
     assert not [result for result in results_of(SimConfig(), seeds) if result.checker]
 
 
+@pytest.mark.parametrize("scenario", ["transactions", "expiring_transactions"])
+def test_transaction_seeds_pass(scenario: str) -> None:
+    config = scenarios.load(scenario).but(operations=120)
+    assert not [result for result in results_of(config, range(3)) if result.checker]
+
+
 @pytest.mark.parametrize("entry", KEPT, ids=lambda entry: str(entry["seed"]))
 def test_a_seed_that_found_a_bug_passes(entry: dict[str, Any]) -> None:
     config = scenarios.load(entry["scenario"]) if "scenario" in entry else SimConfig()
     if "also" in entry:
         config = config.but(also=tuple(entry["also"]))
     if "aim" in entry:
-        config = aimed(config, dict(MUTANTS[entry["aim"]].aim), entry["seed"])
+        aim = entry["aim"]  # The name of a mutant, or settings like those of a mutant's aim.
+        config = aimed(config, dict(MUTANTS[aim].aim if isinstance(aim, str) else aim), entry["seed"])
     known = entry.get("still_fails")
     checkers = tuple(checker for checker in ALL if checker.name != known)
     assert not sim.run(config, entry["seed"], checkers=checkers).violations, entry["found"]
