@@ -120,8 +120,9 @@ class Link:
         task, self._task = self._task, None
         if task is not None:
             task.cancel()
-            with contextlib.suppress(asyncio.CancelledError):
-                await task
+            await asyncio.wait([task])  # Suppressing CancelledError would also hide a cancellation of the caller.
+            if not task.cancelled():
+                task.result()
 
     def abandon(self) -> None:
         """Do the same as `stop`, without waiting until the session is closed."""

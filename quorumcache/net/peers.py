@@ -81,8 +81,14 @@ class Peers:
     async def __aexit__(
         self, kind: type[BaseException] | None, value: BaseException | None, trace: TracebackType | None
     ) -> None:
-        for link in self.links.values():
-            await link.stop()
+        closing = asyncio.create_task(self._close())
+        try:
+            await asyncio.shield(closing)
+        finally:
+            await closing  # A caller that is cancelled now still waits, so that no socket stays open.
+
+    async def _close(self) -> None:
+        await asyncio.gather(*(link.stop() for link in self.links.values()))
         if self._http is not None:
             await self._http.close()
 

@@ -6,7 +6,9 @@ from functools import partial
 import pytest
 
 from quorumcache.net.link import Link
+from quorumcache.net.peers import Peers
 from quorumcache.testing import LocalCluster
+from quorumcache.wire.founding import found_cluster
 
 
 async def test_a_link_that_is_stopped_while_its_session_breaks_ends(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -27,6 +29,33 @@ async def test_a_link_that_is_stopped_while_its_session_breaks_ends(monkeypatch:
             await breaking.wait()
             async with asyncio.timeout(10):
                 await client.close()
+
+
+async def test_a_task_that_is_cancelled_while_it_closes_sessions_ends(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A node closes sessions when its epoch ends. If it lost a cancellation then, it could never be stopped."""
+    closing, may_close = asyncio.Event(), asyncio.Event()
+    closed: list[int] = []
+
+    async def slow_to_close(self: Link) -> None:
+        try:
+            await asyncio.Event().wait()
+        finally:
+            closing.set()
+            await may_close.wait()
+            closed.append(self.node.index)
+
+    async def open_and_close() -> None:
+        async with Peers(found_cluster(nodes=4).configuration, range(4), None):
+            await asyncio.sleep(0)
+
+    monkeypatch.setattr(Link, "_run", slow_to_close)
+    task = asyncio.create_task(open_and_close())
+    await closing.wait()
+    task.cancel()
+    may_close.set()
+    await asyncio.wait([task])
+    assert task.cancelled()
+    assert sorted(closed) == [0, 1, 2, 3]
 
 
 async def test_a_node_sends_nobody_elsewhere() -> None:
