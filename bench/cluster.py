@@ -22,6 +22,7 @@ from quorumcache.core.config import (
     SignedConfiguration,
     WriterInfo,
 )
+from quorumcache.core.config.amend import in_teams
 from quorumcache.core.node.state import NodeLimits
 from quorumcache.net.http_server import free_ports
 from quorumcache.node import RunningNode
@@ -36,7 +37,13 @@ STORAGES = ("memory", "sqlite-process", "sqlite-power")
 
 
 def make_cluster(
-    f: int, *, tls: bool = True, nodes: int = 0, shards: int = 1024, more: Sequence[NamespaceInfo] = ()
+    f: int,
+    *,
+    tls: bool = True,
+    nodes: int = 0,
+    shards: int = 1024,
+    teams: bool = True,
+    more: Sequence[NamespaceInfo] = (),
 ) -> tuple[SignedConfiguration, list[SigningKey], SigningKey]:
     """Return a signed configuration for nodes on loopback, the nodes' keys, and a writer's key.
 
@@ -45,6 +52,10 @@ def make_cluster(
     count = nodes or 3 * f + 1
     keys = [SigningKey.generate() for _ in range(count)]
     writer, admin = SigningKey.generate(), SigningKey.generate()
+    listed = tuple(
+        NodeInfo(i, f"n{i}", key.public, f"127.0.0.1:{port}")
+        for i, (key, port) in enumerate(zip(keys, free_ports(count), strict=True))
+    )
     configuration = Configuration(
         cluster_id="bench",
         epoch=1,
@@ -59,10 +70,7 @@ def make_cluster(
         tls=tls,
         admins=(admin.public,),
         admins_needed=1,
-        nodes=tuple(
-            NodeInfo(i, f"n{i}", key.public, f"127.0.0.1:{port}", "", 1)
-            for i, (key, port) in enumerate(zip(keys, free_ports(count), strict=True))
-        ),
+        nodes=in_teams(listed, 3 * f + 1) if teams and count > 3 * f + 1 else listed,
         namespaces=(*NAMESPACES, *(NamespaceInfo(f"ack{ack}", mode="primary", ack=ack) for ack in (1, 2)), *more),
         writers=(WriterInfo("bench", writer.public, "active"),),
     )
@@ -121,13 +129,14 @@ def running_cluster(
     limits: NodeLimits | None = None,
     nodes: int = 0,
     shards: int = 1024,
+    teams: bool = True,
     more: Sequence[NamespaceInfo] = (),
 ) -> Iterator[tuple[SignedConfiguration, SigningKey, list[int]]]:
     """Run a cluster of node processes. Yields its signed configuration, a writer's key, and the process ids.
 
     `storage` is one of `STORAGES`. Stored entries are deleted at the end.
     """
-    signed, keys, writer = make_cluster(f, tls=tls, nodes=nodes, shards=shards, more=more)
+    signed, keys, writer = make_cluster(f, tls=tls, nodes=nodes, shards=shards, teams=teams, more=more)
     context = multiprocessing.get_context("spawn")
     stop = context.Event()
     processes = []

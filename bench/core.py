@@ -1,12 +1,12 @@
 """Measures the processor time of operations in the core alone, without frames, sockets or asyncio.
 
-One process has a client and 3f+1 nodes. The result is the time for each operation, for all of them together, with
+One process has a client and all nodes. The result is the time for each operation, for all of them together, with
 several batch sizes. The smallest time of many short rounds counts, because other programs can only add to it. With
 `--signatures fake`, nothing is signed or verified.
 
 For the first batch size, it also counts message bytes, hashes, signatures and verifications for each operation.
 
-    python bench/core.py [--batches 512,64,1] [--f 1] [--signatures real|fake] [--rounds N] [--json PATH]
+    python bench/core.py [--batches 512,64,1] [--f 1] [--nodes N] [--no-teams] [--signatures real|fake] [--rounds N]
 """
 
 from __future__ import annotations
@@ -38,8 +38,8 @@ START_US: Final = 1_700_000_000_000_000
 class Parties:
     """A client and its nodes, which exchange messages. `counts` counts their work while `counting` is on."""
 
-    def __init__(self, f: int, *, real: bool) -> None:
-        signed, node_keys, writer = make_cluster(f)
+    def __init__(self, f: int, *, real: bool, nodes: int = 0, teams: bool = True) -> None:
+        signed, node_keys, writer = make_cluster(f, nodes=nodes, teams=teams)
         configuration = signed.configuration
         self.counts = {"bytes": 0, "hashes": 0, "signatures": 0, "verifications": 0}
         self.counting = False
@@ -144,14 +144,16 @@ def main() -> None:
     """Run the measurements, and print them."""
     parser = arguments("Measure the processor time of operations in the core alone.")
     parser.add_argument("--batches", default="512,64,1", metavar="N,N", help="how many operations a batch has")
-    parser.add_argument("--f", type=int, default=1, help="how many faulty nodes are tolerated; there are 3f+1 nodes")
+    parser.add_argument("--f", type=int, default=1, help="how many faulty nodes are tolerated")
+    parser.add_argument("--nodes", type=int, default=0, metavar="N", help="the number of nodes; 3f+1 by default")
+    parser.add_argument("--no-teams", dest="teams", action="store_false", help="place each node on its own")
     parser.add_argument("--signatures", choices=("real", "fake"), default="real")
     parser.add_argument(
         "--rounds", type=int, default=60, metavar="N", help="the number of rounds, with about 512 operations each"
     )
     options = parser.parse_args()
     batches = [int(batch) for batch in options.batches.split(",")]
-    parties = Parties(options.f, real=options.signatures == "real")
+    parties = Parties(options.f, real=options.signatures == "real", nodes=options.nodes, teams=options.teams)
     filling = itertools.count()
     for _ in range(2 * KEYS // 512):
         parties.round(batch=512, writes=True, numbers=filling)

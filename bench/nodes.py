@@ -2,12 +2,12 @@
 
 A key is on four nodes, however many there are. So the processor time for an operation should stay the same if
 operations come one at a time. With 64 tasks it grows. Operations for the same group share a batch, and more nodes form
-more groups: at most as many as there are shards (`--shards`).
+more groups: about one for each team. Without teams, they form up to one for each shard.
 
 The nodes and the client are processes on this machine, with f = 1 and values of 128 bytes. The operating system
 measures their processor time.
 
-    python bench/nodes.py [--seconds S] [--nodes N ...] [--tasks N ...] [--shards N ...] [--no-tls] [--json PATH]
+    python bench/nodes.py [--seconds S] [--nodes N ...] [--tasks N ...] [--shards N ...] [--no-teams] [--json PATH]
 """
 
 from __future__ import annotations
@@ -73,6 +73,7 @@ def main() -> None:
     parser.add_argument("--nodes", type=int, nargs="+", default=[4, 7, 10], metavar="N")
     parser.add_argument("--tasks", type=int, nargs="+", default=[1, 64], metavar="N")
     parser.add_argument("--shards", type=int, nargs="+", default=[1024], metavar="N")
+    parser.add_argument("--no-teams", dest="teams", action="store_false", help="place each node on its own")
     given = parser.parse_args()
     told: dict[str, float] = {}
     print(
@@ -80,7 +81,7 @@ def main() -> None:
         f"{'client, us each':>16}"
     )
     for size, shards in product(given.nodes, given.shards):
-        with running_cluster(tls=given.tls, nodes=size, shards=shards) as (signed, writer, pids):
+        with running_cluster(tls=given.tls, nodes=size, shards=shards, teams=given.teams) as (signed, writer, pids):
             groups = len(signed.configuration.groups)
             for tasks in given.tasks:
                 found = run_loop(run(signed, writer, pids, tasks, given.seconds))

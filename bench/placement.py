@@ -1,10 +1,8 @@
-"""Measures how evenly shards are distributed over nodes, and how much data moves when a node is added or removed.
+"""Measures how many groups a cluster has, how even its load is, and how much data moves when a node joins or leaves.
 
-    python bench/placement.py [--f F] [--clusters C] [--plot docs/placement.svg] [--json PATH]
+    python bench/placement.py [--f F] [--zones Z] [--clusters C] [--json PATH]
 
-The load of a node is the number of groups to which it belongs. Each result is from C clusters with different keys. The
-moved data is given relative to the minimum. For a new node, that is its even share: shards x (3f+1) / (N+1) places. For
-a removed node, it is all places that the node had.
+docs/placement.md explains the columns. Each result is the mean of C clusters with different keys.
 """
 
 from __future__ import annotations
@@ -14,114 +12,74 @@ import statistics
 import sys
 from collections import Counter
 from hashlib import blake2b
+from itertools import product
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from bench.cluster import write_json
-from quorumcache.core.placement import groups_for
+from quorumcache.core.placement import groups_for, team_for, teams_for
 
-NODES: Final = (10, 30, 100)
-ZONES: Final = (1, 3)
-SHARDS: Final = (1000, 8192)
+#: The numbers of nodes and of shards.
+SIZES: Final = ((6, 1024), (8, 1024), (10, 1024), (30, 2048), (100, 8192))
 
 
 def _key(cluster: int, node: int) -> bytes:
     return blake2b(b"cluster %d node %d" % (cluster, node), digest_size=32).digest()
 
 
-def _groups(cluster: int, numbers: list[int], zones: int, shards: int, n: int) -> list[set[int]]:
-    """Return the members of each shard, as numbers of nodes. Node i is in zone i % zones."""
-    keys = [_key(cluster, number) for number in numbers]
-    names = [str(number % zones) for number in numbers]
-    return [
-        {numbers[place] for place in group} for group in groups_for(keys, [1] * len(keys), names, shards=shards, n=n)
-    ]
+def _groups(cluster: int, teams: dict[int, int], zones: int, shards: int, n: int) -> list[frozenset[int]]:
+    """Return the members of each shard. `teams` has the team of each node's number. Node i is in zone i % zones."""
+    numbers = list(teams)
+    keys, names = [_key(cluster, i) for i in numbers], [str(i % zones) for i in numbers]
+    groups = groups_for(keys, [1] * len(keys), names, shards=shards, n=n, teams=list(teams.values()))
+    return [frozenset(numbers[place] for place in group) for group in groups]
 
 
-def measure(nodes: int, zones: int, shards: int, f: int, clusters: int) -> dict[str, Any]:
-    """Return the balance and the movement over this many clusters."""
-    n = 3 * f + 1
-    loads: list[list[int]] = []
-    added, removed = [], []
-    for cluster in range(clusters):
-        numbers = list(range(nodes))
-        before = _groups(cluster, numbers, zones, shards, n)
-        counts = Counter(member for group in before for member in group)
-        loads.append(sorted((counts[number] for number in numbers), reverse=True))
-        after = _groups(cluster, [*numbers, nodes], zones, shards, n)
-        moved = sum(len(new - old) for old, new in zip(before, after, strict=True))
-        added.append(moved * (nodes + 1) / (shards * n))
-        after = _groups(cluster, numbers[1:], zones, shards, n)
-        moved = sum(len(new - old) for old, new in zip(before, after, strict=True))
-        removed.append(moved / counts[0])
-    mean = shards * n / nodes
+def measure(cluster: int, nodes: int, zones: int, shards: int, n: int, *, has_teams: bool) -> dict[str, float]:
+    """Return the figures of one cluster."""
+    names = [str(i % zones) for i in range(nodes + 1)]
+    teams = dict(enumerate(teams_for(names[:nodes], n) if has_teams else [0] * nodes))
+    before = _groups(cluster, teams, zones, shards, n)
+    loads = Counter(member for group in before for member in group)
+
+    def moved(changed: dict[int, int]) -> int:
+        after = _groups(cluster, changed, zones, shards, n)
+        return sum(len(new - old) for old, new in zip(before, after, strict=True))
+
+    new_team = team_for(nodes, [*teams.values(), 0], names, n) if has_teams else 0
+    leaving = cluster % nodes
     return {
-        "nodes": nodes,
-        "zones": zones,
-        "shards": shards,
-        "max_per_mean": statistics.mean(load[0] for load in loads) / mean,
-        "max_per_mean_worst": max(load[0] for load in loads) / mean,
-        "min_per_mean": statistics.mean(load[-1] for load in loads) / mean,
-        "added": statistics.mean(added),
-        "removed": statistics.mean(removed),
-        "loads": [count / mean for count in loads[0]],
+        "groups": len(set(before)),
+        "max / mean": max(loads.values()) * nodes / (shards * n),
+        "a node joins": moved(teams | {nodes: new_team}) * (nodes + 1) / (shards * n),
+        "a node leaves": moved({i: team for i, team in teams.items() if i != leaving}) / loads[leaving],
     }
 
 
-def plot(found: list[dict[str, Any]], path: Path) -> None:
-    """Draw the loads of one cluster of each size, the highest first."""
-    import matplotlib as mpl
-
-    mpl.use("svg")
-    import matplotlib.pyplot as plt
-
-    mpl.rcParams["svg.hashsalt"] = "placement"
-    figure, axes = plt.subplots(1, len(SHARDS), figsize=(9, 3.2), sharey=True)
-    for axis, shards in zip(axes, SHARDS, strict=True):
-        for row in found:
-            if row["shards"] == shards and row["zones"] == 1:
-                count = row["nodes"]
-                places = [100 * (i + 0.5) / count for i in range(count)]
-                axis.step(places, row["loads"], where="mid", label=f"{count} nodes")
-        axis.axhline(1, color="0.7", linewidth=0.8, zorder=0)
-        axis.set_title(f"{shards:,} shards", fontsize=10)
-        axis.set_xlabel("nodes, the most loaded first (%)")
-    axes[0].set_ylabel("load / mean load")
-    axes[0].set_ylim(0, 1.8)
-    axes[-1].legend(frameon=False)
-    figure.tight_layout()
-    figure.savefig(path, metadata={"Date": None})
-    print(f"\n{path}", file=sys.stderr)
-
-
 def main() -> None:
-    """Run all measurements, print a table, and draw the plot if asked to."""
+    """Run all measurements, and print a table."""
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter, allow_abbrev=False
     )
     parser.add_argument("--f", type=int, default=1)
-    parser.add_argument("--clusters", type=int, default=20, metavar="C")
-    parser.add_argument("--plot", type=Path, metavar="PATH")
+    parser.add_argument("--zones", type=int, default=1, metavar="Z")
+    parser.add_argument("--clusters", type=int, default=5, metavar="C")
     parser.add_argument("--json", type=Path, metavar="PATH")
     options = parser.parse_args()
-    print("| shards | nodes | zones | max / mean | worst of all | min / mean | a node comes | a node goes |")
-    print("|---:|---:|---:|---:|---:|---:|---:|---:|")
-    found = []
-    for shards in SHARDS:
-        for nodes in NODES:
-            for zones in ZONES:
-                row = measure(nodes, zones, shards, options.f, options.clusters)
-                found.append(row)
-                print(
-                    f"| {shards:,} | {nodes} | {zones} | {row['max_per_mean']:.2f} | {row['max_per_mean_worst']:.2f} | "
-                    f"{row['min_per_mean']:.2f} | {row['added']:.2f} | {row['removed']:.2f} |",
-                    flush=True,
-                )
-    if options.plot is not None:
-        plot(found, options.plot)
-    write_json(options.json, {"rows": found})
+    n, rows = 3 * options.f + 1, []
+    print("| nodes | teams | groups | max / mean | a node joins | a node leaves |\n|---:|---|---:|---:|---:|---:|")
+    for (nodes, shards), has_teams in product(SIZES, (True, False)):
+        if nodes <= n:
+            continue
+        found = [measure(i, nodes, options.zones, shards, n, has_teams=has_teams) for i in range(options.clusters)]
+        means = {name: statistics.mean(each[name] for each in found) for name in found[0]}
+        rows.append({"nodes": nodes, "shards": shards, "teams": has_teams, **means})
+        groups, *others = means.values()
+        cells = [str(nodes), "yes" if has_teams else "no", f"{groups:,.0f}", *(f"{x:.2f}" for x in others)]
+        print(f"| {' | '.join(cells)} |", flush=True)
+    write_json(options.json, {"rows": rows})
 
 
 if __name__ == "__main__":

@@ -3,7 +3,8 @@
 - client: operations a second, divided by those of redis-py (asyncio) with one Redis server.
 - gateway: requests a second under redis-benchmark, divided by those of the Redis server. Also the processor time of
   an exact write in all processes, divided by that of a plain `set`.
-- nodes: the processor time of a `set` in a large cluster, divided by that in a cluster of four nodes.
+- nodes: the processor time of a `set` in a large cluster, divided by that in a cluster of four nodes. Both have
+  64 tasks. In the row "same load", both have 16 tasks for each node.
 
 The two sides of a ratio take turns, and the median of all rounds counts. Needs Linux, redis-server and redis-benchmark.
 
@@ -81,11 +82,11 @@ async def client_rate(operation: Operation, tasks: int, seconds: float) -> float
     return (await concurrent(operation, tasks, seconds))[0]
 
 
-async def client_cost_us(operation: Operation, nodes: list[int], seconds: float) -> float:
+async def client_cost_us(operation: Operation, nodes: list[int], seconds: float, tasks: int = TASKS) -> float:
     """Return the processor time of this process and `nodes` for each operation."""
     processes, calls = [os.getpid(), *nodes], itertools.count()
     before_s = processor_s(processes)
-    await concurrent(lambda _: operation(f"key-{next(calls) % 10_000}"), TASKS, seconds)
+    await concurrent(lambda _: operation(f"key-{next(calls) % 10_000}"), tasks, seconds)
     return 1e6 * (processor_s(processes) - before_s) / next(calls)
 
 
@@ -119,14 +120,16 @@ async def rows(options: Any) -> AsyncIterator[Row]:
                 with running_cluster(tls=options.tls, nodes=count) as (large, large_writer, many):
                     await asyncio.sleep(count)  # Each pair of nodes first opens several TLS sessions.
                     async with quorumcache_pair(large, large_writer) as (_, put):
-                        cost = partial(client_cost_us, put, many, seconds)
-                        yield Row(f"us of a set, nodes: {count}", cost, plain_set, 1.5 if count <= 10 else 2.0, True)
+                        goal = 1.5 if count <= 10 else 2.0
+                        for name, tasks in (("", TASKS), (", same load", TASKS * count // 4)):
+                            cost = partial(client_cost_us, put, many, seconds, tasks)
+                            yield Row(f"us of a set, nodes: {count}{name}", cost, plain_set, goal, is_cost=True)
 
 
 async def compare(options: Any) -> None:
     """Measure and print each row. The JSON file is written after each, so that an interrupted run keeps its results."""
     figures = {}
-    print(f"{'':30}{'ours':>10}{'peer':>11}{'ratio':>9}{'range':>17}   goal")
+    print(f"{'':36}{'ours':>10}{'peer':>11}{'ratio':>9}{'range':>17}   goal")
     async for row in rows(options):
         _warm_up, *rounds = [(await row.ours(), await row.peer()) for _ in range(1 + options.rounds)]
         ours, peer = map(median, zip(*rounds, strict=True))
@@ -135,7 +138,7 @@ async def compare(options: Any) -> None:
         is_met = ratio <= row.goal if row.is_cost else ratio >= row.goal
         goal = f"{'at most' if row.is_cost else 'at least'} {row.goal:g}: {'met' if is_met else 'missed'}"
         spread = f"{min(ratios):.3g}-{max(ratios):.3g}"
-        print(f"{row.name:30}{ours:>10,.0f}{peer:>11,.0f}{ratio:>9.3g}{spread:>17}   {goal}", flush=True)
+        print(f"{row.name:36}{ours:>10,.0f}{peer:>11,.0f}{ratio:>9.3g}{spread:>17}   {goal}", flush=True)
         figures[row.name] = {"ours": ours, "peer": peer, "ratio": ratio, "ratios": ratios, "goal": row.goal}
         write_json(options.json, figures)
 

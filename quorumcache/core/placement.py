@@ -14,15 +14,21 @@ nodes by rank, and then by the shard's order. So the best node of every zone com
 on. No zone gives more than ceil(n / zones) members, unless other zones run out of nodes. The members are listed in the
 shard's order.
 
-A node's score depends on no other node. With one zone, a new node can therefore only push out a group's last member.
+**Teams.** For a node of team t, K is u32 t instead of its key. So the nodes of a team have equal scores, and serve the
+same shards. Nodes of equal score and K keep the order of their list. If any node has a team, the members of shard s are
+listed from position s % n on, so that each of them is the first in some shards.
+
+A node's score depends on no other node. A node that joins, leaves or changes its team therefore changes at most one
+member of each shard.
 """
 
 import math
 import struct
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from functools import cmp_to_key
 from hashlib import blake2b
-from itertools import pairwise
+from itertools import count, pairwise
 
 _PLACEMENT_TAG = b"quorumcache placement 1\0"
 _HASH_WORDS = struct.Struct(">8Q")
@@ -32,16 +38,59 @@ _CLOSE = 1e-12
 
 
 def groups_for(
-    keys: Sequence[bytes], weights: Sequence[int], zones: Sequence[str], *, shards: int, n: int
+    keys: Sequence[bytes],
+    weights: Sequence[int],
+    zones: Sequence[str],
+    *,
+    shards: int,
+    n: int,
+    teams: Sequence[int] = (),
 ) -> list[tuple[int, ...]]:
     """Return the `n` members of each shard's group, as indices into `keys`, in the shard's order.
 
     Each node has a distinct public key in `keys`, a positive integer in `weights`, and a name in `zones`.
+    `teams` is empty, or has the team of each node, with 0 for none.
     """
     assert len(keys) == len(weights) == len(zones)
     assert 0 < n <= len(keys)
     one_zone = len(set(zones)) == 1
-    return [tuple(order[:n]) if one_zone else _spread(order, zones, n) for order in orders(keys, weights, shards)]
+    has_teams = any(teams)
+    ranked = _orders_of_teams(keys, weights, teams, shards) if has_teams else orders(keys, weights, shards)
+    groups = [tuple(order[:n]) if one_zone else _spread(order, zones, n) for order in ranked]
+    return [group[s % n :] + group[: s % n] for s, group in enumerate(groups)] if has_teams else groups
+
+
+def teams_for(zones: Sequence[str], n: int) -> list[int]:
+    """Return a team for each node of a new cluster, given the zone of each."""
+    turns = [zones[:node].count(zone) for node, zone in enumerate(zones)]
+    teams = [0] * len(zones)
+    for node in sorted(range(len(zones)), key=turns.__getitem__):  # One node of each zone, then a second, and so on.
+        teams[node] = team_for(node, teams, zones, n)
+    return teams
+
+
+def team_for(node: int, teams: Sequence[int], zones: Sequence[str], n: int) -> int:
+    """Return the team that `node` should join: the fullest one that has room for its zone, or else a new one.
+
+    `teams` and `zones` have an item for each node, including `node`. A team has room for `n` nodes.
+    """
+    zone_max = math.ceil(n / len(set(zones)))
+    sizes = Counter(filter(None, teams))
+    in_zone = Counter(team for team, zone in zip(teams, zones, strict=True) if zone == zones[node])
+    with_room = [team for team, size in sizes.most_common() if size < n and in_zone[team] < zone_max]
+    return with_room[0] if with_room else next(team for team in count(1) if team not in sizes)
+
+
+def _orders_of_teams(
+    keys: Sequence[bytes], weights: Sequence[int], teams: Sequence[int], shards: int
+) -> Iterator[list[int]]:
+    """Yield the same as `orders`, for nodes in teams. Nodes that always have equal scores are scored once."""
+    alike: dict[tuple[bytes, int], list[int]] = {}
+    for node, team in enumerate(teams):
+        alike.setdefault((team.to_bytes(4, "big") if team else keys[node], weights[node]), []).append(node)
+    nodes = list(alike.values())
+    for order in orders([key for key, _ in alike], [weight for _, weight in alike], shards):
+        yield [node for place in order for node in nodes[place]]
 
 
 def orders(keys: Sequence[bytes], weights: Sequence[int], shards: int) -> Iterator[list[int]]:

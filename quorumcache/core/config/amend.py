@@ -6,6 +6,7 @@ already. core/config/succession.py checks what a successor may change at all.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any
@@ -15,6 +16,7 @@ from quorumcache.core.config.parts import EVERY_WRITER, Limits, NamespaceInfo, N
 from quorumcache.core.config.permissions import Permission, Reach, place
 from quorumcache.core.config.rights import ADMIN, READ, RIGHT_ROLES
 from quorumcache.core.config.rules import fault
+from quorumcache.core.placement import team_for, teams_for
 
 
 def successor_of(config: Configuration, **fields: Any) -> Configuration:
@@ -160,7 +162,7 @@ def set_readers(config: Configuration, namespace: str, readers: Sequence[str]) -
 
 
 def add_right(config: Configuration, right: RightInfo) -> Configuration:
-    """Add a right, even if another right already allows its writers the same. The other can then be removed.
+    """Add a right, even if another right already allows its writers the same. That other right can then be removed.
 
     If the same writers have another right at the same place, the two become one entry of the configuration.
     """
@@ -267,13 +269,44 @@ def _with_admins(config: Configuration, admins: tuple[bytes, ...], needed: int |
 def add_node(
     config: Configuration, name: str, key: bytes, *, address: str = "", zone: str = "", weight: int = 1
 ) -> Configuration:
-    """Add a node at the end of the list."""
-    node = NodeInfo(len(config.nodes), name, key, address, zone, weight)
-    return successor_of(config, nodes=(*config.nodes, node))
+    """Add a node at the end of the list. If the cluster has teams, the node joins one."""
+    nodes = (*config.nodes, NodeInfo(len(config.nodes), name, key, address, zone, weight))
+    return successor_of(config, nodes=_joined(nodes, nodes[-1], config.n) if config.has_teams else nodes)
+
+
+def form_teams(config: Configuration) -> Configuration:
+    """Take one step towards full teams: let one node join a team, or move to a fuller one.
+
+    So at most one member of each shard changes. If the cluster has only one group, all nodes join a team at once.
+    """
+    nodes = config.nodes
+    if len(nodes) == config.n and not config.has_teams:
+        return successor_of(config, nodes=in_teams(nodes, config.n))
+    sizes = Counter(node.team for node in nodes if node.team)
+    # Nodes without a team come first. They count as a team of size 0.
+    for node in sorted(nodes, key=lambda x: sizes[x.team]):
+        after = _joined(nodes, node, config.n)
+        team = after[node.index].team
+        own, other = sizes[node.team], sizes[team]
+        if team != node.team and (own <= other or own > config.n):
+            return successor_of(config, nodes=after)
+    raise fault("nodes", "each has a team, and the teams are as full as the zones allow")
+
+
+def in_teams(nodes: Sequence[NodeInfo], n: int) -> tuple[NodeInfo, ...]:
+    """Return the nodes of a new cluster in teams of `n`."""
+    teams = teams_for([node.zone for node in nodes], n)
+    return tuple(replace(node, team=team) for node, team in zip(nodes, teams, strict=True))
+
+
+def _joined(nodes: Sequence[NodeInfo], node: NodeInfo, n: int) -> tuple[NodeInfo, ...]:
+    """Return `nodes` after `node` has left its team and joined the most suitable one."""
+    team = team_for(node.index, [0 if x is node else x.team for x in nodes], [x.zone for x in nodes], n)
+    return tuple(replace(x, team=team) if x is node else x for x in nodes)
 
 
 def set_node(config: Configuration, name: str, /, **settings: Any) -> Configuration:
-    """Change a node's name, address, zone or weight. A node with another key is another node: see `replace_node`."""
+    """Change a node's name, address, zone, weight or team. For another key, see `replace_node`."""
     node = _node(config, name)
     changed = replace(node, **settings)
     if changed == node:
@@ -291,7 +324,7 @@ def remove_node(config: Configuration, name: str) -> Configuration:
 def replace_node(
     config: Configuration, name: str, key: bytes, *, new_name: str = "", address: str = ""
 ) -> Configuration:
-    """Replace a node by one with another key. It keeps the zone and the weight, and the name and address unless given.
+    """Replace a node by one with another key. It keeps zone, weight and team, and the name and address unless given.
 
     Do this for a machine that was broken into, or that lost its configuration.
     """

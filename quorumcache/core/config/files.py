@@ -157,6 +157,7 @@ def _node(index: int, table: "_Table") -> NodeInfo:
         address=table.text("address", ""),
         zone=table.text("zone", ""),
         weight=table.integer("weight", 1),
+        team=table.integer("team", 0),
     )
     table.done()
     return node

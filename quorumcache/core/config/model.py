@@ -103,7 +103,12 @@ class Configuration:
     @property
     def protocol_min(self) -> int:
         """Return the earliest version of the protocol that can read this configuration."""
-        return 2 if self.loss_accepted_epoch else 1
+        return 2 if self.loss_accepted_epoch or self.has_teams else 1
+
+    @cached_property
+    def has_teams(self) -> bool:
+        """Return whether any node belongs to a team."""
+        return any(node.team for node in self.nodes)
 
     @cached_property
     def digest(self) -> bytes:
@@ -143,7 +148,7 @@ class Configuration:
     def _shard_orders(self) -> list[tuple[int, ...]]:
         nodes = self.nodes
         keys, weights, zones = [x.key for x in nodes], [x.weight for x in nodes], [x.zone for x in nodes]
-        return groups_for(keys, weights, zones, shards=self.shards, n=self.n)
+        return groups_for(keys, weights, zones, shards=self.shards, n=self.n, teams=[x.team for x in nodes])
 
     @cached_property
     def _only_group(self) -> Group | None:
@@ -304,6 +309,7 @@ def to_document(config: Configuration) -> dict[str, object]:
         "admins_needed": config.admins_needed,
         "nodes": [
             {"name": x.name, "key": x.key.hex(), "address": x.address, "zone": x.zone, "weight": x.weight}
+            | ({"team": x.team} if x.team else {})
             for x in config.nodes
         ],
         "writers": [

@@ -20,6 +20,8 @@ class NodeInfo:
     address: str
     zone: str = ""
     weight: int = 1
+    #: Nodes of one team serve the same shards (docs/placement.md). 0 means no team.
+    team: int = 0
 
 
 @dataclass(frozen=True, slots=True)

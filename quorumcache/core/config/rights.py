@@ -16,7 +16,7 @@ from quorumcache.core.config.parts import (
 READ: Final = "read"
 WRITE: Final = "write"
 DELETE_ROLE: Final = "delete"
-#: All of the above, without the writer's limits.
+#: The role that may read, write and delete, without the writer's limits.
 ADMIN: Final = "admin"
 RIGHT_ROLES: Final = (READ, WRITE, DELETE_ROLE, ADMIN)
 

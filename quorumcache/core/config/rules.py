@@ -78,6 +78,7 @@ def check_nodes(nodes: Sequence[NodeInfo], f: int, shards: int) -> None:
         if node.zone:
             check_name(f"{at}.zone", node.zone)
         check_range(f"{at}.weight", node.weight, 1, WEIGHT_MAX)
+        check_range(f"{at}.team", node.team, 0, NODES_MAX)
     _check_distinct("nodes, name", (node.name for node in nodes))
     _check_keys("nodes, key", ((node.name, node.key) for node in nodes))
 

@@ -1,6 +1,6 @@
 """Checks which configuration may follow another, and whose signatures it needs (protocol 9).
 
-It also says in words what a change means. core/config/amend.py makes the changes.
+It also describes a change for administrators. core/config/amend.py makes the changes.
 """
 
 from __future__ import annotations
@@ -108,7 +108,7 @@ def check_distinct(draft: Configuration, after: Configuration | None = None) -> 
             )
     if after is not None and (taken := _taken(draft, after)) and shards_losing_quorum(draft, after):
         raise ConfigurationError(
-            f"configuration: the node that leaves {min(taken)} has to run until those that join have what it holds, so "
+            f"configuration: the node that leaves {min(taken)} has to run until the joining nodes have its entries, so "
             "none of them can begin there: give the new node another address"
         )
 
@@ -232,6 +232,7 @@ def changes(successor: Configuration, after: Configuration) -> tuple[str, ...]:
             lines.append(f"node {node.name} ({node.key.hex()[:16]}) joins, at {where}{first}")
         elif (old.name, old.address, old.zone, old.weight) != (node.name, node.address, node.zone, node.weight):
             lines.append(f"node {old.name} changes its name, address, zone or weight: {_node_text(node)}")
+    lines += _teams(successor, after)
     lines += _many_change(successor, after)
     lines += _writers(successor.writers, after.writers)
     lines += _namespaces(successor.namespaces, after.namespaces)
@@ -257,6 +258,19 @@ def shards_losing_quorum(successor: Configuration, after: Configuration) -> int:
     return count
 
 
+def _teams(successor: Configuration, after: Configuration) -> list[str]:
+    lines = []
+    old_places = []
+    for node in successor.nodes:
+        old = after.node_by_key(node.key)
+        if node.team != (0 if old is None else old.team):
+            lines.append(f"node {node.name} joins team {node.team}" if node.team else f"node {node.name} has no team")
+        old_places += [] if old is None else [old.index]
+    if successor.has_teams and old_places != sorted(old_places):
+        lines.append("the nodes are listed in another order, which can move shards within a team")
+    return lines
+
+
 def _many_change(successor: Configuration, after: Configuration) -> list[str]:
     count = shards_losing_quorum(successor, after)
     if not count:
@@ -269,7 +283,7 @@ def _many_change(successor: Configuration, after: Configuration) -> list[str]:
 
 
 def _namespaces(now: Iterable[NamespaceInfo], before: Iterable[NamespaceInfo]) -> list[str]:
-    """Return the changes of namespaces, except who may read and write. `right_changes` tells that."""
+    """Return the changes of namespaces, except who may read and write. `right_changes` describes those."""
     lines = []
     old = {space.name: space for space in before}
     for space in now:
