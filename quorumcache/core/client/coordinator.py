@@ -378,7 +378,10 @@ class Coordinator(Context):
     # --- passed to operations that start other operations ---
 
     def finish(self, tokens: list[Token], outcome: Outcome) -> None:
-        """Give `outcome` to all `tokens`. A driver's read that found a mark goes on until it has the slot's value."""
+        """Give `outcome` to all `tokens`.
+
+        If a driver's read found a transaction's mark, it first waits for the slot's value.
+        """
         outer = []
         for token in tokens:
             if type(token) is Callback:

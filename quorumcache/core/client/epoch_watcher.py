@@ -101,7 +101,7 @@ class EpochWatcher:
     def absorbs(self, node: int, reply: m.Reject, now_us: int) -> bool:
         """Return whether an operation should ignore this rejection, because it is about epochs.
 
-        This holds if more nodes than may lie say that the epoch has ended, or if the node has not begun the client's
+        That is so if more than f nodes say that the epoch has ended, or if the node has not begun the client's
         epoch yet.
         """
         if reply.code == m.SEALED:

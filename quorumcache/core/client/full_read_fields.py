@@ -459,7 +459,7 @@ class FullKeyRead(Operation):
         if request_id == self._base_id:
             if reply.codes[0] in (m.OK, m.EVICTED):
                 self._base_holders.add(node)
-            # Only after the first answer, or a liar could make the client ask for ever.
+            # Ask again only after its first answer. Otherwise a liar could make the client ask for ever.
             if reply.codes[0] in (m.OK, m.OTHER) and first:
                 self._ask_again(node)
             return True
@@ -488,7 +488,9 @@ class FullKeyRead(Operation):
         """End as a miss after a grace time without progress. Send requests again, or fail after op_time."""
         self.late_us = self._context.late_us(self._group, VALUE_COST * (1 + len(self._pool)))
         vouchers = sum(view.base is None for view in self._tally.answers.values())
-        if self.tokens and not self._progressed:  # A write needs no patience here: it reads again (generations.py).
+        if (
+            self.tokens and not self._progressed
+        ):  # A read for a write need not wait longer: the write reads again (generations.py).
             self._tally.grace_us = wait_before_miss_us(self._context, self._tally.grace_us, vouchers, self._silent())
         if self._tally.result() == WON and now_us >= min(self.end_us, self._tally.grace_end_us):
             if not self._progressed or now_us >= self.end_us:

@@ -467,8 +467,8 @@ class Generations:
         wait_us = 0 if write.lookups == 1 else backoff_us(write.lookups, self._context.configuration)
         patient_us = self.patient_until_us(write) - now_us
         if patient_us > 0:
-            # Wake up when the patience ends, at the latest. After several failed attempts, save the promises until
-            # then.
+            # Wake up when the patience ends, at the latest. After several failed attempts, make no further one before
+            # then, because open promises are limited.
             wait_us = min(wait_us, patient_us) if write.attempt < _PROPOSALS_MAX else patient_us
         else:
             wait_us = min(wait_us, self._context.configuration.op_time_us // 32)  # Little time is left.

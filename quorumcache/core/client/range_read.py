@@ -97,7 +97,7 @@ class RangeRead:
             self._end(reader, outcome)
             return
         if outcome.fields is None:
-            # Nodes of an earlier version do not support ranges.
+            # Nodes of protocol version 1 do not support ranges.
             self.attempt += 1
             reader.settle_key(self._slot, self._tokens, now_us, now_us, divides=False)
             return

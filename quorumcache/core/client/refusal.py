@@ -236,8 +236,9 @@ def raise_time(
     if claimed is not None:
         least_us = max(least_us, claimed + 1)
     if write.attempt > 1:
-        # That was not enough last time. Go above every claimed floor that could be honest. But a node that has just
-        # joined has a floor in the future. If a rival's entry was in the way too, first try without that node.
+        # The (f+1)-th highest floor was not enough in the last attempt. Go above every claimed floor that could be
+        # honest. But a node that has just joined has a floor in the future. If a rival's entry was in the way too,
+        # first try without that node.
         honest_us = cluster_us + (0 if proved and write.attempt <= _RIVAL_ATTEMPTS else 3 * configuration.max_skew_us)
         for floor_us in floors:
             if floor_us <= honest_us:

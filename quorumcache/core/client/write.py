@@ -613,7 +613,7 @@ class WriteBatch(Operation):
         if not self._left:
             return
         if self._again_us and now_us >= self._again_us:
-            # Ask the nodes again that said "not now".
+            # Ask the nodes again whose refusal was temporary.
             self._again_us = 0
             again = [
                 node

@@ -242,8 +242,8 @@ class ExactBatch(Operation):
     def _vote_without_read(self, now_us: int) -> bool:
         """Skip the read if this client has just decided the previous entry of every slot. Return whether it did.
 
-        The nodes refuse the vote if such an entry is no longer current. A change that returns None gets no such check,
-        so it needs the read.
+        The nodes refuse the vote if such an entry is no longer current. A change that returns None causes no vote, so
+        it needs the read.
         """
         context, drafts, size = self._context, [], 0
         cluster_us = context.clock.time_us(now_us)

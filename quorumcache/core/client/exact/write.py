@@ -193,7 +193,7 @@ class ExactWrite(Operation):
         elif is_certain or self._change(b"", b"", self._context.clock.time_us(now_us)) is not None:
             self._begin(entry, now_us)
         else:
-            # Nodes refuse a proposal that follows from a wrong miss. But nobody would check "nothing to change".
+            # Nodes refuse a proposal that follows from a wrong miss. But no node checks a result without a proposal.
             self._reason, self._reads_first = "the nodes did not agree in time whether the key exists", True
             self._pause(now_us)
         self._context.schedule(self)
@@ -577,7 +577,8 @@ class ExactWrite(Operation):
             self._waits_for_clock = True
         self._reads_first = self._answers_with(m.BUSY, m.LOCKED) > 0
         if not self._reads_first:
-            # A node that has just joined has a floor in the future. If a rival was in the way, the others will do.
+            # A node that has just joined has a floor in the future. If a rival was in the way, first try without that
+            # node.
             self._obstacles.above = max(self._obstacles.above, self._obstacles.floor)
         self._pause(now_us)
 

@@ -28,8 +28,10 @@ _SECOND_US: Final = 1_000_000
 
 
 class _Used:
-    """One writer's use: [bytes, keys, fields] of its current entries, and the same of its open promises. At
-    `rate_free_us` its rate of writes counts as unused again."""
+    """One writer's use: [bytes, keys, fields] of its current entries, and the same of its open promises.
+
+    From `rate_free_us` on, its earlier writes no longer count towards its rate.
+    """
 
     __slots__ = ("held", "limits", "name", "open", "rate_free_us")
 

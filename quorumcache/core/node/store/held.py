@@ -12,8 +12,8 @@ from quorumcache.core.proofs.certificate import Batch
 class Held(msgspec.Struct, eq=False, gc=False):
     """A stored entry.
 
-    `path` is None if the batch has its leaves. `row` is the entry's number in storage, or 0. `salted` is empty if the
-    value is only on disk.
+    `path` is None if it can be computed from the batch's leaves. `row` is the entry's number in storage, or 0. `salted`
+    is empty if the value is only on disk.
     """
 
     digest: bytes

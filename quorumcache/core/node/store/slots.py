@@ -114,7 +114,10 @@ class Slots(Promises):
     # --- entries ---
 
     def store(self, slot: bytes, held: Held, now_us: int) -> bool:
-        """Make `held` current. Return False if the node is full and no entry is old enough to evict."""
+        """Make `held` its slot's current entry.
+
+        Return False if the node is full and no entry is old enough to evict.
+        """
         if self.frozen:
             return False
         if self.values is not None or (self.types and self.type_of(slot) is not None):
@@ -343,7 +346,7 @@ class Slots(Promises):
         return shard.recovering + 2 * instances.is_unsure(number) + 4 * (number in instances.joining)
 
     def is_behind(self, number: int) -> bool:
-        """Return whether the node still has to recover a shard, or votes that are older than its membership."""
+        """Return whether the node still has to recover a shard, or the votes that predate its joining."""
         return self.shards[number].recovering or (self.instances is not None and number in self.instances.joining)
 
     def activate(self, shard: Shard) -> None:
