@@ -1,6 +1,6 @@
 """Reads traces of cache requests in several public formats.
 
-Each line has one request: a key alone, or columns that are separated by commas, semicolons, tabs or spaces.
+Each line has one request: a key alone, or columns that are separated by commas, semicolons, tabs, bars or spaces.
 """
 
 from __future__ import annotations
@@ -64,7 +64,8 @@ _COLUMN_NAMES: Final = {
     **dict.fromkeys(("time", "timestamp", "ts", "date", "key size", "client", "client id", "ttl", "-"), "-"),
 }
 
-_SEPARATORS: Final = {",": "commas", ";": "semicolons", "\t": "tabs", " ": "spaces"}
+#: In the order in which they are tried.
+_SEPARATORS: Final = {"\t": "tabs", ",": "commas", ";": "semicolons", "|": "bars", " ": "spaces"}
 _TWITTER: Final = ("-", "key", "-", "size", "-", "operation", "-")
 _TIME_KEY_SIZE: Final = ("-", "key", "size")
 _COLUMNS_HINT: Final = (
@@ -196,23 +197,28 @@ def _meanings(parts: Sequence[str]) -> tuple[str, ...]:
 
 def _recognised(path: Path, sample: Sequence[tuple[int, str]]) -> _Layout:
     """Return the layout of a trace whose columns nobody named. Raises Misuse if the columns are not clear."""
-    if all(len(_parts(line, separator)) == 1 for _, line in sample for separator in _SEPARATORS):
-        return _Layout("", ("key",))
-    for separator in ("\t", ",", ";", " "):
+    for separator in _SEPARATORS:
         rows = [_parts(line, separator) for _, line in sample]
         if len(rows[0]) > 1 and _is_header(rows[0]) and _meanings(rows[0]).count("key") == 1:
             return _Layout(separator, _meanings(rows[0]), has_header=True)
         # A majority of the lines decides the layout, so that a later error can name the line that differs.
         if 2 * sum(map(_is_of_twitter, rows)) > len(rows):
             return _Layout(separator, _TWITTER)
-        if 2 * sum(len(row) == 3 for row in rows) > len(rows):
+        if 2 * sum(map(_is_time_key_size, rows)) > len(rows):
             return _Layout(separator, _TIME_KEY_SIZE)
-    number, line = next((n, line) for n, line in sample if any(len(_parts(line, each)) > 1 for each in _SEPARATORS))
-    separator = next(each for each in ("\t", ",", ";", " ") if len(_parts(line, each)) > 1)
-    raise Misuse(
-        f"{path}, line {number}: {len(_parts(line, separator))} parts with {_SEPARATORS[separator]} between them, "
-        f"which can be columns or one key. {_COLUMNS_HINT}"
-    )
+    for (number, line), separator in itertools.product(sample, _SEPARATORS):
+        # A bar alone is no sign of columns, because many keys contain one.
+        if separator != "|" and (count := len(_parts(line, separator))) > 1:
+            raise Misuse(
+                f"{path}, line {number}: {count} parts with {_SEPARATORS[separator]} between them, which can be "
+                f"columns or one key. {_COLUMNS_HINT}"
+            )
+    return _Layout("", ("key",))
+
+
+def _is_time_key_size(row: Sequence[str]) -> bool:
+    """Return whether a line has three columns, of which the first can be a time and the second a key."""
+    return len(row) == 3 and row[0][:1].isdigit() and row[1].lower() not in _OPERATIONS
 
 
 def _is_of_twitter(row: Sequence[str]) -> bool:

@@ -21,6 +21,7 @@ TWO = [Request("a", 68), Request("b", 7454)]
         "sep=,\ntime,key,size\n1,a,68\n2,b,7454\n",
         "1,a,68\n2,b,7454\n\n\n",
         "1;a;68;\n2;b;7454;\n;;;\n",
+        "1|a|68\n2|b|7454\n",
         "1\ta\t68\r\n2\tb\t7454",
         "Timestamp, Object_ID, Size\n1, a, 68\n2, b, 7454",
         'size,client,key\n68.0,x,a\n7454.0,y,"b"\n',
@@ -52,6 +53,8 @@ def test_a_key_a_line_may_hold_separators_if_the_user_says_so(tmp_path: Path) ->
         "search?q=shoes,red",
         "cart 12",
     ]
+    path.write_text("user|7\n")
+    assert read_trace(path) == [Request("user|7")]
     path.write_text("0\n1\n0\n")
     assert read_trace(path, 2) == [Request("0"), Request("1")]
 
@@ -84,6 +87,8 @@ def test_named_columns_settle_what_cannot_be_recognised(tmp_path: Path) -> None:
         (b"\n\n", "is empty"),
         (b"time,key,size\n", "no requests"),
         (b"1 2 3\n1 2 3\n1 2\n", "line 3: 2 columns, but the trace has 3"),
+        (b"0,get,123\n1,set,124\n", "3 parts with commas.*--columns"),
+        (b"user:1,6,100\nuser:2,6,100\n", "3 parts with commas.*--columns"),
         (b"1 2 big\n", "line 1: 'big' is not a size"),
         (b"1 2 -3\n", "'-3' is not a size"),
         (b"0,k,1,1,1,get,0\n" * 2 + b"0,k,1,1,1,shout,0\n", "line 3: 'shout' is not an operation"),
