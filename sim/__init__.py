@@ -2,7 +2,7 @@
 
 ```
 run = sim.run(sim.SimConfig(nodes=4, f=1), seed=7)
-run.violations                                   empty if every promise was kept
+run.violations                                   empty if every guarantee held
 run.ops, run.messages, run.faults, run.states    pandas DataFrames
 run.plot_latency(), run.plot_messages(), run.plot_topology()
 sim.sweep({"nodes": [4, 7]}, seeds=range(20))    many runs, one DataFrame

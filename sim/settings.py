@@ -1,4 +1,4 @@
-"""The settings of a run, and what they may be: sizes, faults, the adversary, the network."""
+"""The settings of a run, and their limits: sizes, faults, the adversary, the network."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """Finds out which requests are about which slots, and which answers are lies, by running a seed a second time.
 
-So normal runs need no time for it. The second run has the same digest as the first.
+Normal runs then need not record these details. The second run has the same digest as the first.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ class Lie(NamedTuple):
 class Trace(NamedTuple):
     """A run with details.
 
-    `slots` has the slots of each request, by (client's address, request id). `lies` has all lies, the first one first.
+    `slots` has the slots of each request, by (client's address, request id). `lies` has all lies in the order of time.
     """
 
     run: Run
@@ -71,7 +71,7 @@ def trace(found: Run) -> Trace:
         send(source, target, message, extra_us)
 
     engine.network.send = sending  # type: ignore[method-assign]
-    with _watched(engine, lies):
+    with _recording_lies(engine, lies):
         engine.run()
     if engine.digest != found.digest:
         raise RuntimeError(
@@ -91,7 +91,7 @@ def _slots_of(message: m.Request) -> Iterable[bytes]:
 
 
 @contextmanager
-def _watched(engine: Engine, lies: list[Lie]) -> Iterator[None]:
+def _recording_lies(engine: Engine, lies: list[Lie]) -> Iterator[None]:
     """Add the lies that this engine's nodes tell to `lies`, until the block ends."""
     plain = {**answers.NODE_LIES, **KEY_LIES, **EXACT_LIES, **PROOF_LIES, **EPOCH_LIES, **answers.SCRIPTED_LIES}
 

@@ -15,7 +15,7 @@ from quorumcache.core.model import ABSENT_DIGEST, Entry, Malformed, digest_of, h
 from quorumcache.core.proofs.certificate import Verifier
 from quorumcache.core.testimony import FALSE_READ, FORGED_ENTRY, HIDDEN_WRITE
 
-#: The results of a check, besides the offences.
+#: The results of a check that found no offence.
 PASSED: Final = "passed"
 UNANSWERED: Final = "unanswered"
 

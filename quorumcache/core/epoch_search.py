@@ -1,4 +1,4 @@
-"""Asks nodes which epochs follow one's own, and which came before (protocol 9).
+"""Asks nodes which epochs follow a known one, and which came before it (protocol 9).
 
 Clients, nodes that were away, and nodes that wait to join use this module. It only finds the steps:
 core/client/epoch_change.py and core/node/membership.py apply them.
@@ -22,13 +22,13 @@ ASK_US_MAX: Final = 2_000_000
 
 
 class Following:
-    """Asks the nodes of `configuration` for the steps that lead on from it, until the caller stops.
+    """Asks the nodes of `configuration` for the steps to later epochs, until the caller stops.
 
     `outbox` collects pairs of node indices and request, and `wake` is due at `deadline_us`. `new_id()` returns an id
     that no other request has. The answers are in these attributes:
 
     - `steps` are checked, and `chain` has the configurations to which they lead.
-    - `sealed` has successors for which some node still waits for seals, with the seals it had.
+    - `sealed` has successors for which a node has sealed and waits for more seals, each with the seals so far.
     - `before` has the earlier configurations, the latest first, if `history` is set. If a reply does not hold them all,
       the node that sent it is asked for the rest.
     """
@@ -119,7 +119,7 @@ class Following:
                 self.steps = tuple(steps)
             elif reply.sealed is not None and not self.steps:
                 signed = read_successor(reply.sealed.successor, self.configuration, self._verify)
-                # The signatures alone prove nothing: the same administrators signed the present and earlier epochs.
+                # Check the link too: the same administrators may have signed the present and earlier epochs.
                 check_link(signed, self.configuration, self._verify)
                 self.sealed.append((signed, tuple(reply.sealed.seals)))
                 self._wait_us = ASK_US  # The next epoch will begin soon.

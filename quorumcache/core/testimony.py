@@ -32,8 +32,8 @@ OFFENCES: Final = {
 MINUTE_US: Final = 60_000_000
 #: An accusation ends this long after its last lie.
 ACCUSATION_LIFE_US: Final = 15 * MINUTE_US
-#: A witness with something to report testifies this often. Its counts are shown until three testimonies in a row are
-#: missing.
+#: A witness with something to report testifies every `TESTIFY_US`. Its counts are shown for `COUNTS_LIFE_US`, so they
+#: outlast two lost testimonies.
 TESTIFY_US: Final = 10_000_000
 COUNTS_LIFE_US: Final = 35_000_000
 ACCUSATIONS_MAX: Final = 16
@@ -93,7 +93,7 @@ def open_testimony(configuration: Configuration, signed: bytes, verify: Verify) 
     try:
         testimony = msgspec.msgpack.decode(body, type=Testimony)
     except (msgspec.DecodeError, UnicodeError, RecursionError) as fault:
-        raise Malformed(f"this is no testimony: {fault}") from None
+        raise Malformed(f"this is not a testimony: {fault}") from None
     if not configuration.is_client(testimony.witness) or configuration.is_revoked(testimony.witness):
         raise Malformed("the key of the testimony is unknown or revoked")
     if testimony.process and configuration.node_by_key(testimony.witness) is not None:
@@ -111,7 +111,8 @@ class LieLog:
     """The lies that one process has caught. It keeps the latest `ACCUSATIONS_MAX` pairs of a node and an offence."""
 
     def __init__(self) -> None:
-        self._caught: dict[tuple[bytes, str], deque[tuple[int, int]]] = {}  # The times and counts of a minute.
+        #: (node, offence) -> the times and counts of its lies in the last minute.
+        self._caught: dict[tuple[bytes, str], deque[tuple[int, int]]] = {}
 
     def note(self, node: bytes, offence: str, now_us: int, count: int = 1) -> bool:
         """Count lies of the node with the key `node`. Return whether the accusation is a new one."""
@@ -183,7 +184,7 @@ class Case(msgspec.Struct, frozen=True):
 
 
 def has_correct_node(configuration: Configuration, nodes: Collection[int]) -> bool:
-    """Return whether one of `nodes` has to be correct. Each group may have f faulty nodes of its own."""
+    """Return whether one of `nodes` has to be correct. That takes more than f nodes of one group."""
     return any(sum(x in nodes for x in group.members) > configuration.f for group in configuration.groups.values())
 
 

@@ -1,8 +1,8 @@
 """Lets clients that change the same slot take turns (protocol 17, "Turns").
 
 A client puts a ticket into its ballots. The ticket says when its operation began, and how long its round trips take.
-For each slot, a node keeps a line of tickets, and tells a proposer how long the clients before it need. This is only
-advice: no safety rule depends on it. An unused place in a line expires after a few round trips.
+For each slot, a node keeps a queue of tickets, called a *line* here, and tells a proposer how long the clients before
+it need. This is only advice: no safety rule depends on it. An unused place in a line expires after a few round trips.
 """
 
 from __future__ import annotations

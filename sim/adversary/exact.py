@@ -184,7 +184,7 @@ class ExactProposal:
 
     @classmethod
     def found(cls, writer: ByzantineWriter, request: m.Vote) -> ExactProposal:
-        """Return a proposal for another writer's header. One of the adversary's nodes was asked to vote for it."""
+        """Return a proposal for another writer's header, which the adversary knows from a request for a vote."""
         proposal = cls.__new__(cls)
         proposal.writer, proposal.configuration = writer, writer.configuration
         proposal.group = writer.configuration.groups[request.group]

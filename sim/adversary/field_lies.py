@@ -34,7 +34,7 @@ def _known(node: Liar, base: bytes) -> tuple[list[Entry], list[Entry]]:
     return bases, fields
 
 
-def _picture(node: Liar, base: bytes) -> tuple[Entry | None, list[Entry]]:
+def _false_state(node: Liar, base: bytes) -> tuple[Entry | None, list[Entry]]:
     """Return a false state of a key: one of its bases, often an old one, and some fields of that generation."""
     draw = node.draw
     bases, fields = _known(node, base)
@@ -49,10 +49,10 @@ def _picture(node: Liar, base: bytes) -> tuple[Entry | None, list[Entry]]:
     return shown, [chosen[slot] for slot in sorted(chosen)]
 
 
-def _say(node: Liar, request: m.Request, honest: m.Reply, *, mixed: bool = False) -> m.Reply | None:
+def _false_answer(node: Liar, request: m.Request, honest: m.Reply, *, mixed: bool = False) -> m.Reply | None:
     """Return a false answer to any kind of read. With `mixed`, it contains fields of several generations."""
     if isinstance(request, m.Outline):
-        base, fields = _picture(node, request.slot)
+        base, fields = _false_state(node, request.slot)
         if mixed:
             fields = _known(node, request.slot)[1][-8:]
         if fields and node.draw.random() < 0.3:
@@ -62,12 +62,12 @@ def _say(node: Liar, request: m.Request, honest: m.Reply, *, mixed: bool = False
             return m.OutlineReply(request.id, honest.clock_us, base, _floor(node), [], buckets)
         return m.OutlineReply(request.id, honest.clock_us, base, _floor(node), fields, b"")
     if isinstance(request, m.Fields):
-        base, fields = _picture(node, request.slot)
+        base, fields = _false_state(node, request.slot)
         digests_said = b"".join(digest_of(entry.header) for entry in fields)
         named = generation_of(base.header) if base is not None else b""
         return m.FieldsReply(request.id, honest.clock_us, named, digests_said, fields, False)
     if isinstance(request, m.ReadFull) and any(_is_keyed(node, slot) for slot in request.slots):
-        base, fields = _picture(node, base_slot_of(request.slots[0]))
+        base, fields = _false_state(node, base_slot_of(request.slots[0]))
         if mixed:
             fields = _known(node, base_slot_of(request.slots[0]))[1]
         there = {header_slot(entry.header): entry for entry in fields}
@@ -80,7 +80,7 @@ def _say(node: Liar, request: m.Request, honest: m.Reply, *, mixed: bool = False
     if isinstance(request, m.Read) and isinstance(honest, m.ReadReply):
         return _say_digests(node, request, honest)
     if isinstance(request, m.Report) and isinstance(honest, m.ReportReply):
-        return _say_report(node, request, honest, mixed=mixed)
+        return _false_report(node, request, honest, mixed=mixed)
     return honest
 
 
@@ -90,7 +90,7 @@ def _say_digests(node: Liar, request: m.Read, honest: m.ReadReply) -> m.Reply:
         if not _is_keyed(node, slot):
             digests.append(honest.digests[32 * i : 32 * i + 32])
             continue
-        base, fields = _picture(node, base_slot_of(slot))
+        base, fields = _false_state(node, base_slot_of(slot))
         pairs = [(entry.header, entry.salted) for entry in fields]
         if not is_base_slot(slot):
             pairs = [pair for pair in pairs if header_slot(pair[0]) == slot][:1]
@@ -111,13 +111,13 @@ def _say_digests(node: Liar, request: m.Read, honest: m.ReadReply) -> m.Reply:
     return m.ReadReply(request.id, honest.clock_us, b"".join(digests), values)
 
 
-def _say_report(node: Liar, request: m.Report, honest: m.ReportReply, *, mixed: bool) -> m.Reply:
+def _false_report(node: Liar, request: m.Report, honest: m.ReportReply, *, mixed: bool) -> m.Reply:
     """Return a recovery report of one page with false states of the keys."""
     found: list[Entry] = []
     bases = sorted({base_slot_of(s) for s in node.conspiracy.entries if _is_keyed(node, s)})
     for slot in bases:
         if slot > request.after and node.configuration.shard_of(slot) == request.shard:
-            base, fields = _picture(node, slot)
+            base, fields = _false_state(node, slot)
             if base is not None:
                 found += [base, *(_known(node, slot)[1][-4:] if mixed else fields)]
     found.sort(key=lambda entry: header_slot(entry.header))
@@ -132,12 +132,12 @@ def _floor(node: Liar) -> int:
 
 def _old_keys(node: Liar, source: int, request: m.Request, honest: m.Reply) -> m.Reply | None:
     """Show states that the key never had: an old base, missing fields, and old fields."""
-    return _say(node, request, honest)
+    return _false_answer(node, request, honest)
 
 
 def _mixed_keys(node: Liar, source: int, request: m.Request, honest: m.Reply) -> m.Reply | None:
     """Show readers and recovering nodes a base with fields of other generations."""
-    return _say(node, request, honest, mixed=True)
+    return _false_answer(node, request, honest, mixed=True)
 
 
 def _omit_fields(node: Liar, source: int, request: m.Request, honest: m.Reply) -> m.Reply | None:

@@ -63,14 +63,17 @@ def counted_otherwise(proof: bytes, draw: random.Random) -> bytes:
     if draw.random() < 0.7:
         counts = range(2, TOGETHER_MAX + 1)
         same = [
-            (c, p) for c in counts for p in sorted({place, c - 1}) if p < c and _turns(c, p) == _turns(count, place)
+            (c, p)
+            for c in counts
+            for p in sorted({place, c - 1})
+            if p < c and _sibling_sides(c, p) == _sibling_sides(count, place)
         ]
         forms = [form for form in same if form != (count, place)] or forms
     count, place = draw.choice(forms)
     return proof[:64] + count.to_bytes(2, "big") + place.to_bytes(2, "big") + proof[_PATH_FROM:]
 
 
-def _turns(count: int, place: int) -> list[int]:
+def _sibling_sides(count: int, place: int) -> list[int]:
     """Return for each step of the path whether the sibling is on the left (1) or on the right (0)."""
     turns, last = [], count - 1
     while last:

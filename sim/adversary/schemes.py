@@ -227,7 +227,7 @@ def _partial(writer: ByzantineWriter) -> None:
     writer.later(2 * pause_us, lambda p: writer.commit(p, writer.some(nodes)), proposal)
 
 
-def _unseen(writer: ByzantineWriter) -> None:
+def _malformed(writer: ByzantineWriter) -> None:
     """Send malformed requests: random headers, a slot twice, a wrong group, false signatures and false digests."""
     draw = writer.draw
     proposal = writer.propose()
@@ -263,7 +263,7 @@ SCHEMES: Final[dict[str, Scheme]] = {
     "spoil": _spoil,
     "impersonate": _impersonate,
     "partial": _partial,
-    "unseen": _unseen,
+    "unseen": _malformed,
 }
 
 

@@ -59,7 +59,7 @@ class View(Protocol):
 
     @property
     def lossless(self) -> bool:
-        """Return whether the run must have kept every acknowledged write so far."""
+        """Return whether nothing so far excuses the loss of an acknowledged write."""
 
     @property
     def hampered(self) -> bool:

@@ -1,4 +1,4 @@
-"""Checks that enough correct nodes preserve every completed write (protocol 5, last paragraph).
+"""Checks that enough correct nodes preserve every completed write (protocol 5, "Why 3 holds").
 
 At least f+1 correct nodes answered for a completed stamp. Each of them must *stand for* it from then on: it holds that
 stamp or a newer one, or it rules out older entries. It does the latter if the slot is absent, the floor is at or above

@@ -60,7 +60,7 @@ class ConvergedKeys(Checker):
             return
         if op.outcome == MISS and self._is_let_go(op):
             return
-        if op.outcome == OK and op.generation > last.generation and self._is_begun_by_evil(op):
+        if op.outcome == OK and op.generation > last.generation and self._is_begun_by_adversary(op):
             return
         if op.outcome != OK or op.generation != last.generation:
             self.fail(f"{told(op)} did not find the key as it was written last, after the healing: {told(last)}")
@@ -95,7 +95,7 @@ class ConvergedKeys(Checker):
             if not node.is_byzantine
         )
 
-    def _is_begun_by_evil(self, op: Op) -> bool:
+    def _is_begun_by_adversary(self, op: Op) -> bool:
         """Return whether a Byzantine writer started the generation that `op` found.
 
         It may have withheld the base until now.

@@ -3,7 +3,7 @@
 All entries must belong to the key and to one generation, and each field may appear once. A read must not show an
 expired key, or entries of a writer that was revoked before the read started.
 
-Nobody may read what a write that failed for certain wrote. A write takes effect at most once in a generation. It may
+If a write failed for certain, nobody may read its value. A write takes effect at most once in a generation. It may
 appear in two generations if the key's generation changed during the write (protocol 6, "an add that races with the
 deletion of its key").
 """
@@ -72,6 +72,6 @@ class WholeKeys(Checker):
         for author in authors[-1:]:
             before, reader = self.seen.setdefault((author.id, generation_of(raw)), (raw, op))
             if author.id in self.failed:
-                self.fail(f"{told(op)} found what a write that failed for certain wrote: {told(author)}")
+                self.fail(f"{told(op)} found the value of a write that failed for certain: {told(author)}")
             elif before != raw:
                 self.fail(f"{told(op)} found a write that took effect twice: {told(author)}; {told(reader)}")

@@ -207,10 +207,10 @@ class Linearizability(Checker):
             if verdict is None:
                 self.undecided += 1
             elif not verdict:
-                self.fail(self._story(slot, ops, history, simple))
+                self.fail(self._violation_text(slot, ops, history, simple))
                 return
 
-    def _story(self, slot: bytes, ops: list[Op], history: list[Event], simple: bool) -> str:
+    def _violation_text(self, slot: bytes, ops: list[Op], history: list[Event], simple: bool) -> str:
         """Return a message about the shortest prefix of the history that no order explains."""
         ends = sorted({event.end for event in history if event.end < NEVER})
         low, high = 0, len(ends) - 1

@@ -64,7 +64,7 @@ class Liveness(Checker):
         """Return whether no quorum agrees on the slot's entry in a compare-and-set namespace.
 
         More than f nodes still have an old entry, and more than f have already forgotten its successor. Protocol 17
-        allows this (see "Liveness" there).
+        allows this (see "What can block a slot" there).
         """
         if op.type != "exact":
             return False

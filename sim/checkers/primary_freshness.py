@@ -41,14 +41,14 @@ class PrimaryFreshness(Checker):
             if op.outcome == OK:
                 self._highest[where] = max(self._highest.get(where, b""), op.stamp)
             return
-        if not op.bound or not self._is_owed(op):
+        if not op.bound or not self._must_be_fresh(op):
             return
         if op.outcome == OK and op.stamp < op.bound and not self._may_come_back(op):
             self.fail(f"{told(op)} returned what is older than what was acknowledged: stamp {op.bound[:8].hex()}")
         if op.outcome == MISS and not self._is_mortal(op.slot):
             self.fail(f"{told(op)} found nothing, though a write was acknowledged: stamp {op.bound[:8].hex()}")
 
-    def _is_owed(self, op: Op) -> bool:
+    def _must_be_fresh(self, op: Op) -> bool:
         """Return whether the conditions hold under which a read must be fresh."""
         view = self.view
         if "far" in view.features or "evict" in view.features or (op.phase != "final" and not view.calm):

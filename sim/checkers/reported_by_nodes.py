@@ -1,6 +1,7 @@
-"""Properties that the simulation checks itself, because no checker can see enough.
+"""Names for the properties that the engine checks itself, because no checker can see enough.
 
-It reports violations to `Engine.fail`. A report counts only if the property's class is among the run's checkers.
+The engine reports violations to `Engine.fail`. A report counts only if the property's class is among the run's
+checkers.
 """
 
 from __future__ import annotations

@@ -20,7 +20,7 @@ class Expiries(NamedTuple):
     error_us: int
 
     def allow(self, access: Access, stored: bytes | None, read: bytes | None, reached_us: int) -> bool:
-        """Return whether `access` may get `read` from a slot with `stored`, in an order that has reached this time."""
+        """Return whether `access` may get `read` from a slot with `stored`, at this time of a serial order."""
         expiry_us = self.by_value_us.get(stored or b"")
         if expiry_us is None:
             return read == stored

@@ -24,7 +24,7 @@ _WHERE_NODES_STAY: Final = ("revoke", "retire", "grace", "writer")
 
 
 class Administrators:
-    """The administrators of one run. They have the last address of the network."""
+    """The administrators of one run. They share the last address of the network."""
 
     def __init__(self, cluster: Cluster, epochs: Epochs) -> None:
         self._cluster = cluster

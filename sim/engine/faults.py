@@ -85,7 +85,7 @@ class Faults:
         elif kind == "rolling":
             order = list(range(len(cluster.nodes)))
             draw.shuffle(order)
-            self._roll(order, 0)
+            self._restart_next(order, 0)
             detail = "of " + ", ".join(map(str, order))
         elif kind == "revoke":
             if self._administrators is None:
@@ -144,18 +144,18 @@ class Faults:
         if node.down and node.restart_count == count:
             node.restart(wipe=node.wiped)
 
-    def _roll(self, order: list[int], turn: int) -> None:
+    def _restart_next(self, order: list[int], turn: int) -> None:
         """Restart the next node of `order` without its memory, as soon as all nodes are up and have recovered."""
         cluster = self._cluster
         if self._over or turn == len(order):
             return
         if any(node.down or node.recovers() for node in cluster.nodes):
-            cluster.world.at(cluster.now_us + ROLLING_LOOK_US, self._roll, order, turn)
+            cluster.world.at(cluster.now_us + ROLLING_LOOK_US, self._restart_next, order, turn)
             return
         node = cluster.nodes[order[turn]]
         node.forget()
         cluster.world.at(cluster.now_us + ROLLING_DOWN_US, self._restart, node.number, node.restart_count)
-        cluster.world.at(cluster.now_us + ROLLING_DOWN_US + ROLLING_LOOK_US, self._roll, order, turn + 1)
+        cluster.world.at(cluster.now_us + ROLLING_DOWN_US + ROLLING_LOOK_US, self._restart_next, order, turn + 1)
 
     def _quicken(self, target: int, _second: object) -> None:
         self._cluster.nodes[target].slow_us = 0

@@ -64,8 +64,9 @@ FIRST_PRIMARY_KEY: Final = 3000
 _TYPES_CHANCE: Final = 0.5
 _UPKEEP_CHANCE: Final = {"large": 0.25, "repair": 0.3, "cold": 0.3, "rolling": 0.1, "exact": 0.3, "primary": 0.2}
 _EPOCHS_CHANCE: Final = 0.25
-#: Features that a seed does not combine with "epochs". "revoke" is an epoch of its own, and simulated nodes report
-#: no cold values of shards that they left. "exact" goes with "epochs" only if the settings name both.
+#: Features that a seed does not combine with "epochs". "revoke" is an epoch of its own, and with "cold", simulated
+#: nodes could not report the values of shards that they left. "exact" goes with "epochs" only if the settings name
+#: both.
 _NO_EPOCHS: Final = ("cold", "exact", "revoke")
 #: How many further nodes the epochs of a run can add.
 SPARES: Final = 3
@@ -161,7 +162,7 @@ def lossless(plan: Plan) -> bool:
     return quiet and not any(name in plan.features for name in (*_LOSING_FEATURES, "delete", "expire", "lull"))
 
 
-def _with(features: tuple[str, ...], also: tuple[str, ...]) -> tuple[str, ...]:
+def _add_features(features: tuple[str, ...], also: tuple[str, ...]) -> tuple[str, ...]:
     """Return `features` plus `also`. Leave out features that cannot be combined with `also`."""
     also += ("exact",) if "transactions" in also else ()
     gone: dict[str, tuple[str, ...]] = {
@@ -218,7 +219,10 @@ def plan_of(config: SimConfig, seed: int) -> Plan:
         if not calm and random.Random(f"{seed} epochs or not").random() < _EPOCHS_CHANCE:
             features += ("epochs",) if not any(name in features for name in _NO_EPOCHS) else ()
         if config.also:
-            features, calm = _with(features, config.also), calm and not any(n in _DISTURBING for n in config.also)
+            features, calm = (
+                _add_features(features, config.also),
+                calm and not any(n in _DISTURBING for n in config.also),
+            )
         if "evict" in features:
             # Nodes with room for only a few entries have none for another namespace.
             features = tuple(name for name in features if name != "primary")
@@ -330,7 +334,9 @@ def plan_of(config: SimConfig, seed: int) -> Plan:
         promises_max=draw.choice((3, 6, 12)) if "few_promises" in features else 0,
         span_us=span_us,
         steps=_timed(steps, pace),
-        faults=tuple(sorted(_faults(draw, config, features, span_us, op_time_us) + _orders(seed, orders, span_us))),
+        faults=tuple(
+            sorted(_faults(draw, config, features, span_us, op_time_us) + _epoch_times(seed, orders, span_us))
+        ),
         pace=pace,
         later=config.operations - first,
         drama=script,
@@ -447,7 +453,7 @@ def _in_mode_primary(
     return tuple(turned)
 
 
-def _orders(seed: int, count: int, span_us: int) -> tuple[FaultPlan, ...]:
+def _epoch_times(seed: int, count: int, span_us: int) -> tuple[FaultPlan, ...]:
     """Draw the times at which administrators order an epoch."""
     draw = random.Random(f"{seed} orders")
     return tuple((draw.randrange(span_us // 10, span_us), "epoch", 0, 0, draw.getrandbits(30)) for _ in range(count))

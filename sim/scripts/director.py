@@ -1,4 +1,4 @@
-"""The actions that a script can use, and the processes that play in it.
+"""The actions that a script can use, and the processes that take part in it.
 
 All actions are allowed by the protocol's model: at most f Byzantine nodes, an asynchronous network, crashes, and clocks
 within their bounds.
@@ -30,7 +30,7 @@ Process = NodeProcess | ClientProcess
 
 
 class Director:
-    """One script in one run. The seed chooses who plays these parts:
+    """One script in one run. The seed chooses the processes for these roles:
 
     - `forgetful`: a correct node that loses its state.
     - `keepers`: f correct nodes that have the entry in question.

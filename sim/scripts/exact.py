@@ -14,7 +14,10 @@ from sim.world.record import OK
 
 
 def proposed(director: Director, header: bytes) -> tuple[ExactProposal, bytes]:
-    """Ask all nodes to vote for the Byzantine writer's next header after `header`. Return it and its ballot."""
+    """Let the Byzantine writer ask all nodes to vote for a successor of `header`.
+
+    Return the proposal and its ballot.
+    """
     attacker = director.attacker
     time_us = max(director.cluster.now_us + director.between(0, director.skew_us // 4), header_time(header) + 1)
     proposal = ExactProposal(attacker, director.exact_slot, successor_of(header), time_us)

@@ -21,7 +21,7 @@ def _begin(director: Director) -> tuple[NodeProcess, NodeProcess, NodeProcess, N
     return roles_of(director)
 
 
-def _wants_the_same(director: Director, unheard: NodeProcess) -> Iterator[int]:
+def _add_by_rival(director: Director, unheard: NodeProcess) -> Iterator[int]:
     """Let a client add the key. The client does not hear `unheard`, the only node that knows about the lock."""
     yield 2 * director.skew_us + director.between(5_000, 50_000)
     director.cut([unheard], [director.reader])
@@ -41,7 +41,7 @@ def lock_of_before(director: Director) -> Iterator[int]:
     yield director.between(4_000, 10_000)
     replace_node(director, leaving, joining, here)
     yield from until_joined(director, joining, 800_000)
-    yield from _wants_the_same(director, here)
+    yield from _add_by_rival(director, here)
 
 
 def ballot_of_before(director: Director) -> Iterator[int]:
@@ -96,7 +96,7 @@ def votes_of_who_joined(director: Director) -> Iterator[int]:
     joining.forget()
     joining.restart(wipe=True)
     yield director.between(100_000, 300_000)
-    yield from _wants_the_same(director, here)
+    yield from _add_by_rival(director, here)
 
 
 def revoked_lock(director: Director) -> Iterator[int]:

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 #: Faults without a duration.
 _INSTANT = ("clock_step", "client_crash", "revoke", "epoch", "cut", "mend", "hold", "release")
 #: Faults that do not belong to a single process.
-_NOBODYS = ("revoke", "epoch", "partition", "one_way", "cut", "mend", "hold", "release")
+_WITHOUT_PROCESS = ("revoke", "epoch", "partition", "one_way", "cut", "mend", "hold", "release")
 
 
 def pandas() -> Any:
@@ -109,7 +109,7 @@ def faults(found: Run) -> pd.DataFrame:
                 start_us,
                 max(start_us, min(start_us + lasts_us, healed_us)),
                 kind,
-                "" if kind in _NOBODYS else whom.get(kind, f"node {target}"),
+                "" if kind in _WITHOUT_PROCESS else whom.get(kind, f"node {target}"),
                 detail,
             )
         )
@@ -117,7 +117,7 @@ def faults(found: Run) -> pd.DataFrame:
 
 
 def states(found: Run) -> pd.DataFrame:
-    """Return from when to when each node was in each state ("active", "down", "recovering" and so on)."""
+    """Return the start and end of each state of each node ("active", "down", "recovering" and so on)."""
     pd = pandas()
     end_us = found.end_us - found.start_us
     rows = []

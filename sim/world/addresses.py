@@ -88,7 +88,7 @@ class Port:
         return self.directory.place_in(configuration, self.source)
 
     def key_of(self, seen: int) -> bytes | None:
-        """Return the key of the node that this process sees as `seen`, or None if it is no node."""
+        """Return the key of the node that this process sees as `seen`, or None if it is not a node."""
         if seen >= FOREIGN:
             return self.directory.keys[seen - FOREIGN]
         if seen < len(self.configuration.nodes):

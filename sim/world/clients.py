@@ -105,14 +105,14 @@ class ClientProcess:
         """Lose all state and start again. Open operations stay pending for ever."""
         lost, self.open = self.open, {}
         if self.known:
-            self._start_anew()
+            self._choose_configuration()
         self._begin()
         for op in lost.values():
             op.detail = "its client crashed"
             if self.on_end is not None:
                 self.on_end(op)
 
-    def _go_over(self) -> None:
+    def _enter_next_epoch(self) -> None:
         """Move to the later epoch that the core has found, and take all open operations along."""
         old = self.core
         self.core = move_to_epoch(old, old.epoch_watcher.chain, self.stopwatch.read_us())
@@ -131,7 +131,7 @@ class ClientProcess:
             self.exact.go_on(self.core)
         self.core.flush(self.stopwatch.read_us())
 
-    def _start_anew(self) -> None:
+    def _choose_configuration(self) -> None:
         """Choose the configuration to restart with. It may be an old one, as if the operator had kept an old file."""
         configurations = [*self.known, self.configuration]
         self.configuration = self._random.choice((configurations[-1], *configurations))
@@ -224,7 +224,7 @@ class ClientProcess:
     def _after(self) -> None:
         while True:
             if self.core.epoch_watcher.chain:
-                self._go_over()
+                self._enter_next_epoch()
             core = self.core
             if core.has_ready():
                 core.flush(self.stopwatch.read_us())

@@ -1,7 +1,7 @@
 """A client's compare-and-set operations in the simulator.
 
-A plan calls them "read", "add", "set", "swap" and "drop". `op.known["told"]` is the header that was current when the
-client proposed its change.
+A plan calls them "read", "add", "set", "swap" and "drop". `op.known["told"]` is the header that the client had read
+when it proposed its change.
 """
 
 from __future__ import annotations

@@ -81,7 +81,7 @@ def graph_of(topology: str, places: Sequence[str], **edge: float) -> nx.DiGraph:
 
 
 #: Messages about epochs. They use random numbers of their own (see `Network.send`).
-_APART: Final = frozenset((m.Follow, m.FollowReply, m.SealEpoch, m.SealReply))
+_EPOCH_MESSAGES: Final = frozenset((m.Follow, m.FollowReply, m.SealEpoch, m.SealReply))
 Link = tuple[int, int, float, float, float, int, int]
 
 
@@ -168,7 +168,7 @@ class Network:
         latency_us, jitter_us, loss, duplication, reordering, late_us, bandwidth = self._links[pair]
         # A Byzantine node can make others ask about epochs. Separate random numbers keep these questions from changing
         # the rest of the run.
-        draw = self._random_apart if type(message) in _APART else self._random
+        draw = self._random_apart if type(message) in _EPOCH_MESSAGES else self._random
         if (self._cut and pair in self._cut) or (loss and draw() < loss):
             self._record.message(now_us, 0, source, target, KIND_OF[type(message)], message.id)
             return

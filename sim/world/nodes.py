@@ -55,7 +55,7 @@ VerifyFunction = Callable[[bytes, bytes, bytes], bool]
 
 
 class Observer(Protocol):
-    """Is told about each event as soon as it happens."""
+    """Receives each event of the run as soon as it happens."""
 
     def started(self, op: Op) -> None:
         """An operation began."""
@@ -221,7 +221,7 @@ class NodeProcess:
         lifecycle.start(now_us)
         self._follow(lifecycle)
 
-    def _apply(self, applicant: Applicant) -> None:
+    def _ask_to_join(self, applicant: Applicant) -> None:
         """Ask for an epoch that names the node, and start the node if there is one."""
         for peers, request in applicant.wake(self.clock.read_us()):
             for peer in peers:
@@ -288,7 +288,7 @@ class NodeProcess:
                 self._timers.receive(lifecycle, message)
             elif applicant is not None:
                 applicant.receive(self.network.sender_in(applicant.configuration), message)
-                self._apply(applicant)
+                self._ask_to_join(applicant)
         elif lifecycle is not None:
             is_client = len(self.configuration.nodes) <= source < FOREIGN
             if is_client and self._splits and self._split(lifecycle, source, message):
@@ -394,7 +394,7 @@ class NodeProcess:
             if lifecycle.jobs != jobs:
                 self._follow(lifecycle)
         elif self._applicant is not None:
-            self._apply(self._applicant)
+            self._ask_to_join(self._applicant)
 
     def runs(self, job: Job) -> bool:
         """Return whether the node runs `job`. Anti-entropy and forwarding depend on the run's features."""

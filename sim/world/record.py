@@ -114,7 +114,7 @@ class Op:
         self.kind = kind  # "read", "write" or "delete"; for keys with fields also "touch" (a new time to live)
         self.slot = slot
         self.value = value  # the value that was written or found
-        self.phase = phase  # "faults", "healing" or "final"
+        self.phase = phase  # "faults", "healing", "final" or "race"
         self.writer = b""
         self.expires_at_us = 0
         self.start_us = 0
@@ -168,7 +168,10 @@ OP_COLUMNS: Final = (
 
 
 class Access(msgspec.Struct, eq=False):
-    """A transaction, or a plain operation on its keys: values by slot (None: missing). No end: outcome unknown."""
+    """A transaction, or a plain operation on its keys.
+
+    A missing value is None. Without an end, its outcome is unknown.
+    """
 
     reads: dict[bytes, bytes | None]
     writes: dict[bytes, bytes | None]

@@ -114,7 +114,7 @@ REVOKED: Final = 2
 RECOVERING: Final = 3
 COMMIT_FULL: Final = 4
 INVALID: Final = 5
-#: For fields. OTHER: the node has another generation of the key. NO_BASE: it has none, and would take this one's base.
+#: For fields. OTHER: the node has another generation of the key. NO_BASE: the node needs the field's base first.
 OTHER: Final = 6
 NO_BASE: Final = 7
 #: For compare-and-set of several keys: the node has not locked this header.
@@ -219,8 +219,8 @@ class ReadReply(Reply, tag=6):
     """The current entries of the slots that were asked for.
 
     `digests` has 32 bytes for each slot, zeros if it is empty. A digest covers the stamp. `values` has two strings for
-    each slot in the requested range: its header and its salted value. Both are empty if the slot is, or if the node
-    left the value out. For a key with fields, node/store/keys.py defines the digest and the packed fields.
+    each slot in the requested range: its header and its salted value. Both are empty if the slot is empty, or if the
+    node left the value out. For a key with fields, node/store/keys.py defines the digest and the packed fields.
     """
 
     digests: Annotated[bytes, Meta(max_length=32 * READ_SLOTS_MAX)]
@@ -260,7 +260,7 @@ class Report(Request, tag=9):
 class ReportReply(Reply, tag=10):
     """A page of a shard: its floor, and entries in the order of their slots.
 
-    A slot between `after` and the last entry that is not named is empty. If `more` is false, this holds for every slot
+    All other slots between `after` and the last entry are empty. If `more` is false, this holds for every slot
     above `after`. If `partial` is true, the last key continues on the next page, which begins with its base again.
     """
 
@@ -434,8 +434,10 @@ class Get(Request, tag=34):
 
 
 class GetReply(Reply, tag=35):
-    """The entries of the first `answered` slots, as far as they exist. `behind`: the node lost entries of them and has
-    not recovered yet."""
+    """The entries that exist in the first `answered` slots.
+
+    `behind` says that the node is still recovering some of these slots.
+    """
 
     answered: Annotated[int, Meta(ge=0, le=READ_SLOTS_MAX)]
     bundles: Annotated[list[Bundle], Meta(max_length=READ_SLOTS_MAX)]

@@ -24,7 +24,7 @@ _COST_MAX: Final = entry_cost(HEADER_BYTES_MAX, SALT_BYTES + VALUE_BYTES_MAX, ne
 
 
 def denial(node: NodeState, header: Header, now_us: int, mode: str = "quorum") -> str:
-    """Return why the writer may not write `header`, or an empty string (prepare rule 1). `mode` is the write's.
+    """Return why the writer may not write `header`, or an empty string (prepare rule 1). `mode` is how it is written.
 
     The fast path skips this function for headers that `plain_size_max` allows. Add each new rule there too.
     """
@@ -81,7 +81,7 @@ def plain_size_max(node: NodeState, writer: bytes, namespace: bytes) -> int:
 
 
 def has_room_for_all(slots: Slots, headers: list[Header]) -> bool:
-    """Return whether `may_promise` and `may_store` are sure to find room for each of `headers`, without evicting.
+    """Return whether `may_promise` and `may_store` certainly find room for each of `headers`, without evicting.
 
     Room for one entry of the largest size is enough, because a prepare adds no entries.
     """

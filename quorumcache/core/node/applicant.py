@@ -1,4 +1,4 @@
-"""The life of a node before an epoch names its key (protocol 9). lifecycle.py takes over from there."""
+"""Lets a node wait until an epoch names its key (protocol 9). lifecycle.py takes over from there."""
 
 from __future__ import annotations
 
@@ -65,8 +65,8 @@ class Applicant:
 def is_member(trusted: Configuration, key: bytes, record: KeyRecord, *, keeps: bool = False) -> bool:
     """Return whether the last configuration that `record` leads to from `trusted` names `key`.
 
-    Raises ConfigurationError if the node has left the cluster. With `keeps`, its storage still has its data, so it may
-    start again to report that data to the nodes that took its place. The result is True then.
+    Raises ConfigurationError if the node has left the cluster. The exception is `keeps`, which says that its storage
+    still has its data. The result is True then, so that the node can report this data to the nodes that took its place.
     """
     chain = chain_from(trusted, record)
     named = [each for each in chain if each.node_by_key(key) is not None]

@@ -26,8 +26,8 @@ def commit_bundle(
 ) -> Batch:
     """Verify and store entries of one batch, and append a code and a floor for each.
 
-    `batch` is what an earlier call returned for other items of the same bundle. Raises Malformed. Entries before
-    the malformed one are stored then.
+    `batch` is what an earlier call returned for other items of the same bundle. Raises Malformed. Entries before the
+    malformed one stay stored.
     """
     certificate = bundle.certificate
     configuration, group, counts = node.verifier.check_certificate(

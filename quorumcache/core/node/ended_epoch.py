@@ -1,6 +1,6 @@
-"""A node's answers about an epoch that it has sealed (protocol 9 and 11).
+"""A node's answers about an epoch that it has sealed (protocol 9).
 
-It says that the epoch has ended, and reports its shards to nodes that join. proofs/seals.py seals the epoch, and
+The node rejects clients' requests, and reports its shards to nodes that join. proofs/seals.py seals the epoch, and
 node/upkeep/recovery.py uses the reports.
 """
 
@@ -18,10 +18,10 @@ _FOR_JOINERS: Final = "reports of an epoch that has ended are for the nodes of t
 
 
 class Ended:
-    """The state that is left of `node` after `ending` has sealed its epoch.
+    """Keeps the state of `node` after `ending` has sealed its epoch.
 
-    It stays beside the next epoch's node until the nodes that join have recovered, and also if this node leaves the
-    cluster. Its slots no longer change. Raises ValueError if the epoch is not sealed.
+    Joining nodes need this state until they have recovered, also if this node leaves the cluster. Its slots no longer
+    change. Raises ValueError if the epoch is not sealed.
     """
 
     def __init__(self, node: Node, ending: Ending) -> None:
@@ -30,7 +30,7 @@ class Ended:
         self.node = node
         self.ending = ending
         self._successor = ending.successor.configuration
-        #: When to forget the shards that the node left. None until the next epoch's node took its part.
+        #: When to forget the shards that the node left. None until `went_on` is called.
         self._kept_to_us: int | None = None
         self._is_forgotten = False
 
@@ -61,7 +61,7 @@ class Ended:
         """
         node = self.node
         if request.configuration != node.configuration.digest:
-            return node.handle(request, now_us, client)  # The node only rejects it, and names its own configuration.
+            return node.handle(request, now_us, client)  # This only rejects the request.
         is_exact = isinstance(request, m.ExactReport)
         if not isinstance(request, m.Report | m.ExactReport) or (is_exact and not self._successor.exact_prefixes):
             digest = self._successor.digest.hex()[:16]

@@ -1,6 +1,6 @@
 """The node's side of compare-and-set (protocol 17): the rules to vote, lock and store, and reports for recovery.
 
-store/instances.py holds the votes and locks. The numbers of rules refer to docs/protocol-exact.md.
+store/instances.py holds the votes and locks, one `Instance` for each slot.
 """
 
 from __future__ import annotations
@@ -297,8 +297,8 @@ def report(node: NodeState, request: m.ExactReport, now_us: int) -> m.Reply:
     if request.after:
         slot_parts(request.after)
     if request.shard in instances.joining:
-        # As one of q reports, this one would hide what the other nodes know. A node that only lost its state does
-        # report: if all nodes lost theirs, nobody knows more.
+        # An empty report could take the place of one that shows a lock. A node that only lost its state does report,
+        # because otherwise a group in which all nodes lost theirs could never recover.
         return m.Reject(request.id, now_us, m.NOT_ALLOWED, "this node joined the shard, and has not recovered it yet")
     named = {slot for slot in shard.slots if instances.of(slot)}.union(instances.locked_in(shard))
     after = request.after

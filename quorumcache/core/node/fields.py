@@ -60,7 +60,7 @@ def refusal_of(node: NodeState, kind: FieldType, wanted: Promise, now_us: int) -
     if held is not None:
         if held.digest == header.digest and misbehaviour.has_granted(node, held):
             return None
-        # The generation does not matter: any stamp up to the current one may have been promised before.
+        # Compare stamps, not ranks: any stamp up to the current one may have been promised before.
         if stamp <= held.stamp:
             if stamp == held.stamp and held.digest != header.digest:
                 misbehaviour.accuse_with_entry(node, held, wanted)
@@ -101,7 +101,7 @@ def refusal_of(node: NodeState, kind: FieldType, wanted: Promise, now_us: int) -
     fault = kind.fault_beside(
         header,
         held.header if is_current and held is not None else None,
-        # This includes a future generation, whose promises will be stored once it begins.
+        # Promises of a future generation count too, because they will be stored once it begins.
         [p.header for p in here if p.header.metadata[:GENERATION_BYTES] == generation],
     )
     if fault:
@@ -122,7 +122,7 @@ def _refusal_to_begin(node: NodeState, wanted: Promise, key: Key | None, now_us:
 
     It may not begin while the key is live, because that would remove the key's fields. It also has to wait after
     another client's promise to begin one, so that one client sees the other's base. The higher stamp waits longer.
-    Nodes that got the two requests in different orders thus let the same one pass.
+    So nodes that got the two requests in different orders let the same one pass.
     """
     slots = node.slots
     if key is not None and _is_live(key, now_us):

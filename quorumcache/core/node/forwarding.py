@@ -42,7 +42,7 @@ class _Queue:
         self.sent_us = 0
         self.resend_us = 0
         self.silence_us = SILENCE_US
-        self.trips = RoundTrips(1, 0, op_time_us)  # To this one peer.
+        self.trips = RoundTrips(1, 0, op_time_us)  # The round trips to this peer.
 
 
 class Forwarding:
@@ -134,7 +134,7 @@ class Forwarding:
         if not going:
             return
         bundles = bundles_of(going)
-        # The reply's codes come in this order.
+        # The reply has its codes in the order of the bundles' items.
         in_order = [header_slot(item.header) for bundle in bundles for item in bundle.items]
         queue.in_flight = {slot: queue.in_flight[slot] for slot in in_order}
         self._next_id = (self._next_id + 1) & ((1 << 63) - 1)

@@ -62,7 +62,7 @@ class HeldWatches(Generic[A]):
         if request.id < m.HELD_IDS or not request.feed or reply.headers or reply.lost or reply.more:
             return False
         place = asker, request.id
-        self._remove(place)  # The request may be a repeated one.
+        self._remove(place)  # The client may have sent this request before.
         if not self._held:
             self._feed, self._seen = feed, reply.following
         lengths = self._spaces.get(request.namespace, {})
@@ -87,8 +87,7 @@ class HeldWatches(Generic[A]):
             self._remove(place)
 
     def due(self, feed: Feed | None, now_us: int) -> list[HeldWatch[A]]:
-        """Return the requests that are to be answered now, and hold them no longer. `feed` is the node's; None if it
-        serves no epoch."""
+        """Remove and return the requests that are to be answered now. `feed` is None if the node serves no epoch."""
         found: dict[tuple[A, int], HeldWatch[A]] = {}
         seen = self._seen
         if feed is None or feed is not self._feed or feed.tail > seen:

@@ -133,8 +133,8 @@ class Lifecycle:
     def _start_empty(self, now_us: int) -> tuple[Node, Joining]:
         started_us = None if self._is_first_start else now_us
         node = self._make_node(self.membership.configuration, self.membership.node.verifier, started_us)
-        # This writes to the record before anything is stored. Otherwise a later start would mistake lost shards for
-        # joined ones.
+        # `join_without_state` writes to the record, which has to happen before anything is stored. Otherwise a later
+        # start would mistake lost shards for joined ones.
         joining = join_without_state(self._chain, node.slots, self._key, self._record)
         if self._state.keeps:
             # Store the floors before the node promises anything, because it must still know them after a restart.

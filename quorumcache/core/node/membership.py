@@ -63,7 +63,7 @@ def carry_in_memory(old: Node, new: Node, now_us: int) -> Carried:
 
 
 class Membership:
-    """One node's key through the epochs of its cluster.
+    """Holds a node's state in the present epoch, and replaces that state when the next epoch begins.
 
     `node` is the node of the current epoch, and `handle` answers requests of any epoch. `make_node(configuration,
     verifier)` makes the node of a later epoch, as for a start with stored state, and `carry` fills it. `known` holds
@@ -131,14 +131,14 @@ class Membership:
             return self._follow(request, now_us)
         if isinstance(request, m.SealEpoch):
             return self._seal(request, now_us)
-        if isinstance(request, m.Report | m.ExactReport) and self._reports(request, client):
+        if isinstance(request, m.Report | m.ExactReport) and self._may_report(request, client):
             return self.node.handle(msgspec.structs.replace(request, configuration=self._digest), now_us)
         ended = self.ended
         if ended is not None and request.configuration == ended.node.configuration.digest:
             return ended.handle(request, now_us, client)
         if request.configuration in self._places or request.configuration == self.successor_digest:
             return m.Reject(
-                request.id, now_us, m.SEALED, "that epoch has ended here, or not begun yet: ask what follows"
+                request.id, now_us, m.SEALED, "that epoch has ended here, or not begun yet: ask for the next epoch"
             )
         return self.node.handle(request, now_us, client)
 
@@ -159,11 +159,11 @@ class Membership:
         piecewise.finished = True
         return self.handle(piecewise.request, now_us, client)
 
-    def _reports(self, request: m.Report | m.ExactReport, client: bytes | None) -> bool:
+    def _may_report(self, request: m.Report | m.ExactReport, client: bytes | None) -> bool:
         """Return whether this node may answer a joining node that asks the members of the epoch before.
 
-        It may if it stayed in the shard and has recovered everything that it lacked. It then knows at least what it
-        knew when it sealed, because entries only give way to higher ones or to a floor that covers them.
+        The node has to have stayed in the shard, and to have recovered it. Its present state is then as good as the
+        state at its seal: an entry is only ever replaced by a higher one, or by a floor that covers it.
         """
         if self.has_left or request.shard >= len(self.node.slots.shards):
             return False
@@ -178,7 +178,7 @@ class Membership:
         return not slots.shards[request.shard].recovering
 
     def serves(self, digest: bytes) -> bool:
-        """Return whether a client that uses this configuration may open a session, if only to learn the next one."""
+        """Return whether a client that uses this configuration may open a session, to learn the next one at least."""
         return digest == self._digest or digest in self._places or digest == self.successor_digest
 
     def is_client(self, key: bytes) -> bool:

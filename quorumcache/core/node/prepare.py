@@ -110,7 +110,7 @@ def _refusal_for_room(node: NodeState, wanted: Promise, now_us: int) -> m.Refusa
             return refusal_of(node, wanted, now_us)
     if slots.allowances is not None:
         code, over = slots.allowances.refusal(header, slots.current.get(header.slot), now_us, here)
-        if code == m.BUSY:  # `promise` counts the other denials.
+        if code == m.BUSY:  # `promise` counts refusals with the code DENIED.
             node.denied(header.writer, "limit")
         if over:
             return m.Refusal(position, code, 0, None, over)
@@ -224,7 +224,7 @@ def promise(
             slot in open_
             or (held is not None and header.stamp <= held.stamp)
             or not (is_fast or admission.admits(node, header, held, now_us))
-            # This comes last, because making room may have raised floors.
+            # Check the floor last, because making room may have raised floors.
             or not slots.floor_max_us < header.time_us <= ahead_us
         ):
             bulk.promise_all(slots, fast)

@@ -16,7 +16,7 @@ def read(node: NodeState, request: m.Read, now_us: int) -> m.Reply:
     current = node.slots.current
     slots = request.slots
     types = node.slots.types
-    if types and node.slots.keys:  # If the node holds no key with fields, the code below is right for every slot.
+    if types and node.slots.keys:  # Without keys with fields, the faster code below handles every slot.
         for slot in slots:
             if not slot or slot[: 1 + slot[0]] in types:
                 return fields.read_keys(node, request, now_us)
@@ -35,7 +35,7 @@ def read(node: NodeState, request: m.Read, now_us: int) -> m.Reply:
                     size += held.size
                 values += (held.header, salted)
                 size += len(salted)
-    if not node.slots.lacking_bytes:  # Otherwise the driver repeats the request, and the use would count twice.
+    if not node.slots.lacking_bytes:  # If values are missing, the driver repeats the request. Count the use only once.
         node.slots.memory.touched(slots)
     return m.ReadReply(request.id, now_us, digests, values)
 

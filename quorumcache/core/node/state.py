@@ -1,4 +1,4 @@
-"""A node's data and limits. The files beside this one are functions that answer requests from it."""
+"""A node's data and limits. The other modules of this folder answer requests with this data."""
 
 from __future__ import annotations
 

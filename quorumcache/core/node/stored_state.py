@@ -27,7 +27,10 @@ from quorumcache.errors import DiskFailed
 
 
 class StoredState(Protocol):
-    """A node's storage, as its start and its changes of epoch need it. Writes are atomic, and raise DiskFailed."""
+    """The storage methods that a node needs to start and to change its epoch.
+
+    Writes are atomic, and raise DiskFailed.
+    """
 
     #: False if nothing is stored. The node keeps no journal then.
     keeps: bool
@@ -67,7 +70,8 @@ def carry_with(storage: StoredState) -> Carry:
 
     def carry_over(old: Node, new: Node, now_us: int) -> Carried:
         try:
-            # Joining nodes may still ask for the entries that this node leaves. It can only answer with stored ones.
+            # Store all changes first: joining nodes may ask for the entries that this node leaves, and get only stored
+            # ones.
             write_changes(storage, old)
             carried = carry_in_memory(old, new, now_us)
             if storage.keeps:

@@ -38,8 +38,8 @@ _GRANT_TAG: Final = b"quorumcache grant 1\x00"
 _VOTE_TAG: Final = b"quorumcache vote 1\x00"
 _EXACT_GRANT_TAG: Final = b"quorumcache exact grant 1\x00"
 _ONE: Final = b"\x01"
-#: A lock of compare-and-set can be finished for this many epochs. Afterwards nobody can check it, so it would block its
-#: key. Each further epoch costs one more verification of a bad signature.
+#: A lock of compare-and-set can be finished for this many epochs. Afterwards nobody can verify the lock, and it blocks
+#: its key. Each further epoch costs one more verification of a bad signature.
 EPOCHS_BACK: Final = 64
 
 
@@ -240,8 +240,9 @@ class Verifier:
     ) -> bool:
         """Return whether the writer signed the intent for the header under `root` in an epoch of `serving`.
 
-        Another client may finish a header in a later epoch than the one in which it was locked. Of the epoch before the
-        oldest in `serving`, only the digest is known. That is enough if the group was the same.
+        Another client may finish a header in a later epoch than the one in which it was locked. The intent may also be
+        from the epoch before the oldest in `serving`. Only its digest is known, which is enough if the group was the
+        same.
         """
         heads = [(each.digest, group.id) for each, group in self.serving(slot, under)]
         first = self._standing[b"" if under is None else under.digest][-1]

@@ -69,7 +69,8 @@ class Witnessed(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fie
     """A node's signed answer about a slot: the header of its current entry (empty if there is none) and its shard's
     floor.
 
-    `incarnation` names the node's start, and `challenge` what it had seen when it signed.
+    `incarnation` names the node's start. `challenge` comes from the asker, and can prove that this answer was signed
+    after another.
     """
 
     incarnation: _Bytes

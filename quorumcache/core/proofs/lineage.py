@@ -1,7 +1,7 @@
 """The metadata of an exact entry, which names the entries before it (protocol 17).
 
 - `after`, 32 bytes: the digest of the entry that it replaces, or zeros if the slot was empty.
-- One byte: 1 if the line goes back to the empty slot.
+- One byte: 1 if the line is complete, so that its oldest entry replaced nothing.
 - The *line*: up to 32 earlier entries, the latest first. Each is the first 16 bytes of its digest, and its time.
 """
 
@@ -37,7 +37,7 @@ _LINE_BYTES_MAX: Final = LINE_MAX * _LINE_ITEM.size
 
 
 class Lineage(msgspec.Struct, frozen=True):
-    """The parsed metadata. `line` has (half a digest, time in microseconds). `is_whole`: it reaches the empty slot."""
+    """The parsed metadata. `line` has (half a digest, time in microseconds), and `is_whole` if it is complete."""
 
     after: bytes
     line: tuple[tuple[bytes, int], ...]

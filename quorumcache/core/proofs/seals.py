@@ -18,7 +18,7 @@ from quorumcache.errors import ConfigurationError
 
 _SEAL_TAG: Final = b"quorumcache seal 1\x00"
 
-#: Writes to disk that the node seals its epoch for this successor. Raises if it cannot, or if the record names another.
+#: Notes on disk that the node seals its epoch for this successor. Raises if that fails, or if another one is noted.
 Remember = Callable[[SignedConfiguration], None]
 
 
@@ -116,7 +116,7 @@ def check_step(step: Step, after: Configuration, verify: Verify) -> Configuratio
 
 
 def follow(trusted: Configuration, steps: Sequence[Step], verify: Verify) -> tuple[Configuration, ...]:
-    """Check the steps that lead on from a trusted configuration, and return all configurations, that one first.
+    """Check the steps after a trusted configuration, and return all configurations, the trusted one first.
 
     A client that returns with an old cluster file does this. Administrators' signatures alone are not enough, because
     old keys may have leaked. Raises ConfigurationError for the first invalid step, and for more than CHAIN_MAX steps.
@@ -132,8 +132,8 @@ def follow(trusted: Configuration, steps: Sequence[Step], verify: Verify) -> tup
 class Ending:
     """Tracks how one node ends an epoch: the node serves, then seals, and then may begin the next epoch.
 
-    `key` is the node's. `remembered` is the successor for which it sealed before it restarted. Every step may be
-    repeated. Seals that arrive before the successor are ignored and have to be sent again.
+    `key` is the node's public key. `remembered` is the successor for which it sealed before it restarted. Every step
+    may be repeated. Seals that arrive before the successor are ignored and have to be sent again.
     """
 
     def __init__(
@@ -223,7 +223,7 @@ def check_movable(successor: Configuration, before: Configuration) -> None:
     """Raise ConfigurationError if the cluster cannot move to `successor` while it runs.
 
     With a smaller f or another number of shards, every member would join like a new one, and nobody would be left to
-    tell them the entries.
+    report the entries.
     """
     if all_nodes_rejoin(successor, before):
         raise fault(

@@ -15,7 +15,7 @@ from quorumcache.errors import ConfigurationError
 
 _WITHDRAWAL_TAG: Final = b"quorumcache withdrawal 1\x00"
 
-#: Takes a draft's digest, and returns whether the draft is known to be impossible to complete.
+#: Takes a draft's digest, and returns whether the draft is known to have enough withdrawals.
 IsWithdrawn = Callable[[bytes], bool]
 
 

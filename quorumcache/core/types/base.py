@@ -120,7 +120,7 @@ class FieldType:
         return self.fault_of_form(header, field_of(header.slot), header.metadata[GENERATION_BYTES:])
 
     def fault_of_form(self, header: Header, field: bytes, details: bytes) -> str:
-        """Return what `fault` returns for the rules of this type. `details` is the metadata after the generation."""
+        """Do the part of `fault` that depends on the type. `details` is the metadata after the generation."""
         raise NotImplementedError
 
     def fault_beside(self, header: Header, current: bytes | None, promised: Sequence[Header]) -> str:
@@ -155,7 +155,7 @@ class FieldType:
 
     @property
     def full_detail(self) -> str:
-        """Return what a writer is told if a field does not fit into its key."""
+        """Return the error text for a field that does not fit into its key."""
         return f"the key has {self.fields_max} fields, deleted ones among them"
 
     def fits(self, header: Header, others: Collection[bytes]) -> bool:

@@ -88,7 +88,7 @@ def contents_in(digest: bytes, slot: bytes, base: bytes, value: bytes) -> tuple[
     """Return the fields that a node gave for a key, a field or a range, and how many of them are not deleted. Return
     None if they are not what `digest` covers.
 
-    Nodes of earlier versions mistake a range for a missing field. The fields are None then.
+    Nodes of protocol version 1 mistake a range for a missing field. The fields are None then.
     """
     if not base:
         return None

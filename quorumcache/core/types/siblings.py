@@ -147,7 +147,7 @@ class Siblings(FieldType):
 
     @property
     def full_detail(self) -> str:
-        """Return what a writer is told if its sibling does not fit."""
+        """Return the error text for a sibling that does not fit."""
         return f"the key has {SIBLINGS_MAX} siblings, or {SIBLINGS_OF_WRITER_MAX} of this writer: merge some first"
 
     @property

@@ -27,8 +27,8 @@ PAUSE_ROUNDS_MAX: Final = 64
 #: A shard that is being written is skipped at most this often in a row. The next round then waits this many intervals.
 WRITTEN_ROUNDS_MAX: Final = 2
 WRITTEN_INTERVALS: Final = 4
-#: A round ends when listed keys have cost this many bytes without bringing an entry. Each local entry adds to the
-#: limit.
+#: A round ends when listed keys have cost this many bytes without bringing an entry. The limit grows with the number of
+#: the node's own entries.
 WASTED_BYTES_MAX: Final = 16 << 20
 _WASTED_BYTES_EACH: Final = 3 * 128
 #: The work of listing a key and of storing an entry, expressed as bytes of the budget.
@@ -300,7 +300,7 @@ class AntiEntropy:
             if slots.type_of(item.slot) is None and item.slot in slots.current:
                 here = slots.current[item.slot]
                 if here.time_us > item.time_us:
-                    continue  # The peer is behind, and will ask.
+                    continue  # The peer is behind. It fetches the entry in a round of its own.
             self._to_read.append(item.slot)
         if reply.more and reply.items:
             self._to_list.append((request.shard, after))

@@ -23,7 +23,7 @@ from quorumcache.core.node.store.memory import Memory, Pool
 from quorumcache.core.node.store.slots import Slots
 from quorumcache.core.node.store.values import Values
 
-#: Reports read values of shards that the node left. They may take this fraction of the node's memory: one part in four.
+#: Values that are loaded to report shards that the node left may take the node's memory divided by this number.
 LEFT_PART: Final = 4
 
 
@@ -70,9 +70,9 @@ Joining = Sequence[tuple[Configuration, Collection[int]]]
 def still_joining(joining: Joining, now: Slots) -> Joining:
     """Return the part of `joining` that the node has not recovered yet, the oldest epoch first.
 
-    The node keeps asking the members of the epoch before it joined, even if more epochs follow. The members of a later
-    epoch may all have joined too, or be fewer than q if one stays silent. Late answers are as good as early ones,
-    because the node has not answered for the shard in between.
+    The node keeps asking the members of the epoch before it joined, even if more epochs follow. A later epoch may have
+    fewer than q members that know the shard and answer. Late answers are as good as early ones, because the node has
+    not answered for the shard in between.
     """
     latest: dict[int, Configuration] = {}
     for before, numbers in joining:
@@ -163,7 +163,7 @@ def carry(old: Slots, new: Slots, key: bytes, now_us: int, counting: Container[b
        grants of the last epoch are below that floor, and so are all ballots of exact namespaces that q nodes voted in.
        The node does not vote there until it has learned what others locked.
     3. Entries of revoked writers, and entries whose certificates no longer count, are dropped, and the floor rises to
-       their stamps. If the base or one field of a key is dropped, the whole key is: a field without its removal would
+       their stamps. If the base or one field of a key is dropped, the whole key is: otherwise a removed field could
        come back. Entries for which there is no room are dropped too.
     4. Promises of revoked writers are dropped, and the floor rises to their stamps. All others stay, because
        certificates that they are part of count in the next epoch. They no longer prove anything, since no proof spans
@@ -232,7 +232,7 @@ class _Left:
         old.leave(slot)
 
     def put_back(self, stays: Collection[int]) -> None:
-        """Reduce `old` to these entries, and to the floors of the shards in `stays`."""
+        """Leave only these entries in `old`, and the floors of the shards in `stays`."""
         old = self._old
         old.current, old.keys, old.open, old.promises = self.current, self._keys, {}, OrderedDict()
         old.journal = None
@@ -319,7 +319,7 @@ def _make_fit(new: Slots) -> int:
     """
     gone, is_exact = 0, new.configuration.is_exact
     stuck: set[int] = set()
-    while (pool := _over(new.memory, stuck)) is not None:
+    while (pool := _overfull_pool(new.memory, stuck)) is not None:
         if new.values is not None and new.values.cool_one(pool):
             continue
         looks = islice(pool.policy.victims(), pool.policy.count)
@@ -331,7 +331,7 @@ def _make_fit(new: Slots) -> int:
     return gone
 
 
-def _over(memory: Memory, stuck: Container[int]) -> Pool | None:
+def _overfull_pool(memory: Memory, stuck: Container[int]) -> Pool | None:
     """Return a pool that is over its bound, apart from those in `stuck`, or None if there is none."""
     pools = [pool for pool in memory.pools if pool.number not in stuck]
     for pool in pools:

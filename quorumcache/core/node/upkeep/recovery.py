@@ -63,8 +63,8 @@ class Recovery(ReportCollector[_PeerReport, m.ReportReply]):
     - It starts at once, because clients never count answers of two epochs together.
     - It asks that epoch's group, so `outbox` and `receive` number the nodes as `before` does.
     - It asks until q members have reported. With fewer, the node could vouch for an entry that was replaced.
-    - After `settling_us` it asks once more, for recent entries. Writes below the node's floor reach it in no other way,
-      and lacking them would hinder the next node that recovers.
+    - After `settling_us` it asks once more, for recent entries. Writes below the node's floor reach it in no other way.
+      Without them, its floor would make the next node that recovers doubt these entries.
     """
 
     _page_type = m.ReportReply
@@ -254,8 +254,8 @@ class Recovery(ReportCollector[_PeerReport, m.ReportReply]):
             return
         found = [report.entries[slot] for report in reports if slot in report.entries]
         if is_primary:
-            # No quorum agreed on these entries, so no report can speak against one. The current entry may be older,
-            # because floors do not apply. If the rules refuse the highest entry, the next one is tried.
+            # In mode primary, no quorum agreed on the entries, so no report casts doubt on one. The current entry may
+            # be older, because floors do not apply. If the rules refuse the highest entry, the next one is tried.
             for header, entry in sorted(found, key=lambda pair: pair[0].stamp + pair[0].digest, reverse=True):
                 if commit.store(node, header, held_of(node, header, entry), now_us) == m.OK:
                     self.recovered_count += 1
@@ -310,8 +310,8 @@ class Recovery(ReportCollector[_PeerReport, m.ReportReply]):
         if kind.replaces:
             if len(chosen) > REPLACING_MAX * kind.fields_max:
                 return
-            # One peer may report a field that another peer's field replaces. As in a commit, only the barrier remains
-            # of it. A node that kept both would differ from all other nodes for ever.
+            # One peer may report a field that another peer's field replaces. As in a commit, the replaced field only
+            # raises the barrier. A node that kept both would differ from all other nodes for ever.
             left = {*kind.standing(header.raw for header, _ in chosen[1:]), chosen[0][0].raw}
             gone = [header for header, _ in chosen if header.raw not in left]
             chosen = [pair for pair in chosen if pair[0].raw in left]
