@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import os
-from contextlib import AsyncExitStack
+import sys
+from collections.abc import Iterator
+from contextlib import AsyncExitStack, ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
@@ -26,8 +28,8 @@ from quorumcache.cli.logs import LogFormatOption, SlowOption, announce, service_
 from quorumcache.telemetry.timings import SLOW_MS_DEFAULT
 
 if TYPE_CHECKING:
-    from quorumcache.gateway.redis import Settings
-    from quorumcache.gateway.redis.settings import DatabaseNames
+    from quorumcache.gateway.redis import RedisGateway, Settings
+    from quorumcache.gateway.redis.settings import DatabaseNames, Worker
 
 PASSWORD_VARIABLE = "QUORUMCACHE_GATEWAY_PASSWORD"
 _PASSWORD_BYTES_MAX = 1024
@@ -38,7 +40,21 @@ def gateway(
     cluster: ClusterOption = None,
     key_file: KeyOption = None,
     host: Annotated[str, typer.Option(help="The address to listen on.")] = "127.0.0.1",
-    port: Annotated[int, typer.Option(min=0, max=65535, help="The port to listen on; 0 chooses a free one.")] = 6379,
+    port: Annotated[
+        int | None,
+        typer.Option(
+            min=0,
+            max=65535,
+            help="The port to listen on; 0 chooses a free one. Default: 6379, or none with --unix-socket.",
+            show_default=False,
+        ),
+    ] = None,
+    unix_socket: Annotated[
+        Path | None, typer.Option(help="Listen on this Unix socket. Only you may connect to it.", show_default=False)
+    ] = None,
+    processes: Annotated[
+        int, typer.Option(min=1, max=64, help="The number of processes that share the connections, one for each core.")
+    ] = 1,
     database: Annotated[
         list[str] | None,
         typer.Option(
@@ -110,12 +126,16 @@ def gateway(
     Example: [bold]quorumcache gateway --port 6379[/bold], then [bold]redis-cli set greeting hello[/bold]
     """
     from quorumcache.cli.event_loops import run_loop
+    from quorumcache.cli.gateway_processes import run_workers
+    from quorumcache.errors import Misuse
     from quorumcache.gateway.redis import Settings
+    from quorumcache.gateway.redis.listening import listening
 
     with service_log(log_format, slow_ms):
         settings = Settings(
             host=host.strip("[]"),
-            port=port,
+            port=6379 if port is None and unix_socket is None else port,
+            unix_socket=unix_socket,
             password=_password(password_file),
             tls=_tls(tls_cert, tls_key),
             databases=each_once("--database", map(_database, database or ())),
@@ -124,11 +144,26 @@ def gateway(
             maxmemory_policy=maxmemory_policy,
             connections_max=connections_max,
         )
+        if sys.platform == "win32" and (processes > 1 or unix_socket is not None):
+            raise Misuse("--processes and --unix-socket do not work on Windows")
         metrics = listen_address("--metrics-listen", metrics_listen)
+        if metrics is not None and metrics[1] + processes > 65536:
+            raise Misuse(f"--metrics-listen needs one port for each of the {processes} processes: choose a lower one")
         path = cluster_path(cluster)
         writer = None if read_only else read_key(key_path(path, key_file))
         connect = {"key": writer, "data_keys": read_data(data_keys), "timeout": timeout, "strict": strict}
-        run_loop(_serve(path, connect, settings, watch_stdin, metrics, log_format))
+        if processes == 1:
+            run_loop(_serve(path, connect, settings, watch_stdin, metrics, log_format, None))
+            return
+
+        def serve(worker: Worker) -> None:
+            own_metrics = metrics and (metrics[0], metrics[1] + worker.number)
+            run_loop(_serve(path, connect, settings, False, own_metrics, log_format, worker))
+
+        with ExitStack() as stack:
+            with _explained(settings):
+                sockets = stack.enter_context(listening(settings))
+            run_workers(sockets, processes, serve, watch_stdin)
 
 
 def _password(file: Path | None) -> str | None:
@@ -234,10 +269,11 @@ async def _serve(
     watch_stdin: bool,
     metrics: tuple[str, int] | None,
     log_format: str,
+    worker: Worker | None,
 ) -> None:
-    from quorumcache.cli.event_loops import end_of_service, words_of
+    from quorumcache.cli.event_loops import end_of_service
+    from quorumcache.cli.gateway_processes import take_connections
     from quorumcache.client import Client
-    from quorumcache.errors import Misuse
     from quorumcache.gateway.monitoring import Monitoring
     from quorumcache.gateway.redis import RedisGateway
     from quorumcache.gateway.redis.metrics import redis_metrics
@@ -246,27 +282,46 @@ async def _serve(
     end = end_of_service(with_stdin=watch_stdin)
     collect_seldom()
     async with await Client.connect(cluster, **connect) as client, AsyncExitStack() as stack:
-        gateway = RedisGateway(client, settings)
+        gateway = RedisGateway(client, settings, worker)
         await stack.enter_async_context(monitored(Monitoring(client, partial(redis_metrics, gateway)), metrics))
-        try:
+        with _explained(settings):
             await gateway.start()
-        except OSError as problem:
-            raise Misuse(
-                f"cannot listen on {settings.host} port {settings.port}: {words_of(problem)}. Another port: --port"
-            ) from None
-        may = "read only" if connect["key"] is None else "read and write"
-        scheme = "redis" if settings.tls is None else "rediss"
-        announce(
-            log_format,
-            f"Serving cluster {client.configuration.cluster_id} ({may}) on {scheme}://{settings.host}:{gateway.port}",
-        )
-        first = gateway.databases[0]
-        places = [("strings", first.strings), ("hashes", first.hashes), ("sets", first.sets)]
-        where = ", ".join(f"{what} in {part.namespace_name}" for what, part in places if part is not None)
-        if first.is_exact and not first.is_by_fields:
-            where = f"all types in {first.strings.namespace_name}"
-        # Say this, because keys that `quorumcache get` finds in other namespaces would otherwise seem to be missing.
-        announce(log_format, f"Namespaces of database 0: {where}")
+        if worker is not None:
+            take_connections(worker, gateway.adopt, end)
+        if worker is None or worker.number == 0:
+            _announce(gateway, log_format)
         keep_what_is_there()
         await end.wait()
         await gateway.stop()
+
+
+@contextmanager
+def _explained(settings: Settings) -> Iterator[None]:
+    """Turn the error for an address that is not available into advice."""
+    from quorumcache.cli.event_loops import words_of
+    from quorumcache.errors import Misuse
+
+    try:
+        yield
+    except OSError as problem:
+        if problem.filename:
+            where, advice = problem.filename, "Another path: --unix-socket"
+        else:
+            where, advice = f"{settings.host} port {settings.port}", "Another port: --port"
+        raise Misuse(f"cannot listen on {where}: {words_of(problem)}. {advice}") from None
+
+
+def _announce(gateway: RedisGateway, log_format: str) -> None:
+    client, settings = gateway.client, gateway.settings
+    may = "read only" if client.writer is None else "read and write"
+    scheme = "redis" if settings.tls is None else "rediss"
+    addresses = [] if settings.unix_socket is None else [f"unix://{settings.unix_socket.absolute()}"]
+    addresses += [] if settings.port is None else [f"{scheme}://{settings.host}:{gateway.port}"]
+    announce(log_format, f"Serving cluster {client.configuration.cluster_id} ({may}) on {' and '.join(addresses)}")
+    first = gateway.databases[0]
+    places = [("strings", first.strings), ("hashes", first.hashes), ("sets", first.sets)]
+    where = ", ".join(f"{what} in {part.namespace_name}" for what, part in places if part is not None)
+    if first.is_exact and not first.is_by_fields:
+        where = f"all types in {first.strings.namespace_name}"
+    # Say this, because keys that `quorumcache get` finds in other namespaces would otherwise seem to be missing.
+    announce(log_format, f"Namespaces of database 0: {where}")

@@ -63,7 +63,7 @@ class Connection(asyncio.Protocol):
         # uvloop's transports are not subclasses of asyncio.Transport.
         self._transport = cast(asyncio.Transport, transport)
         self._output = Output(self._transport, self._gateway.slow)
-        peer = transport.get_extra_info("peername") or ("?", 0)
+        peer = transport.get_extra_info("peername") or (self._gateway.settings.unix_socket or "?", 0)
         if not self._gateway.admit(self):
             self.refuse("ERR max number of clients reached")
             return

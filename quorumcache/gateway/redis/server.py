@@ -7,19 +7,22 @@ should run beside the programs that use it (docs/redis.md).
 from __future__ import annotations
 
 import asyncio
+import itertools
+import socket
 import time
+from contextlib import ExitStack, suppress
+from functools import partial
 from typing import Final
 
 from quorumcache.client import Client
 from quorumcache.gateway.redis import commands
 from quorumcache.gateway.redis.connection import Connection
-from quorumcache.gateway.redis.settings import Settings
+from quorumcache.gateway.redis.listening import REDIS_BACKLOG, listening, port_of, tls_options
+from quorumcache.gateway.redis.settings import Settings, Worker
 from quorumcache.gateway.redis.state.memory import RepliesMemory
 from quorumcache.gateway.redis.state.shared import SharedState
-from quorumcache.net import tls
 from quorumcache.net.slow_clients import SlowPeers
 
-REDIS_BACKLOG: Final = 1024
 SWEEP_S: Final = 1.0
 #: The time that a connection has to authenticate.
 AUTHENTICATION_S_MAX: Final = 10.0
@@ -33,31 +36,32 @@ class RedisGateway(SharedState):
     Raises Misuse if the settings name a namespace that does not exist or has the wrong type.
     """
 
-    def __init__(self, client: Client, settings: Settings) -> None:
-        super().__init__(client, settings, RepliesMemory(lambda: self.slow.is_full))
+    def __init__(self, client: Client, settings: Settings, worker: Worker | None = None) -> None:
+        super().__init__(client, settings, RepliesMemory(lambda: self.slow.is_full), worker)
         #: The connections whose clients do not read their replies.
         self.slow = SlowPeers[asyncio.Transport](
             settings.replies_bytes_max, settings.output_s_max, lambda transport: transport.abort()
         )
         self.connections: dict[Connection, None] = {}  # The oldest first.
-        self._server: asyncio.Server | None = None
+        self._sockets = ExitStack()
+        self._servers: list[asyncio.Server] = []
+        self._handshakes: set[asyncio.Task[None]] = set()
         self._sweeper: asyncio.TimerHandle | None = None
         self._ending: asyncio.Task[None] | None = None
-        self._ids = 0
+        self._ids = itertools.count(1 + worker.number, worker.count) if worker else itertools.count(1)
 
     async def start(self) -> None:
-        """Start to listen. Raises OSError if the address is not available."""
-        context = self.settings.tls
-        self._server = await self.loop.create_server(
-            lambda: Connection(self),
-            self.settings.host,
-            self.settings.port,
-            backlog=REDIS_BACKLOG,
-            ssl=context,
-            ssl_handshake_timeout=tls.HANDSHAKE_S_MAX if context is not None else None,
-            ssl_shutdown_timeout=tls.SHUTDOWN_S_MAX if context is not None else None,
-        )
-        self.port = self._server.sockets[0].getsockname()[1]
+        """Start to listen, unless this is a worker. Raises OSError if an address is not available."""
+        if self.worker is None:
+            sockets = self._sockets.enter_context(listening(self.settings))
+            self.port = port_of(sockets)
+            for each in sockets:
+                options = tls_options(self.settings, each)
+                self._servers.append(
+                    await self.loop.create_server(
+                        partial(Connection, self), sock=each, backlog=REDIS_BACKLOG, **options
+                    )
+                )
         self.executor.start()
         self._sweep()
 
@@ -65,16 +69,31 @@ class RedisGateway(SharedState):
         """Stop listening, and close all connections."""
         if self._sweeper is not None:
             self._sweeper.cancel()
-        if self._server is not None:
-            self._server.close()
+        for server in self._servers:
+            server.close()
+        self._sockets.close()
+        for handshake in self._handshakes:
+            handshake.cancel()
         for connection in list(self.connections):
             connection.abort()
         await asyncio.sleep(0)
         await self.executor.stop()
         await self.notifications.stop()
         self.deadlines.stop()
-        if self._server is not None:
-            await self._server.wait_closed()
+        for server in self._servers:
+            await server.wait_closed()
+
+    def adopt(self, link: socket.socket) -> None:
+        """Serve a connection that another process has accepted."""
+
+        async def connect() -> None:
+            with suppress(OSError):  # The client has left, or failed in the TLS handshake. asyncio closes the socket.
+                options = tls_options(self.settings, link)
+                await self.loop.connect_accepted_socket(partial(Connection, self), link, **options)
+
+        task = self.loop.create_task(connect())
+        self._handshakes.add(task)
+        task.add_done_callback(self._handshakes.discard)
 
     # --- called by connections ---
 
@@ -103,9 +122,8 @@ class RedisGateway(SharedState):
         connection.session.stop_listening()
 
     def next_id(self) -> int:
-        """Return a number for a new connection."""
-        self._ids += 1
-        return self._ids
+        """Return a number for a new connection. No other worker uses that number."""
+        return next(self._ids)
 
     def report(self, bug: Exception) -> None:
         """Log a bug."""

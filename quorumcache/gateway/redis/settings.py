@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import socket
 import ssl
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from ipaddress import ip_address
+from pathlib import Path
 from typing import Final
 
 from quorumcache.errors import Misuse
@@ -49,7 +51,8 @@ class Settings:
     """
 
     host: str = "127.0.0.1"
-    port: int = 6379
+    #: None for no TCP port, and 0 for any free one.
+    port: int | None = 6379
     #: The password for AUTH.
     password: str | None = field(default=None, repr=False)
     tls: ssl.SSLContext | None = None
@@ -73,17 +76,36 @@ class Settings:
     output_s_max: float = 60.0
     #: One of `POLICIES`.
     maxmemory_policy: str = POLICIES[0]
+    #: The path of a Unix socket, which only this user can connect to.
+    unix_socket: Path | None = None
 
     def __post_init__(self) -> None:
         if self.maxmemory_policy not in POLICIES:
             raise Misuse(f"there is no policy {self.maxmemory_policy[:80]!r}: choose one of {', '.join(POLICIES)}")
+        if self.port is None and self.unix_socket is None:
+            raise Misuse("the gateway needs a port or a Unix socket")
         if self.password == "":
             raise Misuse("an empty password is not allowed: give another, or leave it out")
-        if not is_loopback(self.host) and (self.password is None or self.tls is None):
+        if self.port is not None and not is_loopback(self.host) and (self.password is None or self.tls is None):
             raise Misuse(
                 f"other machines can reach {self.host}, and everybody who connects can write with your key: protect "
                 "the gateway with a password and TLS (--password-file, --tls-cert and --tls-key)"
             )
+
+
+@dataclass(frozen=True)
+class Worker:
+    """One of the `count` processes of a gateway. Their parent listens, and hands out the connections."""
+
+    #: From 0 to `count` - 1.
+    number: int
+    count: int
+    #: Brings the descriptors of new connections, each with one byte. It ends when the worker has to stop.
+    channel: socket.socket
+    #: The parent's TCP port, or 0.
+    port: int
+    #: The directory in which the workers share their Lua scripts.
+    scripts: Path
 
 
 def is_loopback(host: str) -> bool:

@@ -86,6 +86,8 @@ def _changes(gateway: SharedState, name: str, text: str) -> list[tuple[object, s
         case "maxmemory-policy":
             if text.lower() not in POLICIES:
                 raise ValueError(f"argument(s) must be one of the following: {', '.join(POLICIES)}")
+            if gateway.worker is not None and text.lower() != gateway.executor.eviction.policy:
+                raise ValueError("the gateway has several processes: restart it with --maxmemory-policy")
             return [(gateway.executor.eviction, "policy", text.lower())]
         case "notify-keyspace-events":
             return [(notifications, "letters", parse_letters(text)), (notifications, "is_configured", True)]

@@ -61,11 +61,19 @@ class Hash:
         self._added = 0
         for name, content in (value.items or {}).items():
             self.set(name, content)
-        if expired := self._deadlines.rank((keys.now_ms + 1).to_bytes(_TIME_BYTES)):
-            names = [deadline[_TIME_BYTES:] for deadline, _ in self._deadlines.items(0, expired)]
-            self.fields.prefetch(names)
-            for name in names:
-                self.delete(name)
+        if self.tree.rank(b"f"):  # Some fields have an expiry time.
+            self._expire_fields()
+
+    def _expire_fields(self) -> None:
+        """Delete the expired fields, and note when the next one expires."""
+        expired = self._deadlines.rank((self._keys.now_ms + 1).to_bytes(_TIME_BYTES))
+        deadlines = [deadline for deadline, _ in self._deadlines.items(0, expired + 1)]
+        if len(deadlines) > expired:
+            self._keys.view.changes_at_ms[self._value.key] = int.from_bytes(deadlines.pop()[:_TIME_BYTES])
+        names = [deadline[_TIME_BYTES:] for deadline in deadlines]
+        self.fields.prefetch(names)
+        for name in names:
+            self.delete(name)
 
     def field(self, name: bytes) -> Field | None:
         """Return a field, or None."""

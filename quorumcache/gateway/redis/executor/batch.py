@@ -73,6 +73,8 @@ class Services:
     new_limit: Callable[[], ReadLimit]
     #: Takes the events of a commit, and the versions of the keys that it wrote.
     committed: Callable[[list[Event], dict[bytes, bytes]], None]
+    #: Takes a key, and the seconds after which it changes without a write.
+    will_change: Callable[[bytes, float], None]
     spawn: Callable[[Coroutine[Any, Any, None]], None]
 
 
@@ -307,6 +309,8 @@ class Batch:
         view.versions = versions
         services.sweeper.note(view)
         services.eviction.note(view)
+        for key, at_ms in view.changes_at_ms.items():
+            services.will_change(key, at_ms / 1e3 - services.client.time_us / 1e6)
         if view.events or versions:
             services.committed(view.events, versions)
         for callback in view.callbacks:

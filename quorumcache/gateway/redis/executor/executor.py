@@ -59,6 +59,7 @@ class Executor:
         parts: Sequence[Database],
         new_limit: Callable[[], ReadLimit],
         committed: Callable[[list[Event], dict[bytes, bytes]], None],
+        will_change: Callable[[bytes, float], None] = lambda key, after_s: None,
     ) -> None:
         self._client = client
         self._timeout_s = settings.timeout_s
@@ -80,6 +81,7 @@ class Executor:
             self.eviction,
             new_limit,
             committed,
+            will_change,
             self._spawn,
         )
         #: Each connection has a bounded number of jobs here (`CALLS_MAX` in state/session.py).

@@ -70,6 +70,8 @@ class View:
         #: After the commit: the versions of the written slots.
         self.versions: dict[bytes, bytes] = {}
         self.events: list[Event] = []
+        #: A key -> when it changes without a write, because one of its fields expires.
+        self.changes_at_ms: dict[bytes, int] = {}
         self.callbacks: list[Callable[[], object]] = []
 
     @property

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import logging
 from collections import OrderedDict
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from hashlib import sha1
+from pathlib import Path
 from types import ModuleType
 from typing import Any, Final
 
@@ -16,6 +19,7 @@ SECONDS_MAX: Final = 2.0
 SCRIPT_BYTES_MAX: Final = 256 << 10
 SCRIPTS_MAX: Final = 1000
 SCRIPTS_BYTES_MAX: Final = 8 << 20
+_LOG: Final = logging.getLogger(__name__)
 
 #: Runs a command for a script: takes its words, and returns its reply. It may return or raise a Fault.
 Ask = Callable[[list[bytes]], Any]
@@ -29,10 +33,12 @@ def sha_of(source: bytes) -> bytes:
 class Scripts:
     """The scripts that a gateway's clients loaded or ran.
 
-    If there are too many, the least recently used are dropped.
+    If there are too many, the least recently used are dropped. The processes of one gateway share their scripts as
+    files in `directory`, because a client may load a script on one connection and call it on another.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, directory: Path | None = None) -> None:
+        self._directory = directory
         self._sources: OrderedDict[bytes, bytes] = OrderedDict()
         self._bytes = 0
 
@@ -46,25 +52,45 @@ class Scripts:
             self._sources[sha] = source
             self._bytes += len(source)
             while len(self._sources) > SCRIPTS_MAX or self._bytes > SCRIPTS_BYTES_MAX:
-                self._bytes -= len(self._sources.popitem(last=False)[1])
+                oldest, dropped = self._sources.popitem(last=False)
+                self._bytes -= len(dropped)
+                if self._directory is not None:
+                    (self._directory / oldest.decode()).unlink(missing_ok=True)
         self._sources.move_to_end(sha)
+        self._share(sha, source)
         return sha
 
     def get(self, sha: bytes) -> bytes:
         """Return the script with this SHA-1. Raises Redis's NOSCRIPT error if there is none."""
-        source = self._sources.get(sha.lower())
-        if source is None:
+        if sha not in self:
             raise Fault("NOSCRIPT No matching script. Please use EVAL.")
         self._sources.move_to_end(sha.lower())
-        return source
+        return self._sources[sha.lower()]
 
     def __contains__(self, sha: bytes) -> bool:
-        return sha.lower() in self._sources
+        sha = sha.lower()
+        if sha not in self._sources and self._directory is not None and len(sha) == 40 and sha.isalnum():
+            with suppress(FileNotFoundError):
+                source = (self._directory / sha.decode()).read_bytes()
+                if sha_of(source) == sha:  # Otherwise the file is not complete yet.
+                    self.load(source)
+        return sha in self._sources
 
     def clear(self) -> None:
-        """Drop all scripts."""
+        """Drop all scripts. Other processes keep those that they have used."""
         self._sources.clear()
         self._bytes = 0
+        for path in self._directory.glob("*") if self._directory else ():
+            path.unlink(missing_ok=True)
+
+    def _share(self, sha: bytes, source: bytes) -> None:
+        if self._directory is not None:
+            try:
+                with suppress(FileExistsError), (self._directory / sha.decode()).open("xb") as file:
+                    file.write(source)
+            except OSError as problem:
+                _LOG.warning("this process no longer shares its scripts, so clients may get NOSCRIPT: %s", problem)
+                self._directory = None
 
 
 def run(source: bytes, keys: Sequence[bytes], argv: Sequence[bytes], ask: Ask) -> Any:

@@ -10,7 +10,7 @@ from quorumcache.client import Client
 from quorumcache.gateway.redis.database import databases_of
 from quorumcache.gateway.redis.executor.executor import Executor
 from quorumcache.gateway.redis.lua.scripting import Scripts
-from quorumcache.gateway.redis.settings import Settings
+from quorumcache.gateway.redis.settings import Settings, Worker
 from quorumcache.gateway.redis.state.activity import Activity
 from quorumcache.gateway.redis.state.cursors import Cursors
 from quorumcache.gateway.redis.state.deadlines import Deadlines
@@ -26,21 +26,24 @@ if TYPE_CHECKING:
 class SharedState:
     """The part of a gateway that commands use, as `call.session.gateway`. It knows no sockets."""
 
-    def __init__(self, client: Client, settings: Settings, replies: RepliesMemory) -> None:
+    def __init__(self, client: Client, settings: Settings, replies: RepliesMemory, worker: Worker | None) -> None:
         self.client = client
         self.settings = settings
+        #: None if the gateway has only one process.
+        self.worker = worker
         self.databases = databases_of(client, settings)
         self.deadlines = Deadlines(asyncio.get_running_loop(), settings.timeout_s)
         self.channels = Channels()
         parts = [part for database in self.databases.values() for _, part in database.parts]
         self.notifications = Notifications(self.channels, parts)
-        self.executor = Executor(client, settings, parts, lambda: ReplyMemory(replies), self.notifications.committed)
+        committed, will_change = self.notifications.committed, self.notifications.tracking.invalidate_later
+        self.executor = Executor(client, settings, parts, lambda: ReplyMemory(replies), committed, will_change)
         self.activity = Activity()
         self.timings = Timings()
         #: CONFIG SET can change these settings.
         self.idle_s, self.connections_max = settings.idle_s, settings.connections_max
         self.cursors = Cursors()
-        self.scripts = Scripts()
+        self.scripts = Scripts(worker.scripts if worker else None)
         self.loop = asyncio.get_running_loop()
         self.began_s = time.monotonic()
         self.commands_count = 0
@@ -49,6 +52,7 @@ class SharedState:
         #: The memory that the requests of all connections take.
         self.held_bytes = 0
         self.replies = replies
-        self.port = settings.port
+        #: 0 if the gateway has only a Unix socket.
+        self.port = worker.port if worker else settings.port or 0
         #: The open sessions by their numbers, the oldest first.
         self.sessions: dict[int, Session] = {}

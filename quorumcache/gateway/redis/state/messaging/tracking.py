@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections import OrderedDict
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
@@ -40,6 +41,7 @@ class Tracking:
         self._broadcast: set[int] = set()
         self._readers: OrderedDict[bytes, set[int]] = OrderedDict()
         self._count = 0
+        self._timers: OrderedDict[bytes, asyncio.TimerHandle] = OrderedDict()
 
     def begin(self, session_id: int, tracker: Tracker) -> None:
         """Turn a session's tracking on."""
@@ -73,9 +75,31 @@ class Tracking:
             if tracker is not None and not (session_id == writer_id and "noloop" in tracker.flags):
                 tracker.send([key])
 
+    def invalidate_later(self, key: bytes, after_s: float) -> None:
+        """Report a change of `key` after this time, unless an earlier report is planned."""
+        if not self.trackers:
+            return
+        loop, planned = asyncio.get_running_loop(), self._timers.get(key)
+        if planned is not None and planned.when() <= loop.time() + after_s:
+            return
+        self._drop_timer(key)
+        self._timers[key] = loop.call_later(max(after_s, 0.001), self._time_has_come, key)
+        if len(self._timers) > TRACKED_MAX:
+            self._time_has_come(next(iter(self._timers)))
+
+    def _time_has_come(self, key: bytes) -> None:
+        self._drop_timer(key)
+        self.invalidate(key)
+
+    def _drop_timer(self, key: bytes) -> None:
+        if (timer := self._timers.pop(key, None)) is not None:
+            timer.cancel()
+
     def invalidate_all(self) -> None:
         """Tell all clients to empty their caches."""
         self._readers.clear()
+        while self._timers:
+            self._timers.popitem()[1].cancel()
         self._count = 0
         for tracker in list(self.trackers.values()):
             tracker.send(None)

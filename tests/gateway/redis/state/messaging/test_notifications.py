@@ -102,6 +102,13 @@ async def test_a_tracked_key_is_invalidated_by_any_writer(raw: Any, far: Any, cl
     await connection.ask(b"", invalidation(b"cached"))
 
 
+async def test_a_tracked_hash_is_invalidated_when_a_field_expires(raw: Any, far: Any) -> None:
+    await far.pipeline().hset("fading", mapping={"short": 1, "long": 2}).hpexpire("fading", 600, "short").execute()
+    connection = await tracking(raw)
+    while await connection.line(b"HEXISTS fading short\r\n") != b":0":
+        await connection.ask(b"", invalidation(b"fading"))
+
+
 async def test_optin_tracks_only_the_command_after_caching_yes(raw: Any, far: Any) -> None:
     connection = await tracking(raw, b"OPTIN")
     await connection.ask(b"CLIENT CACHING YES\r\nGET chosen\r\nGET other\r\n", b"+OK\r\n_\r\n_\r\n")

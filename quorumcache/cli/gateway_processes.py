@@ -1,0 +1,118 @@
+"""`quorumcache gateway --processes N`: a parent accepts the connections, and hands them to N workers in turn.
+
+With SO_REUSEPORT the system would do that. But it works only for TCP, and would let an unrelated gateway share the
+port without an error.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import multiprocessing
+import socket
+import sys
+import tempfile
+from collections import deque
+from collections.abc import Callable
+from contextlib import ExitStack
+from multiprocessing.process import BaseProcess
+from pathlib import Path
+
+import typer
+
+from quorumcache.cli import exit_codes
+from quorumcache.cli.child_processes import STOP_S_MAX
+from quorumcache.cli.event_loops import end_of_service, run_loop
+from quorumcache.errors import QuorumCacheError
+from quorumcache.gateway.redis.listening import port_of
+from quorumcache.gateway.redis.settings import Worker
+
+_LOG = logging.getLogger(__name__)
+
+
+def run_workers(sockets: list[socket.socket], count: int, serve: Callable[[Worker], None], watch_stdin: bool) -> None:
+    """Run `serve` in `count` processes, until a signal comes or one of them ends. Raises typer.Exit if one failed.
+
+    The workers are forked, because keys from `fd:NUMBER` can be read only once. So no event loop may exist yet.
+    """
+    channels: list[socket.socket] = []
+    processes: list[BaseProcess] = []
+    with tempfile.TemporaryDirectory(prefix="quorumcache-scripts-") as scripts, ExitStack() as stack:
+        stack.callback(_stop, channels, processes)
+        for number in range(count):
+            ours, theirs = socket.socketpair()
+            channels.append(ours)
+            with theirs:
+                worker = Worker(number, count, theirs, port_of(sockets), Path(scripts))
+                arguments = (serve, worker, [*sockets, *channels])
+                forked = multiprocessing.get_context("fork").Process(target=_work, args=arguments)
+                forked.start()
+            processes.append(forked)
+        run_loop(_hand_out(sockets, channels, watch_stdin))
+    for process in processes:
+        if code := process.exitcode:
+            how = f"was killed by signal {-code}" if code < 0 else f"ended with exit code {code}"
+            _LOG.error("the gateway has stopped, because its process %s %s", process.pid, how)
+            raise typer.Exit(code if code > 0 else exit_codes.EXIT_OTHER)
+
+
+def take_connections(worker: Worker, adopt: Callable[[socket.socket], None], end: asyncio.Event) -> None:
+    """In a worker: give each connection from the parent to `adopt`. Set `end` when the parent closes the channel."""
+    loop = asyncio.get_running_loop()
+
+    def take() -> None:
+        data, descriptors, _, _ = socket.recv_fds(worker.channel, 1, 1)
+        for descriptor in descriptors:
+            adopt(socket.socket(fileno=descriptor))
+        if not data or end.is_set():
+            loop.remove_reader(worker.channel.fileno())
+            end.set()
+
+    loop.add_reader(worker.channel.fileno(), take)
+
+
+def _work(serve: Callable[[Worker], None], worker: Worker, inherited: list[socket.socket]) -> None:
+    for each in inherited:
+        each.close()  # Otherwise the worker would not notice the parent's end, and would keep the port.
+    try:
+        serve(worker)
+    except QuorumCacheError as error:
+        _LOG.error("%s", error, extra={"event": "failed"})
+        sys.exit(exit_codes.code_of(error))
+
+
+async def _hand_out(sockets: list[socket.socket], channels: list[socket.socket], watch_stdin: bool) -> None:
+    loop, end, turns = asyncio.get_running_loop(), end_of_service(with_stdin=watch_stdin), deque(channels)
+    for each in (*channels, *sockets):
+        each.setblocking(False)
+    for channel in channels:
+        loop.add_reader(channel.fileno(), end.set)  # A worker sends nothing, so this is its end.
+    for server in sockets:
+        loop.add_reader(server.fileno(), _accept, server, turns)
+    await end.wait()
+
+
+def _accept(server: socket.socket, turns: deque[socket.socket]) -> None:
+    """Hand one connection to the next worker that can take it."""
+    try:
+        connection, _ = server.accept()
+    except (BlockingIOError, ConnectionError):
+        return  # The client has left already.
+    with connection:
+        for _ in range(len(turns)):
+            turns.rotate(-1)
+            try:
+                socket.send_fds(turns[-1], [b"c"], [connection.fileno()])
+            except OSError:
+                continue
+            return
+        _LOG.warning("closed a new connection, because all processes are too busy to take it")
+
+
+def _stop(channels: list[socket.socket], processes: list[BaseProcess]) -> None:
+    for channel in channels:
+        channel.close()
+    for process in processes:
+        process.join(STOP_S_MAX)
+        process.kill()
+        process.join()
