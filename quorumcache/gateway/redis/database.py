@@ -1,7 +1,8 @@
 """One Redis database, and the namespaces that store its keys.
 
 An exact database has all types in one exact namespace (records.py). A plain one has each type in a namespace of its
-own. If a key is in more than one namespace, the first of these counts: the strings', the hashes', the sets'.
+own. A mixed one keeps only hashes and sets outside its exact namespace. If a key is in more than one namespace, the
+first of these counts: the strings', the hashes', the sets'.
 """
 
 from __future__ import annotations
@@ -245,7 +246,7 @@ class Database:
         outcomes = yield [ReadSlot(COUNT.slot(slot)) for slot in slots]
         found = [outcome if self.is_there(outcome) else None for outcome in outcomes]
         if any(each is not None and each.fields is None for each in found):
-            # Nodes of an earlier version cannot count.
+            # Nodes of protocol version 1 cannot count.
             return [len(self.names_in(outcome)) for outcome in (yield [ReadSlot(slot) for slot in slots])]
         return [0 if each is None else each.count for each in found]
 

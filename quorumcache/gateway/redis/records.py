@@ -26,7 +26,7 @@ PAGE_PREFIX: Final = b"\0\xffp"
 TICKETS_PREFIX: Final = b"\0\xfft"
 PRIORITY_KEY: Final = b"\0\xff!"
 PROBE_KEY: Final = b"\0\xff?"
-#: The page with this number has the stored key of the root.
+#: The page with this number names the key that the value belongs to.
 OWNER: Final = 0
 VALUE_ID_BYTES: Final = 12
 NUMBER_BYTES: Final = 6

@@ -1,4 +1,4 @@
-"""Reads a hash or set that an older gateway stored as one value. Its first change converts it to a root.
+"""Reads a hash or set that version 0.1.0 stored as one value. Its first change converts it to a root.
 
 The value has four bytes for the type, then a MessagePack array: the fields and values in turn, or the members.
 """

@@ -1,4 +1,4 @@
-"""Marks and versions (protocol 18). A mark stands in a slot while a transaction changes that slot."""
+"""Marks and versions (protocol 18). A slot holds a mark while a transaction changes it."""
 
 from __future__ import annotations
 
@@ -123,7 +123,7 @@ def seen_in(header: bytes, salted: bytes, entry: Entry | None = None) -> Seen:
 
 
 def version_of(header: bytes) -> bytes:
-    """Return the version of a live entry: the hash of its salted value, and its expiry. No header gives no bytes."""
+    """Return the version of a live entry: the hash of its salted value, and its expiry. Empty without a header."""
     return header[VALUE_HASH_AT] + header[EXPIRY_AT]
 
 

@@ -107,7 +107,7 @@ def abort(actor: Actor, identity: Identity, anchor: bytes, seen: Seen) -> Progra
     if seen.mark is not None and seen.mark.identity == identity:
         content = seen.mark.old
     elif seen.mark is None and digest_of(seen.header) == identity.replaces:
-        content = seen.content  # The anchor's mark may still be on its way. It does not fit a new header.
+        content = seen.content  # The anchor's mark may still be on its way. A new header makes that swap fail.
     else:
         return True
     return (yield from swap_all(actor, actor.store({anchor: seen}, {anchor: content})))

@@ -1,4 +1,4 @@
-"""Takes jobs that share keys to one commit: load, run in memory, commit, and all that again after a conflict.
+"""Commits jobs with common keys together: loads the keys, runs the jobs, commits, and repeats after a conflict.
 
 Most batches have one key without pages. Their jobs run inside one compare-and-set, or after one read, without a task.
 """

@@ -147,8 +147,8 @@ class Eviction:
         if sample and time.monotonic() > self._median_s + _TOMBSTONE_S:
             self._median_s, self._median_us = time.monotonic(), sample[len(sample) // 2].used_us
         for candidate in sample[: 1 + len(sample) // _VICTIMS_PART]:
-            # Deleting a small value frees room only when its tombstone is gone. Without the limit at the median, the
-            # rounds would evict all small values during that wait.
+            # Deleting a small value frees room only when its tombstone is gone. So a small value is evicted only if it
+            # is colder than the sample's median. Otherwise the rounds would evict all small values during that wait.
             if wanted_bytes > 0 and (candidate.size_bytes >= _SMALL_BYTES or candidate.used_us <= self._median_us):
                 victims.append(candidate)
                 wanted_bytes -= candidate.size_bytes

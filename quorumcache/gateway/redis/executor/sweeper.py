@@ -146,8 +146,8 @@ class Sweeper:
                 return set()  # The value has changed meanwhile, or is damaged.
         if not slots or root.data is None:
             return slots
-        # A crashed gateway may have left a locked root that points to these pages. After this write, that root is
-        # either committed or can never be.
+        # A crashed gateway may have left a locked root that points to these pages. This write either commits that root
+        # or rules it out.
         rewrite = {slot: Change(PUT, root.data, root.expires_at_us)}
         result = await commit(database.strings._operations, {slot: root.version}, rewrite)
         return slots if isinstance(result, Committed) else set()

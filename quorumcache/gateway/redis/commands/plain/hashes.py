@@ -57,7 +57,7 @@ def count_all(database: Database, kind: str, key: bytes) -> Steps:
     check_collections(database, kind)
     outcome = yield from _read(database, kind, key, COUNT.slot(database.base_slot(kind, key)))
     if database.is_there(outcome) and outcome.fields is None:
-        (outcome,) = yield [ReadSlot(database.base_slot(kind, key))]  # Nodes of an earlier version cannot count.
+        (outcome,) = yield [ReadSlot(database.base_slot(kind, key))]  # Nodes of protocol version 1 cannot count.
     return outcome.count if database.is_there(outcome) else 0
 
 

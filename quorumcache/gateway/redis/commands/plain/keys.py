@@ -71,7 +71,7 @@ def expire(call: Call) -> Steps:
         raise needs_exact_fields(f"{name.upper()} of a hash or set with a condition")
     if at_ms <= database.now_ms:
         return (yield from delete_keys(database, [key]))
-    # Nodes accept the expiry time of a hash or set only if the key still exists, so no compare-and-set is needed.
+    # Nodes accept a new expiry time only for a hash or set that still exists, so no compare-and-set is needed.
     outcomes = yield [WriteSlot(client, slot, PUT, b"", database.expires_at_us(at_ms)) for client, slot in seen.slots]
     written = [outcome for outcome in outcomes if not isinstance(outcome, Missed)]
     check_written(written)

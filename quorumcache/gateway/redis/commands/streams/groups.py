@@ -1,4 +1,4 @@
-"""XGROUP, which creates and deletes consumer groups and consumers, and how other commands find them."""
+"""XGROUP, which creates and deletes consumer groups and consumers. Other commands use this module to find them."""
 
 from __future__ import annotations
 

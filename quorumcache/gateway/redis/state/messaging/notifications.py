@@ -1,8 +1,8 @@
 """Turns changes of keys into keyspace events and invalidations.
 
-Changes come from two sources. A gateway *names* the events of its own commits, and the relay brings those of other
-gateways. Followers *observe* the changes by all clients, and run only while somebody listens. An observed change
-becomes an event only if no gateway names it.
+Changes come from two sources. A gateway *names* the events of its own commits, such as `lpush`, and the relay brings
+those of other gateways. Followers *observe* the changes by all clients, and run only while somebody listens. An
+observed change becomes an event only if no gateway names it.
 """
 
 from __future__ import annotations
