@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from functools import partial
 from typing import Any, Final
 
@@ -31,6 +32,7 @@ from quorumcache.gateway.redis.whole_values import HASH, SET
 
 #: The commands that a script may run although they are not atomic.
 _WITHOUT_KEYS: Final = ("select", "publish", "ping", "echo", "time", "info")
+_NO_WRITES: Final = re.compile(rb"#!lua[^\n]*\bno-writes\b")
 _script: Final = partial(atomic, arity=-3, keys=counted_keys(2), group="scripting")
 
 
@@ -49,9 +51,10 @@ def eval_(call: Call, keys: Keys) -> object:
         source = scripts.get(source)
     else:
         scripts.load(source)
+    may_write = call.command.is_write and not _NO_WRITES.match(source)
     undo = keys.view.checkpoint()
     try:
-        return run(source, words[:count], words[count:], _Commands(call, keys).answer)
+        return run(source, words[:count], words[count:], _Commands(call, keys, may_write).answer)
     except Fault:
         undo()
         raise
@@ -80,8 +83,9 @@ def script(call: Call) -> object:
 class _Commands:
     """Runs the commands of one script."""
 
-    def __init__(self, script: Call, keys: Keys) -> None:
+    def __init__(self, script: Call, keys: Keys, may_write: bool) -> None:
         self._script = script
+        self._may_write = may_write
         self._keys = keys
 
     def answer(self, words: list[bytes]) -> Any:
@@ -111,6 +115,6 @@ class _Commands:
             raise Fault("ERR Wrong number of args calling Redis command from script")
         if "no_script" in found.flags or (found.atomic is None and found.name not in _WITHOUT_KEYS):
             raise Fault("ERR This Redis command is not allowed from script")
-        if found.is_write and not self._script.command.is_write:
+        if found.is_write and not self._may_write:
             raise Fault("ERR Write commands are not allowed from read-only scripts.")
         return Call(found, words, self._script.session, self._keys.database)

@@ -62,7 +62,7 @@ class Batches:
             self._is_skipped = session.reply_mode == "skip"
             if self._is_skipped:
                 session.reply_mode = "on"
-            if session.is_observed and session.is_authenticated:
+            if (tracker or session.gateway.activity.monitors) and session.is_authenticated:
                 self._report()
         return batch
 

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from quorumcache.errors import QuorumCacheError
-from quorumcache.gateway.redis.execution.gets import RunningGets
+from quorumcache.gateway.redis.execution.gets import RunningGets, are_gets
 from quorumcache.gateway.redis.execution.jobs import RunningJobs, is_atomic, run_blocking, run_jobs
 from quorumcache.gateway.redis.execution.ordering import Numbered
 from quorumcache.gateway.redis.execution.routing import routed
@@ -41,6 +41,22 @@ def begin(session: Session, requests: list[list[bytes]], ended: Callable[[bytes 
     """
     if session.queue is not None or not session.is_authenticated or session.channels or session.patterns:
         return None
+    replies: list[Any] = [None] * len(requests)
+    gateway = session.gateway
+    way: str | None = None
+
+    def finish(bug: Exception | None) -> None:
+        bound(session, replies)
+        if way == "jobs":
+            session.memory.made(len(replies), session.replies_bytes)
+        session.memory.end()
+        ended(_encoded(replies, [session.resp3] * len(replies)) if bug is None else bug)
+
+    session.replies_bytes = session.read_bytes = 0
+    if are_gets(requests) and (gets := RunningGets(session, requests, replies, finish)).start():
+        gateway.commands_count += len(requests)
+        session.last_command = "get"
+        return gets
     together: list[Numbered] = []
     for number, arguments in enumerate(requests):
         command = find(arguments[0])
@@ -53,27 +69,10 @@ def begin(session: Session, requests: list[list[bytes]], ended: Callable[[bytes 
     way = _way_of_all(together)
     if way is None:
         return None
-    session.replies_bytes = session.read_bytes = 0
-    gateway, protocols = session.gateway, [session.resp3] * len(requests)
     gateway.commands_count += len(requests)
     session.last_command = together[-1][1].command.name
-    replies: list[Any] = [None] * len(requests)
-
-    def finish(bug: Exception | None) -> None:
-        bound(session, replies)
-        if way == "jobs":
-            session.memory.made(len(replies), session.replies_bytes)
-        session.memory.end()
-        ended(_encoded(replies, protocols) if bug is None else bug)
-
     if way == "jobs":
         return RunningJobs(together, replies, finish)
-    if (
-        way == "gets"
-        and together[0][1].database.is_exact
-        and (gets := RunningGets(session, together, replies, finish)).start()
-    ):
-        return gets
     running = RunningSteps(gateway.client, gateway.deadlines, session.memory, together, replies, finish)
     running.start()
     return running
@@ -93,7 +92,7 @@ def _way_of_all(calls: list[Numbered]) -> str | None:
         if call.command.name != "get":
             ways = {_way_of(each) for _, each in calls}
             return ways.pop() if len(ways) == 1 else None
-    return "gets"  # One read is atomic by itself, and this way is faster.
+    return "steps"  # One read is atomic by itself, and this way is faster.
 
 
 async def run(session: Session, requests: list[list[bytes]], *, queues: bool) -> tuple[list[Any], list[bool]]:

@@ -3,64 +3,77 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Final
 
 from quorumcache.client.pipeline import ReadSlot, begin_pipeline
 from quorumcache.core.client.outcome import Found, Outcome
 from quorumcache.core.model import SALT_BYTES
-from quorumcache.gateway.redis.execution.ordering import Numbered
 from quorumcache.gateway.redis.execution.steps import RunningSteps
+from quorumcache.gateway.redis.execution.table import COMMANDS, Call
 from quorumcache.gateway.redis.protocol.errors import Fault
 from quorumcache.gateway.redis.state.session import Session
 
 Ended = Callable[[Exception | None], None]
+_GET: Final = (b"GET", b"get")
+
+
+def are_gets(requests: list[list[bytes]]) -> bool:
+    """Return whether all requests are valid GET commands."""
+    for words in requests:  # noqa: SIM110 - a generator would take three times as long
+        if len(words) != 2 or words[0] not in _GET:
+            return False
+    return True
 
 
 class RunningGets:
-    """Reads the keys of `calls`. The command's generator handles every outcome except a simple string."""
+    """Reads the keys of GET `requests`. The command's generator handles every outcome except a simple string."""
 
-    __slots__ = ("_calls", "_ended", "_reads", "_replies", "_rest", "_session")
+    __slots__ = ("_database", "_ended", "_reads", "_replies", "_requests", "_rest", "_session")
 
-    def __init__(self, session: Session, calls: list[Numbered], replies: list[Any], ended: Ended) -> None:
+    def __init__(self, session: Session, requests: list[list[bytes]], replies: list[Any], ended: Ended) -> None:
         self._session = session
-        self._calls = calls
+        self._database = session.gateway.databases[session.database]
+        self._requests = requests
         self._replies = replies
         self._ended = ended
         self._rest: RunningSteps | None = None
 
     def start(self) -> bool:
         """Send the reads. Return False, and send nothing, if the commands cannot use the fast path."""
-        gateway = self._session.gateway
+        gateway, database = self._session.gateway, self._database
+        if not database.is_exact or database.routes or gateway.loop.time() < gateway.replies.careful_until_s:
+            return False
         try:
-            self._reads = [ReadSlot(call.database.exact_slot(call.arguments[1])) for _, call in self._calls]
+            self._reads = [ReadSlot(database.string_slot(key)) for _, key in self._requests]
         except Fault:
             return False
-        is_careful = gateway.loop.time() < gateway.replies.careful_until_s
-        return not is_careful and begin_pipeline(gateway.client, self._reads, self)
+        return begin_pipeline(gateway.client, self._reads, self)
 
     def stop(self) -> None:
         """Abandon the commands."""
-        self._calls = []
+        self._requests = []
         if self._rest is not None:
             self._rest.stop()
 
     def done(self) -> bool:
         """Return whether the commands were abandoned."""
-        return not self._calls
+        return not self._requests
 
     def set_result(self, outcomes: list[Outcome], /) -> None:
         """Take the outcomes of the reads."""
-        if not self._calls:
+        if not self._requests:
             return
-        gateway, memory, rest = self._session.gateway, self._session.memory, []
+        session, rest = self._session, []
+        gateway, memory = session.gateway, session.memory
         memory.took(outcomes)
-        for (number, call), read, outcome in zip(self._calls, self._reads, outcomes, strict=True):
+        for number, outcome in enumerate(outcomes):
             # Roots and envelopes begin with this byte.
             if type(outcome) is Found and not outcome.salted.startswith(b"\xc1", SALT_BYTES):
                 self._replies[number] = outcome.salted[SALT_BYTES:]
-                gateway.executor.eviction.use(read.slot)
+                gateway.executor.eviction.use(self._reads[number].slot)
             else:
-                rest.append((number, call._replace(outcome=outcome)))
+                call = Call(COMMANDS[b"get"], self._requests[number], session, self._database, outcome=outcome)
+                rest.append((number, call))
         if rest:
             self._rest = RunningSteps(gateway.client, gateway.deadlines, memory, rest, self._replies, self._ended)
             self._rest.start()

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from quorumcache.client import Client
-from quorumcache.client.pipeline import ChangeSlot, ReadSlot, begin_pipeline
+from quorumcache.client.pipeline import ChangeSlot, Operation, ReadSlot, begin_pipeline, run_pipeline
 from quorumcache.client.runtime.outcomes import error_of
 from quorumcache.core.client.exact.draft import Change, Unconditional
 from quorumcache.core.client.outcome import Decided, Failed, Outcome
@@ -79,7 +79,10 @@ class Services:
 
 
 class Batch:
-    """Gives each of `jobs` its reply, or makes it wait, and then calls `ended`. `names` has the keys of all jobs."""
+    """Gives each of `jobs` its reply, or makes it wait. `names` has the keys of all jobs.
+
+    Then `ended` gets whether the batch has succeeded.
+    """
 
     __slots__ = (
         "_attempt",
@@ -94,7 +97,7 @@ class Batch:
     )
 
     def __init__(
-        self, services: Services, jobs: list[Job], names: dict[bytes, Name], ended: Callable[[], None]
+        self, services: Services, jobs: list[Job], names: dict[bytes, Name], ended: Callable[[bool], object]
     ) -> None:
         self._services = services
         self._jobs = jobs
@@ -115,11 +118,21 @@ class Batch:
             first = ChangeSlot(slot, Unconditional(self._change)) if is_write else ReadSlot(slot)
             # A recently used key probably exists here, so skip the reads in the namespaces for maps and sets.
             probes = database.probes(key) if services.eviction.idle_s(slot) is None else ()
-            if begin_pipeline(services.client, [first, *probes], self):
-                return
-        services.spawn(self._run(()))
+            if not begin_pipeline(services.client, [first, *probes], self):
+                services.spawn(self._begin_when_free([first, *probes]))
+        else:
+            services.spawn(self._run(()))
 
     # --- one key, without a task ---
+
+    async def _begin_when_free(self, operations: list[Operation]) -> None:
+        """Send the operations of `start` as soon as the client's window has room for them."""
+        try:
+            outcomes = await run_pipeline(self._services.client, operations)
+        except QuorumCacheError as error:
+            self._answer_all(fault_of(error))
+        else:
+            self.set_result(outcomes)
 
     def _change(self, header: bytes, salted: bytes, now_us: int) -> Change | None:
         view = self._try_alone(record_of(header, salted), now_us)
@@ -281,12 +294,13 @@ class Batch:
         jobs = self._jobs
         if len(jobs) > 1 and str(fault).startswith(("ERR", "NOPERM")):
             self._release({})
+            results: list[bool] = []
             for half in (jobs[: len(jobs) // 2], jobs[len(jobs) // 2 :]):
-                ended = asyncio.Event()
+                ended: asyncio.Queue[bool] = asyncio.Queue(1)
                 names = {slot: name for job in half for slot, name in job.names.items()}
-                Batch(self._services, half, names, ended.set).start()
-                await ended.wait()
-            self._ended()
+                Batch(self._services, half, names, ended.put_nowait).start()
+                results.append(await ended.get())
+            self._ended(any(results))
         elif isinstance(fault, TooLarge) and jobs[0].fallback is not None:
             self._release({})
             self._answer_all(await jobs[0].fallback())
@@ -297,7 +311,7 @@ class Batch:
         """Give all jobs the same reply. Waiting jobs get it too if they may have taken an item."""
         is_harmless = isinstance(reply, Fault) and str(reply).startswith("UNAVAILABLE")
         self._release({} if is_harmless or self._attempt is None else dict.fromkeys(self._attempt.replies, reply))
-        self._ended()
+        self._ended(not isinstance(reply, Exception))
         for job in self._jobs:
             job.done(reply)
 
@@ -319,7 +333,7 @@ class Batch:
         for waiter in self._attempt.blocked:
             if waiter.job not in replies:
                 services.waiters.add(waiter)
-        self._ended()
+        self._ended(True)
         for job in self._jobs:
             if job in replies:
                 job.done(replies[job])

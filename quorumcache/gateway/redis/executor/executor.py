@@ -87,6 +87,8 @@ class Executor:
         #: Each connection has a bounded number of jobs here (`CALLS_MAX` in state/session.py).
         self._queue: list[Job] = []
         self._busy: set[Hashable] = set()
+        #: The `holds` of the batches that have succeeded since the last look at the queue.
+        self._freed: set[Hashable] = set()
         self._is_scheduled = self._is_stopped = False
         self._tasks: set[asyncio.Task[None]] = set()
 
@@ -132,6 +134,7 @@ class Executor:
         reserved: set[Hashable] = set[Hashable]().union(self.priority.yielded, *self.priority.wanted.values())
         self._is_active.set()
         now_s, late = self._loop.time(), []
+        moving, self._freed = self._freed, set()
         for job in queue:
             holds: list[Hashable] = [*job.names] or [job]
             if awaited := self.waiters.by_slot:
@@ -141,6 +144,10 @@ class Executor:
                 ]
             if job.chain is not None:
                 holds.append(job.chain)
+            if moving and not moving.isdisjoint(holds):
+                # The job's line moves, and so does the line behind it. A long line is slow, but no error.
+                moving.update(holds)
+                job.deadline_s = now_s + self._timeout_s
             if self._busy.isdisjoint(holds) and reserved.isdisjoint(holds) and _join(groups, job, holds):
                 job.deadline_s = now_s + self._timeout_s
                 continue
@@ -157,9 +164,11 @@ class Executor:
                 Fault(f"UNAVAILABLE earlier commands held the keys for {self._timeout_s:g} s. Nothing was written")
             )
 
-    def _end(self, group: _Group) -> None:
+    def _end(self, group: _Group, has_succeeded: bool) -> None:
         self._busy -= group.holds
         if self._queue and not self._is_stopped:
+            if has_succeeded:
+                self._freed |= group.holds
             self._schedule()
 
     async def _follow_priority(self) -> None:

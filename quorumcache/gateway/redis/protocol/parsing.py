@@ -20,6 +20,10 @@ _HEADER_BYTES_MAX: Final = 32
 #: The approximate memory for an argument beside its bytes.
 _ARGUMENT_BYTES: Final = 64
 
+#: The headers of small requests, with their numbers.
+_SMALL_COUNTS: Final = {b"*%d" % count: count for count in range(1, 65)}
+_SMALL_LENGTHS: Final = {b"$%d" % length: length for length in range(2048)}
+
 #: The first words of HTTP requests. A web page could send one to this machine, with Redis commands in its body.
 _HTTP: Final = (b"post", b"host:")
 _ESCAPES: Final = {ord("n"): 10, ord("r"): 13, ord("t"): 9, ord("b"): 8, ord("a"): 7}
@@ -90,6 +94,8 @@ class Requests:
                 if self._at >= len(self._data):
                     self._data, self._at, self._needed = b"", 0, 1
                     return None
+                if small := self._small():
+                    return small
                 if self._data[self._at] != 0x2A:
                     line = self._line()
                     if line is None:
@@ -113,6 +119,28 @@ class Requests:
             if self._refusal:
                 arguments, self._refusal = Oversized(self._refusal), ""
             return arguments
+
+    def _small(self) -> list[bytes] | None:
+        """Return the next request if it is complete, valid and small, as most are. Otherwise change nothing."""
+        data, at = self._data, self._at
+        end = data.find(b"\r\n", at, at + 8)
+        count = _SMALL_COUNTS.get(data[at:end]) if end > 0 else None
+        if count is None:
+            return None
+        arguments = []
+        for _ in range(count):
+            at = end + 2
+            end = data.find(b"\r\n", at, at + 8)
+            length = _SMALL_LENGTHS.get(data[at:end]) if end > 0 else None
+            if length is None:
+                return None
+            at = end + 2
+            end = at + length
+            if data[end : end + 2] != b"\r\n":
+                return None
+            arguments.append(data[at:end])
+        self._at = end + 2
+        return arguments
 
     def _fill(self) -> bool:
         """Parse arguments until the request is complete. Return False if more bytes are needed."""

@@ -14,8 +14,10 @@ from redis.exceptions import WatchError
 
 from quorumcache.client import Client
 from quorumcache.core.model import PUT
-from quorumcache.gateway.redis import RedisGateway
-from quorumcache.gateway.redis.executor import batch, priority, turns
+from quorumcache.gateway.redis import RedisGateway, Settings
+from quorumcache.gateway.redis.execution.jobs import names_of
+from quorumcache.gateway.redis.executor import batch, executor, priority, turns
+from quorumcache.gateway.redis.executor.job import Job
 from quorumcache.gateway.redis.records import PAGE_PREFIX, head_of, page_key
 from quorumcache.gateway.redis.settings import DatabaseNames
 from quorumcache.testing import LocalCluster
@@ -106,6 +108,11 @@ async def test_a_script_lists_and_deletes_keys(two: Two) -> None:
     await two.a.mset({"old:1": 1, "old:2": 2})
     script = "redis.call('set', 'old:3', 3); return redis.call('del', unpack(redis.call('keys', 'old:*')))"
     assert (await two.b.eval(script, 0), await two.a.keys("old:*")) == (3, [])
+
+
+async def test_a_script_with_the_flag_no_writes_cannot_write(two: Two) -> None:
+    with refused("read-only scripts"):
+        await two.a.eval("#!lua flags=no-writes\nreturn redis.call('set', 'flagged', 1)", 0)
 
 
 async def test_waiting_clients_of_two_gateways_get_items_in_order(two: Two, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -202,6 +209,32 @@ async def test_bulk_work_beyond_one_commit_goes_key_by_key(two: Two, monkeypatch
     ]
     with refused("one atomic step may use 2 keys"):
         await two.a.msetnx(items)
+
+
+async def test_a_command_waits_as_long_as_its_line_moves(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    running: list[Callable[[bool], None]] = []
+    replies: list[Any] = []
+    monkeypatch.setattr(executor, "BATCH_MAX", 1)
+    monkeypatch.setattr(batch.Batch, "start", lambda self: running.append(self._ended))
+    idle = RedisGateway(client, Settings())
+    # Each job shares one key with the job before it.
+    jobs = [Job(names_of(idle.databases[0], [b"%d" % n, b"%d" % (n + 1)]), id, replies.append, True) for n in range(4)]
+    for job in jobs:
+        idle.executor.submit(job)
+    for has_succeeded, failed_count in ((True, 0), (False, 1)):
+        await until(lambda: running)
+        for job in jobs:
+            job.deadline_s = 0.0
+        running.pop()(has_succeeded)
+        await until(lambda: running)
+        assert [str(reply)[:11] for reply in replies] == ["UNAVAILABLE"] * failed_count
+
+
+async def test_a_full_window_adds_no_work(two: Two, client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    await two.a.set("crowded", 1)
+    monkeypatch.setattr(client._operations.engine.window, "take_all", lambda count, cost_bytes: False)
+    monkeypatch.delattr(batch.Batch, "_commit")  # This path would read the key once more.
+    assert await two.a.incr("crowded") == 2
 
 
 async def test_strings_of_the_largest_size_can_be_renamed(two: Two) -> None:
