@@ -60,7 +60,8 @@ def gateway(
         typer.Option(
             metavar="N=STRINGS[,HASHES[,SETS]]",
             help="A database and its namespaces. STRINGS has type exact, or register: faster, but without INCR, NX and "
-            "the like. HASHES has type map, and SETS type set: with them, replies about hashes and sets are not exact. "
+            "the like. HASHES has type map, and SETS type set: with them, replies may be wrong if clients write at "
+            "the same time. "
             "Repeat the option for more databases. Default: databases 0 to 15 share the first exact namespace.",
             show_default=False,
         ),
@@ -129,7 +130,7 @@ def gateway(
     from quorumcache.cli.gateway_processes import run_workers
     from quorumcache.errors import Misuse
     from quorumcache.gateway.redis import Settings
-    from quorumcache.gateway.redis.listening import listening
+    from quorumcache.gateway.redis.protocol.listening import listening
 
     with service_log(log_format, slow_ms):
         settings = Settings(
@@ -162,7 +163,7 @@ def gateway(
 
         with ExitStack() as stack:
             with _explained(settings):
-                sockets = stack.enter_context(listening(settings))
+                sockets = stack.enter_context(listening(settings.host, settings.port, settings.unix_socket))
             run_workers(sockets, processes, serve, watch_stdin)
 
 

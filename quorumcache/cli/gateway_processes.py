@@ -24,7 +24,7 @@ from quorumcache.cli import exit_codes
 from quorumcache.cli.child_processes import STOP_S_MAX
 from quorumcache.cli.event_loops import end_of_service, run_loop
 from quorumcache.errors import QuorumCacheError
-from quorumcache.gateway.redis.listening import port_of
+from quorumcache.gateway.redis.protocol.listening import port_of
 from quorumcache.gateway.redis.settings import Worker
 
 _LOG = logging.getLogger(__name__)

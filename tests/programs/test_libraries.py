@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.programs.conftest import GatewayProcess
+from tests.support.redis_gateway import GatewayProcess
 
 HERE = Path(__file__).parent
 INSTALLED = HERE.parents[1] / ".programs"

@@ -15,7 +15,7 @@ from redis.asyncio.retry import Retry
 from redis.backoff import NoBackoff
 
 from quorumcache.testing import LocalCluster
-from tests.programs.conftest import GatewayProcess
+from tests.support.redis_gateway import GatewayProcess
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300), pytest.mark.asyncio(loop_scope="module")]
 

@@ -14,7 +14,7 @@ from quorumcache.core.config import NamespaceInfo
 from quorumcache.gateway.redis import RedisGateway
 from quorumcache.gateway.redis.settings import DatabaseNames
 from quorumcache.testing import LocalCluster
-from tests.gateway.redis.conftest import serving
+from tests.support.redis_gateway import serving
 
 DATABASES = {0: DatabaseNames("locks"), 1: DatabaseNames("default")}
 

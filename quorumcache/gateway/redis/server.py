@@ -17,7 +17,7 @@ from typing import Final
 from quorumcache.client import Client
 from quorumcache.gateway.redis import commands
 from quorumcache.gateway.redis.connection import Connection
-from quorumcache.gateway.redis.listening import REDIS_BACKLOG, listening, port_of, tls_options
+from quorumcache.gateway.redis.protocol.listening import REDIS_BACKLOG, listening, port_of, tls_options
 from quorumcache.gateway.redis.settings import Settings, Worker
 from quorumcache.gateway.redis.state.memory import RepliesMemory
 from quorumcache.gateway.redis.state.shared import SharedState
@@ -53,10 +53,11 @@ class RedisGateway(SharedState):
     async def start(self) -> None:
         """Start to listen, unless this is a worker. Raises OSError if an address is not available."""
         if self.worker is None:
-            sockets = self._sockets.enter_context(listening(self.settings))
+            settings = self.settings
+            sockets = self._sockets.enter_context(listening(settings.host, settings.port, settings.unix_socket))
             self.port = port_of(sockets)
             for each in sockets:
-                options = tls_options(self.settings, each)
+                options = tls_options(settings.tls, each)
                 self._servers.append(
                     await self.loop.create_server(
                         partial(Connection, self), sock=each, backlog=REDIS_BACKLOG, **options
@@ -88,7 +89,7 @@ class RedisGateway(SharedState):
 
         async def connect() -> None:
             with suppress(OSError):  # The client has left, or failed in the TLS handshake. asyncio closes the socket.
-                options = tls_options(self.settings, link)
+                options = tls_options(self.settings.tls, link)
                 await self.loop.connect_accepted_socket(partial(Connection, self), link, **options)
 
         task = self.loop.create_task(connect())

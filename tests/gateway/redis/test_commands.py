@@ -15,7 +15,7 @@ from redis.asyncio import Redis
 from quorumcache.client import Client
 from quorumcache.gateway.redis import RedisGateway
 from quorumcache.gateway.redis.execution.table import COMMANDS
-from tests.gateway.redis.conftest import Raw, refused, serving, words
+from tests.support.redis_gateway import Raw, refused, serving, words
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

@@ -25,7 +25,7 @@ from quorumcache.gateway.redis.settings import DatabaseNames
 from quorumcache.gateway.redis.state.session import CALLS_MAX, PATTERNS_MAX, SUBSCRIPTIONS_MAX
 from quorumcache.net import slow_clients as slow
 from quorumcache.testing import LocalCluster
-from tests.gateway.redis.conftest import NAMESPACES, Raw, refused, serving, words
+from tests.support.redis_gateway import NAMESPACES, Raw, refused, serving, words
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

@@ -10,7 +10,7 @@ from quorumcache.client import Client
 from quorumcache.errors import PermissionDenied
 from quorumcache.gateway.redis import RedisGateway
 from quorumcache.testing import LocalCluster
-from tests.gateway.redis.conftest import WITH_EXACT
+from tests.support.redis_gateway import WITH_EXACT
 
 SPACES = WITH_EXACT
 LIAR = "forged-value"

@@ -15,7 +15,7 @@ from redis.exceptions import ResponseError
 
 from quorumcache.client import Client
 from quorumcache.gateway.redis import RedisGateway
-from tests.gateway.redis.conftest import PLAIN, WITH_EXACT, serving
+from tests.support.redis_gateway import PLAIN, WITH_EXACT, serving
 
 pytestmark = [
     pytest.mark.asyncio(loop_scope="module"),

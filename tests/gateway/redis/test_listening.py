@@ -20,7 +20,7 @@ from quorumcache.core.config import to_toml
 from quorumcache.gateway.redis.lua.scripting import Scripts
 from quorumcache.testing import LocalCluster
 from quorumcache.wire.keys import write_key_file
-from tests.gateway.redis.conftest import WITH_EXACT, refused, serving
+from tests.support.redis_gateway import WITH_EXACT, refused, serving
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 SPACES = WITH_EXACT

@@ -18,7 +18,7 @@ from quorumcache.client import Client
 from quorumcache.errors import Misuse
 from quorumcache.gateway.redis import RedisGateway
 from quorumcache.gateway.redis.settings import DatabaseNames
-from tests.gateway.redis.conftest import WITH_EXACT, refused, serving
+from tests.support.redis_gateway import WITH_EXACT, refused, serving
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 SPACES = WITH_EXACT

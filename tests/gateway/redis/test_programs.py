@@ -11,7 +11,7 @@ import shutil
 import pytest
 
 from quorumcache.gateway.redis import RedisGateway
-from tests.gateway.redis.conftest import WITH_EXACT
+from tests.support.redis_gateway import WITH_EXACT
 
 pytestmark = [
     pytest.mark.asyncio(loop_scope="module"),

@@ -16,8 +16,8 @@ from quorumcache.gateway.redis import RedisGateway
 from quorumcache.gateway.redis.protocol.errors import Fault
 from quorumcache.gateway.redis.settings import DatabaseNames
 from quorumcache.gateway.redis.whole_values import unpack
-from tests.gateway.redis.conftest import refused, serving
 from tests.support.exact_gateway import client, gateway, r
+from tests.support.redis_gateway import refused, serving
 
 __all__ = ["client", "gateway", "r"]  # Fixtures.
 

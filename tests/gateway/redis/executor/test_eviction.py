@@ -10,7 +10,7 @@ from redis.exceptions import OutOfMemoryError
 
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.testing import LocalCluster
-from tests.gateway.redis.conftest import serving
+from tests.support.redis_gateway import serving
 
 VALUE = bytes(400_000)
 

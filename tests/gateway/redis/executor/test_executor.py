@@ -21,7 +21,7 @@ from quorumcache.gateway.redis.executor.job import Job
 from quorumcache.gateway.redis.records import PAGE_PREFIX, head_of, page_key
 from quorumcache.gateway.redis.settings import DatabaseNames
 from quorumcache.testing import LocalCluster
-from tests.gateway.redis.conftest import WITH_EXACT, Raw, refused, serving, words
+from tests.support.redis_gateway import WITH_EXACT, Raw, refused, serving, words
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 SPACES = WITH_EXACT

@@ -12,8 +12,8 @@ from redis.asyncio import Redis
 from redis.exceptions import NoScriptError, ResponseError
 
 from quorumcache.gateway.redis.lua.scripting import sha_of
-from tests.gateway.redis.conftest import refused
 from tests.support.exact_gateway import client, gateway, r
+from tests.support.redis_gateway import refused
 
 __all__ = ["client", "gateway", "r"]
 

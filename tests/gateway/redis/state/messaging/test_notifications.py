@@ -10,7 +10,7 @@ import pytest_asyncio
 from redis.asyncio import Connection, Redis
 
 from quorumcache.client import Client
-from tests.gateway.redis.conftest import WITH_EXACT, Raw, refused, serving, words
+from tests.support.redis_gateway import WITH_EXACT, Raw, refused, serving, words
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 SPACES = WITH_EXACT

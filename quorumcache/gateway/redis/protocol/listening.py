@@ -4,27 +4,27 @@ from __future__ import annotations
 
 import errno
 import socket
+import ssl
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any, Final
 
-from quorumcache.gateway.redis.settings import Settings
 from quorumcache.net import tls
 
 REDIS_BACKLOG: Final = 1024
 
 
 @contextmanager
-def listening(settings: Settings) -> Iterator[list[socket.socket]]:
-    """Yield the listening sockets of `settings`, and close them afterwards.
+def listening(host: str, port: int | None, path: Path | None) -> Iterator[list[socket.socket]]:
+    """Yield the listening sockets for a TCP port and a Unix socket's `path`, and close them afterwards.
 
     Raises OSError if an address is not available. Its `filename` is set if that address is the Unix socket.
     """
     with ExitStack() as stack:
-        sockets = [] if settings.port is None else _tcp_sockets(settings.host, settings.port, stack)
-        if settings.unix_socket is not None:
-            sockets.append(stack.enter_context(_unix_socket(settings.unix_socket)))
+        sockets = [] if port is None else _tcp_sockets(host, port, stack)
+        if path is not None:
+            sockets.append(stack.enter_context(_unix_socket(path)))
         yield sockets
 
 
@@ -33,12 +33,12 @@ def port_of(sockets: list[socket.socket]) -> int:
     return next((each.getsockname()[1] for each in sockets if _is_tcp(each)), 0)
 
 
-def tls_options(settings: Settings, link: socket.socket) -> dict[str, Any]:
+def tls_options(context: ssl.SSLContext | None, link: socket.socket) -> dict[str, Any]:
     """Return asyncio's options for connections on `link`. A Unix socket never uses TLS."""
-    if settings.tls is None or not _is_tcp(link):
+    if context is None or not _is_tcp(link):
         return {}
     return {
-        "ssl": settings.tls,
+        "ssl": context,
         "ssl_handshake_timeout": tls.HANDSHAKE_S_MAX,
         "ssl_shutdown_timeout": tls.SHUTDOWN_S_MAX,
     }
