@@ -70,7 +70,7 @@ def apply(
     last = _last(file, before)
     is_over = not found.exists()
     if is_over:
-        _check_over(file, before, found, last)
+        _check_was_applied(file, before, found, last)
     signed = current if is_over else read_draft(found)
     after = signed.configuration
     console = console_of()
@@ -83,7 +83,7 @@ def apply(
         if wait and after.protocol_min > before.protocol_min:
             _check_versions(before, after.protocol_min)
         if wait and (before.nodes, before.f) != (after.nodes, after.f):
-            _settle(console, before, after, refill_timeout)
+            _wait_for_recovery(console, before, after, refill_timeout)
         show = _Shown(console, before)
         progress = run_loop(move(before, signed, timeout_s=timeout, on_progress=show.update))
         show.end()
@@ -121,7 +121,7 @@ def apply(
         _refill(console, last or after, after, refill_timeout)
 
 
-def _check_over(file: Path, config: Configuration, found: Path, last: Configuration | None) -> None:
+def _check_was_applied(file: Path, config: Configuration, found: Path, last: Configuration | None) -> None:
     """Raise ConfigurationError for the missing draft `found`, unless it is missing because it was applied."""
     from quorumcache.errors import ConfigurationError
 
@@ -207,7 +207,7 @@ def _is_behind(status: Mapping[str, object]) -> bool:
     return bool(status.get("shards_recovering") or status.get("shards_silent"))
 
 
-def _settle(console: Console, before: Configuration, after: Configuration, timeout_s: float) -> None:
+def _wait_for_recovery(console: Console, before: Configuration, after: Configuration, timeout_s: float) -> None:
     """Before the cluster gets other nodes, wait until none of the present ones is recovering.
 
     A node that is still recovering when its epoch ends cannot tell joining nodes what they need. With too many such

@@ -42,7 +42,7 @@ def backup(
 ) -> None:
     """Copy the keys of a running cluster, with their certificates, into a new file.
 
-    Each key is read at its own moment, so the file is no snapshot of the whole cluster. Encrypted values stay
+    Each key is read at its own moment, so the file is not a snapshot of the whole cluster. Encrypted values stay
     encrypted. Namespaces that not everybody may read need --key. quorumcache verify checks the file offline.
 
     Example: [bold]quorumcache backup monday.backup --cluster my-cluster[/bold]
@@ -126,7 +126,7 @@ def verify_backup(file: Path, cluster: Path | None) -> None:
 
     with open_backup(file) as opened:
         if cluster is not None and not opened.is_from(_history(cluster)):
-            raise InvalidProof(f"{file}: is no backup of the cluster in {cluster}")
+            raise InvalidProof(f"{file}: is not a backup of the cluster in {cluster}")
         counts = opened.verify()
     origin = f"cluster {opened.configuration.cluster_id}, epoch {opened.configuration.epoch}"
     typer.echo(f"Valid backup of {origin}, begun at {time_text(opened.began_us)}.\n{_counts_text(counts)}")

@@ -57,7 +57,7 @@ class Children:
         await asyncio.gather(*(self._ended(process) for process in self._processes.values()))
         self._processes.clear()
 
-    def last_words(self, name: str) -> str:
+    def last_log_line(self, name: str) -> str:
         """Return the last line in a child's log."""
         try:
             with self._log(name).open("rb") as file:
@@ -95,11 +95,11 @@ class Children:
             how = f"was killed by {signal.Signals(-code).name}" if code < 0 else f"ended with exit code {code}"
             if failures >= START_FAILURES_MAX or code == 2:
                 # Exit code 2 means wrong usage, such as a port that is taken. Another start would fail too.
-                typer.secho(f"{name} {how} and is not started again: {self.last_words(name)}", fg="red", err=True)
+                typer.secho(f"{name} {how} and is not started again: {self.last_log_line(name)}", fg="red", err=True)
                 self.given_up.append(name)
                 self.troubled.set()
                 return
-            why = f": {self.last_words(name)}" if code > 0 else ""
+            why = f": {self.last_log_line(name)}" if code > 0 else ""
             typer.secho(f"{name} {how} and is started again{why}", fg="yellow", err=True)
             await asyncio.sleep(RESTART_PAUSE_S)
             await self._spawn(name, arguments)

@@ -171,10 +171,10 @@ async def _delete_prefix(cluster: Path, connect: dict[str, Any], prefix: bytes) 
 def _run(operation: Any) -> Any:
     from quorumcache.cli.event_loops import run_loop
 
-    return run_loop(_told(operation) if sys.stderr.isatty() else operation)
+    return run_loop(_with_waiting_notice(operation) if sys.stderr.isatty() else operation)
 
 
-async def _told(operation: Any) -> Any:
+async def _with_waiting_notice(operation: Any) -> Any:
     """Await the operation. If it takes longer than `QUIET_S`, say that nodes are slow to answer."""
     import asyncio
 

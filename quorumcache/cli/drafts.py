@@ -1,4 +1,4 @@
-"""Writes the draft of a changed configuration to a file. Each change of `quorumcache admin` uses this."""
+"""Writes the draft of a changed configuration to a file. The commands of `quorumcache admin` use this."""
 
 from __future__ import annotations
 

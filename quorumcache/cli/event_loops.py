@@ -46,7 +46,7 @@ def end_of_service(*, with_stdin: bool = False) -> asyncio.Event:
     With `with_stdin`, it is also set when standard input ends. Use that for a child process whose standard input is a
     pipe from its parent. The pipe closes when the parent ends, even if the parent is killed.
     """
-    _take_descriptors()
+    _raise_open_files_limit()
     end = asyncio.Event()
     loop = asyncio.get_running_loop()
     for number in (signal.SIGINT, signal.SIGTERM):
@@ -66,7 +66,7 @@ def end_of_service(*, with_stdin: bool = False) -> asyncio.Event:
     return end
 
 
-def _take_descriptors() -> None:
+def _raise_open_files_limit() -> None:
     """Raise the limit on open files to the highest value that this process may have.
 
     The usual limit is 1,024. Unknown clients alone can open that many connections to a node (net/admission.py,

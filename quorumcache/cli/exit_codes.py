@@ -25,7 +25,7 @@ EXIT_INTERRUPTED: Final = 130
 EPILOG: Final = (
     "Exit codes: 0 done, 1 no such key, 2 misuse (change the call), 3 unavailable (nothing happened: try again), "
     "4 outcome unknown (read before you write again), 5 permission denied, 6 a node misbehaved, "
-    "7 a proof or a check failed."
+    "7 an invalid proof or backup, 8 another error."
 )
 
 # The first row with a matching class counts: class, exit code, headline, what to do next.

@@ -110,7 +110,8 @@ def remove_namespace(
 ) -> None:
     """Draft that a namespace is removed. This drops the entries of ALL namespaces, including locks that are held.
 
-    All existing certificates have to end. Otherwise old entries could come back in a later namespace of the same name.
+    The change makes all existing certificates invalid. Otherwise old entries could come back in a later namespace of
+    the same name.
 
     Example: [bold]quorumcache admin remove-namespace carts --empty-the-cache[/bold]
     """

@@ -41,7 +41,7 @@ def node(
     memory_mib: Annotated[
         int,
         typer.Option(
-            min=1, max=1 << 20, help="The memory for entries, in MiB. If it is full, the node evicts unused keys."
+            min=1, max=1 << 20, help="The memory for entries and promises, in MiB. A full node evicts unused keys."
         ),
     ] = 256,
     storage: Annotated[
@@ -267,9 +267,7 @@ async def _watch(running: RunningNode, end: asyncio.Event, log: logging.Logger) 
             clipped = server.sessions_refused_count
         count, most = more_denied(denied, running.node.denied_counts)
         if count:
-            log.warning(
-                "%s denied %d request(s) more, most of them of %s", name, count, most, extra={"event": "denied"}
-            )
+            log.warning("%s denied %d more request(s), most from %s", name, count, most, extra={"event": "denied"})
         denied = dict(running.node.denied_counts)
     status = running.status()
     log.info(

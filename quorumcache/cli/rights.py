@@ -101,7 +101,7 @@ def set_writers(
     out: OutOption = None,
     cluster: ClusterOption = None,
 ) -> None:
-    """Draft a new list of the writers who may write and delete in a whole namespace. Rights can allow others.
+    """Draft a new list of the writers who may write and delete in a whole namespace. add-right can allow others.
 
     Example: [bold]quorumcache admin set-writers orders=shop+bob[/bold]
     """
@@ -124,7 +124,7 @@ def set_readers(
     out: OutOption = None,
     cluster: ClusterOption = None,
 ) -> None:
-    """Draft a new list of the clients that may read a whole namespace. Rights can allow others.
+    """Draft a new list of the clients that may read a whole namespace. add-right can allow others.
 
     Example: [bold]quorumcache admin set-readers orders=shop+reports[/bold]
     """

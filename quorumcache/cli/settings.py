@@ -76,7 +76,7 @@ def draft(
     wanted = read_draft(edited).configuration
     if wanted.previous not in (config.previous, config.digest):
         raise Misuse(
-            f"{edited} is no copy of epoch {config.epoch}, so it could undo other changes. Edit a new copy of {file}"
+            f"{edited} is not a copy of epoch {config.epoch}, so it could undo other changes. Edit a new copy of {file}"
         )
     if wanted == config:
         raise Misuse(f"{edited} changes nothing: it has the same settings as {file}")

@@ -145,7 +145,7 @@ def _lines(file: TextIO, path: Path) -> Iterator[tuple[int, str]]:
         if len(line) == LINE_CHARS_MAX:
             raise Misuse(f"{path}, line {number}: more than {LINE_CHARS_MAX} characters; is this a trace?")
         if "\0" in line:
-            raise Misuse(f"{path}, line {number}: zero bytes, so this is no text")
+            raise Misuse(f"{path}, line {number}: zero bytes, so this is not text")
         if number > TRACE_LINES_MAX:
             raise Misuse(f"{path} has more than {TRACE_LINES_MAX:,} lines: name a --limit")
         line = line.strip()

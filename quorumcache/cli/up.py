@@ -259,7 +259,7 @@ async def _write_once(signed: SignedConfiguration, writer: Path, with_redis: boo
         exact = _first_exact(signed)
         if exact is None or not with_redis:
             return
-        first = asyncio.create_task(_write_exactly(client.namespace(exact)), name="first compare-and-set")
+        first = asyncio.create_task(_wait_for_compare_and_set(client.namespace(exact)), name="first compare-and-set")
         try:
             if not (await asyncio.wait([first], timeout=1))[0]:
                 typer.secho(
@@ -278,7 +278,7 @@ def _first_exact(signed: SignedConfiguration) -> str | None:
     return next((info.name for info in signed.configuration.namespaces if info.type == "exact"), None)
 
 
-async def _write_exactly(client: Client) -> None:
+async def _wait_for_compare_and_set(client: Client) -> None:
     """Wait until a compare-and-set succeeds.
 
     Nodes that were restarted without stored entries do not vote at first. Each attempt then fails after op_time, and

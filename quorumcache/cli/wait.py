@@ -23,13 +23,13 @@ def wait(
     writes and compare-and-set, and has the right time. Its clients have connected again. Exit status 3 if the time is
     over before that. The command then names the nodes that are not ready.
 
-    Example: [bold]systemctl restart quorumcache && quorumcache admin wait --ready --cluster my-cluster[/bold]
+    Example: [bold]systemctl restart quorumcache-node@n0 && quorumcache admin wait --ready[/bold]
     """
     from quorumcache.cli.event_loops import run_loop
     from quorumcache.ops.readiness import wait_until_ready
 
-    def tell(hindrances: dict[str, str]) -> None:
-        typer.echo("Waiting: " + "; ".join(f"{name}: {why}" for name, why in hindrances.items()), err=True)
+    def tell(blockers: dict[str, str]) -> None:
+        typer.echo("Waiting: " + "; ".join(f"{name}: {why}" for name, why in blockers.items()), err=True)
 
     configuration = follow_epochs(cluster, 2.0)[0].configuration
     left = run_loop(wait_until_ready(configuration, timeout_s=timeout, on_change=tell))

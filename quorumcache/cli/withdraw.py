@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from quorumcache.wire.withdrawals import Withdrawals
 
 
-def ways_on(draft: bytes, cluster_file: Path, key: Path, noted: Path | None, withdrawals: Withdrawals) -> str:
+def next_commands(draft: bytes, cluster_file: Path, key: Path, noted: Path | None, withdrawals: Withdrawals) -> str:
     """Return the commands that help an administrator who signed a draft and wants to sign another."""
     command = f"quorumcache admin withdraw {draft.hex()} --cluster"
     own = f"{command} {shlex.quote(str(cluster_file))} --key {shlex.quote(str(key))} --deleted"
@@ -50,7 +50,7 @@ def signed_another(
     """Return the error for a key that cannot sign, because it signed `draft`."""
     return ConfigurationError(
         f"nothing was signed: this key already signed another successor of epoch {withdrawals.after.epoch}, "
-        f"{draft.hex()}. {ways_on(draft, cluster_file, key, noted, withdrawals)}\n"
+        f"{draft.hex()}. {next_commands(draft, cluster_file, key, noted, withdrawals)}\n"
         "If that is a plan of spares, first delete the supervisor's spares.json. Then sign this one again."
     )
 
@@ -132,7 +132,7 @@ def withdraw(
     notes = notes_of(record, secret.public, config)
     has_signed = digest in notes.signed and digest not in notes.withdrawn
     if has_signed and not deleted:
-        ways = ways_on(digest, file, key, noted, Withdrawals(file, config))
+        ways = next_commands(digest, file, key, noted, Withdrawals(file, config))
         raise ConfigurationError(f"this key signed the draft {digest.hex()[:16]}. {ways}")
     question = "This key can then never sign the draft. This cannot be undone. Withdraw it?"
     if has_signed:

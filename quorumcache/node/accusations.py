@@ -33,7 +33,7 @@ class Accusations:
         self._seen: Counter[bytes] = Counter()
         self._has_news = asyncio.Event()
         self._own = b""
-        # With a board of their own, the nodes' testimonies cannot be pushed out by writers.
+        # Keep the nodes' testimonies apart, so that writers cannot push them out.
         self._of_nodes, self._of_clients = t.Board(NODES_MAX), t.Board(t.CLIENT_TESTIMONIES_MAX)
         self._accused: list[str] = []
 

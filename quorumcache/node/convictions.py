@@ -10,7 +10,7 @@ from quorumcache.errors import ConfigurationError
 
 if TYPE_CHECKING:
     from quorumcache.core.node.node import Node
-    from quorumcache.node.no_record import Unrecorded
+    from quorumcache.node.no_record import NoRecord
     from quorumcache.wire.sealrecord import SealRecord
 
 _log = logging.getLogger("quorumcache.node")
@@ -19,7 +19,7 @@ _log = logging.getLogger("quorumcache.node")
 class Convictions:
     """Loads and saves a node's proofs, in the record beside its key. If the disk fails, only proofs are lost."""
 
-    def __init__(self, record: SealRecord | Unrecorded) -> None:
+    def __init__(self, record: SealRecord | NoRecord) -> None:
         self._record = record
         self._kept = 0
 

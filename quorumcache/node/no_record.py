@@ -8,7 +8,7 @@ from quorumcache.core.proofs.seals import Step
 from quorumcache.errors import ConfigurationError
 
 
-class Unrecorded:
+class NoRecord:
     """A record that keeps nothing. The node cannot seal an epoch with it."""
 
     def remember(self, before: Configuration, successor: SignedConfiguration) -> None:

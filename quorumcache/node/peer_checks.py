@@ -74,7 +74,7 @@ class PeerChecks:
             if peer.steps is not None and now_s >= peer.end_s:
                 self._end(index, UNANSWERED)
             if peer.steps is not None and peer.request is not None:
-                self._sessions.send([((index,), peer.request)])  # The sessions drop unsent requests in each round.
+                self._sessions.send([((index,), peer.request)])  # Each round drops the unsent requests.
             elif index in due or peer.unanswered_count:
                 peer.steps, peer.end_s = self._check(index), now_s + self._node.configuration.op_time_us / 1e6
                 self._send(index, next(peer.steps))

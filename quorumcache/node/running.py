@@ -27,7 +27,7 @@ from quorumcache.net.testimonies import routes_of
 from quorumcache.node.accusations import Accusations
 from quorumcache.node.convictions import Convictions
 from quorumcache.node.job_tasks import JobTasks
-from quorumcache.node.no_record import Unrecorded
+from quorumcache.node.no_record import NoRecord
 from quorumcache.node.peer_watch import PeerWatch
 from quorumcache.node.status import describe_move, status_of
 from quorumcache.node.stored_state import StateInStorage
@@ -37,7 +37,7 @@ from quorumcache.wire.sealrecord import SealRecord
 
 #: A stopping node waits at most this long for watching clients to take its last answers.
 TELL_S_MAX: Final = 0.5
-#: Stored entries of shards that the node left are deleted in steps of this many.
+#: How many stored entries of shards that the node left are deleted in one step.
 FORGET_AT_ONCE: Final = 256
 #: After storage refused a write, the node tests this often whether it accepts writes again.
 PROBE_S: Final = 1.0
@@ -76,7 +76,7 @@ class RunningNode:
         if record is not None:
             record.check()
             is_unused = record.is_unused()  # Ask first, because the lifecycle marks the key as used.
-        notes = record or Unrecorded()
+        notes = record or NoRecord()
         self.storage = storage or MemoryStorage()
         #: Set when the node cannot go on. `failure` has the reason.
         self.failed = asyncio.Event()
@@ -278,7 +278,7 @@ class RunningNode:
             # If the task failed, `failure` already has the error.
             await asyncio.gather(background, return_exceptions=True)
         await self._tasks.stop()
-        # The last answers tell watching clients up to when they have missed nothing.
+        # Answer all watches, so that their clients know that they missed no change so far.
         await asyncio.gather(*(asker.told(TELL_S_MAX) for asker in self._tell_of_changes(all_=True)))
         await self.server.stop()
         self.stored()

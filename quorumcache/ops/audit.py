@@ -35,7 +35,7 @@ from quorumcache.wire.keys import SigningKey, verify
 
 #: Pages of proofs from one node.
 PAGES_MAX: Final = 100
-#: Convicted writers whose headers are offered to the nodes, and how often each header is offered.
+#: How many convicted writers are probed at most, and how often each of their headers is offered to a node.
 PROBES_MAX: Final = 100
 PROBE_ROUNDS: Final = 4
 #: Signed answers that are kept for the next audit.

@@ -110,7 +110,7 @@ class Backup:
         self._file = file
         self._checksum = hashlib.sha256(BACKUP_MAGIC)
         if file.read(len(BACKUP_MAGIC)) != BACKUP_MAGIC:
-            raise InvalidProof("the file is no backup, or a later version of quorumcache wrote it")
+            raise InvalidProof("the file is not a backup, or a later version of quorumcache wrote it")
         head = _decode(self._record(), _Head)
         self.signed = configuration_in(head.configuration)
         self.configuration = self.signed.configuration

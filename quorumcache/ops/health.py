@@ -105,7 +105,7 @@ class Health:
     groups: dict[tuple[str, ...], int]
     #: Problems that do not count against f: slow nodes, and reports of lies that may all be false.
     notes: tuple[Problem, ...] = ()
-    #: The verified testimonies, the cases that they make, and the median of the nodes' clocks.
+    #: The verified testimonies, the accusations that follow from them, and the median of the nodes' clocks.
     testimonies: tuple[Testimony, ...] = ()
     cases: tuple[Case, ...] = ()
     now_us: int = 0
@@ -202,7 +202,7 @@ def _own_problems(configuration: Configuration, report: NodeReport) -> Iterator[
         yield Problem(name, "down", report.problem)
         return
     if status.get("has_left") is True:
-        yield Problem(name, "left", "it is no member of the next epoch")
+        yield Problem(name, "left", "it is not a member of the next epoch")
     elif status.get("sealed_for"):
         yield Problem(name, "sealed", "it answers no client until enough other nodes have ended the epoch")
     elif status.get("configuration") != configuration.digest.hex():

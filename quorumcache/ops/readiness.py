@@ -18,7 +18,7 @@ from quorumcache.ops.survey import NodeReport, survey
 POLL_S: Final = 0.25
 
 
-def hindrances(configuration: Configuration, reports: Sequence[NodeReport]) -> dict[str, str]:
+def blockers(configuration: Configuration, reports: Sequence[NodeReport]) -> dict[str, str]:
     """Return why no node may be stopped now, as a dict from a node's name to its problem.
 
     The dict is empty if every group survives one more failure. A node whose clients are not back counts as failed.
@@ -37,7 +37,10 @@ def hindrances(configuration: Configuration, reports: Sequence[NodeReport]) -> d
 
 
 def _clients_of(status: dict[str, Any]) -> int | None:
-    """Return the number of client sessions, or None if the node does not report it. Older versions do not."""
+    """Return the number of client sessions, or None if the node does not report it.
+
+    Nodes of protocol version 1 do not.
+    """
     sessions = status.get("sessions")
     count = sessions.get("clients") if isinstance(sessions, dict) else None
     return count if isinstance(count, int) else None
@@ -48,14 +51,14 @@ async def wait_until_ready(
 ) -> dict[str, str]:
     """Return an empty dict as soon as any one node may be stopped.
 
-    After `timeout_s`, return the `hindrances` that are left.
+    After `timeout_s`, return the `blockers` that are left.
 
-    `on_change` is called with the hindrances whenever they have changed.
+    `on_change` is called with the blockers whenever they have changed.
     """
     loop = asyncio.get_running_loop()
     end_s, before = loop.time() + timeout_s, None
     while True:
-        found = hindrances(configuration, await survey(configuration, timeout_s=min(2.0, timeout_s)))
+        found = blockers(configuration, await survey(configuration, timeout_s=min(2.0, timeout_s)))
         if not found or loop.time() >= end_s:
             return found
         if found != before:

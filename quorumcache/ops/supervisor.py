@@ -113,7 +113,7 @@ class Supervisor:
         """Replace the node that the last `look` chose. Raises Unavailable or ConfigurationError."""
         before, signed = self.configuration, self.read_plan()
         if name not in signed.plan.successors.get(before, ()):
-            raise ConfigurationError(f"{self._file}: the plan does not allow to replace {name} in epoch {before.epoch}")
+            raise ConfigurationError(f"{self._file}: the plan does not allow replacing {name} in epoch {before.epoch}")
         after = choose(signed, self._file, before, name)
         progress = await move(before, after, timeout_s=CHANGE_S_MAX, on_progress=lambda _: None)
         if not progress.begun:

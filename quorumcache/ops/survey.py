@@ -97,7 +97,7 @@ async def _ask(http: Http, configuration: Configuration, node: NodeInfo, timeout
     except (ValueError, RecursionError):
         status = None
     if not isinstance(status, dict):
-        return NodeReport(node, None, f"the server at this address is no node (HTTP {code})", round_trip_us)
+        return NodeReport(node, None, f"the server at this address is not a node (HTTP {code})", round_trip_us)
     if (key := status.get("key")) != node.key.hex():
         other = bytes.fromhex(key) if isinstance(key, str) and re.fullmatch("[0-9a-f]{64}", key) else b""
         words = f"another node answers there: {str(status.get('name'))[:64]!r}"

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from quorumcache.ops.readiness import hindrances
+from quorumcache.ops.readiness import blockers
 from quorumcache.ops.survey import NodeReport
 from quorumcache.testing import LocalCluster
 
@@ -29,7 +29,7 @@ def _reports(**changes: Any) -> list[NodeReport]:
 
 
 def test_any_node_may_be_stopped_if_all_are_ready() -> None:
-    assert hindrances(CONFIGURATION, _reports()) == {}
+    assert blockers(CONFIGURATION, _reports()) == {}
 
 
 @pytest.mark.parametrize(
@@ -43,7 +43,7 @@ def test_any_node_may_be_stopped_if_all_are_ready() -> None:
     ],
 )
 def test_a_node_that_is_not_ready_is_named_with_its_reason(changes: dict[str, Any], words: str) -> None:
-    found = hindrances(CONFIGURATION, _reports(**changes))
+    found = blockers(CONFIGURATION, _reports(**changes))
     assert list(found) == ["n3"]
     assert words in found["n3"]
 
@@ -51,13 +51,13 @@ def test_a_node_that_is_not_ready_is_named_with_its_reason(changes: dict[str, An
 def test_a_silent_node_hinders_and_an_older_one_need_not_tell_of_its_clients() -> None:
     """A node that does not answer is not ready. An older version may leave out its number of clients."""
     silent = NodeReport(CONFIGURATION.nodes[0], None, "Connection refused")
-    assert hindrances(CONFIGURATION, [silent, *_reports()[1:]]) == {"n0": "Connection refused"}
-    assert hindrances(CONFIGURATION, _reports(sessions={"open": 3})) == {}
+    assert blockers(CONFIGURATION, [silent, *_reports()[1:]]) == {"n0": "Connection refused"}
+    assert blockers(CONFIGURATION, _reports(sessions={"open": 3})) == {}
 
 
 def test_one_node_cannot_hinder_by_claiming_many_clients() -> None:
     """A false number of clients at one node does not block the others."""
-    assert hindrances(CONFIGURATION, _reports(sessions={"clients": 10**9})) == {}
+    assert blockers(CONFIGURATION, _reports(sessions={"clients": 10**9})) == {}
 
 
 def test_with_seven_nodes_one_may_be_away() -> None:
@@ -66,4 +66,4 @@ def test_with_seven_nodes_one_may_be_away() -> None:
     reports = [
         NodeReport(node, usual if node.index else None, "" if node.index else "gone") for node in configuration.nodes
     ]
-    assert hindrances(configuration, reports) == {}
+    assert blockers(configuration, reports) == {}
