@@ -109,9 +109,9 @@ def apply(
             "previous epoch."
         )
         for info in before.nodes:
-            if info.index not in progress.begun:
+            if info.index not in progress.begun and after.node_by_key(info.key) is not None:
                 reasons = {**progress.unreachable, **progress.refused}
-                why = escape(reasons.get(info.index, "it does not answer"))
+                why = escape(reasons.get(info.index, "it has not answered so far"))
                 console.print(f"  [yellow]{info.name} has not followed yet[/yellow] ({why}). It will as soon as it can")
     else:
         console.print(f"{file} has this draft already: epoch {after.epoch}")

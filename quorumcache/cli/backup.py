@@ -131,7 +131,7 @@ def verify_backup(file: Path, cluster: Path | None) -> None:
     origin = f"cluster {opened.configuration.cluster_id}, epoch {opened.configuration.epoch}"
     typer.echo(f"Valid backup of {origin}, begun at {time_text(opened.began_us)}.\n{_counts_text(counts)}")
     if cluster is None:
-        typer.echo("Anybody can found a cluster of that name. To check that it is yours, add --cluster.")
+        typer.echo("Anybody can create a cluster of that name. To check that it is yours, add --cluster.")
 
 
 def _history(cluster: Path) -> list[Configuration]:

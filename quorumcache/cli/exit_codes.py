@@ -33,8 +33,8 @@ _TABLE: Final[tuple[tuple[type[errors.QuorumCacheError], int, str, str], ...]] =
     (
         errors.InvalidProof,
         EXIT_INVALID,
-        "Not a valid proof",
-        "Do not rely on its content. Get the proof again from its source.",
+        "Not valid",
+        "Do not rely on the file's content. Get it again from its source.",
     ),
     (errors.Misuse, EXIT_MISUSE, "Error", ""),
     (

@@ -236,9 +236,8 @@ async def _watch(running: RunningNode, end: asyncio.Event, log: logging.Logger) 
             )
         if status["keys_blocked"] and not blocked:
             log.warning(
-                "%s cannot recover %d exact keys, because other nodes lost them too: see quorumcache status",
+                "%s cannot recover some exact keys, because other nodes lost them too: see quorumcache status",
                 name,
-                status["keys_blocked"],
                 extra={"event": "keys_blocked"},
             )
         blocked = status["keys_blocked"]

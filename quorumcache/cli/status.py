@@ -46,9 +46,9 @@ def status(
 ) -> None:
     """Show the state of each node, how many more failures the cluster survives, and what to do next.
 
-    A node counts as failed if it is down, lags, takes no writes, has a wrong clock, lies, or is accused or convicted.
-    Exit status 0 if at most f nodes of each group have failed, otherwise 3. With --deep also 3 if the nodes' data
-    differs, and 6 if this command catches a node lying.
+    A node counts as failed if it is down or unreachable, lags, takes no writes, has a wrong clock, lies, or is accused
+    or convicted. Exit status 0 if at most f nodes of each group have failed, otherwise 3. With --deep also 3 if the
+    nodes' data differs, and 6 if this command catches a node lying.
 
     A node is accused if more than f other nodes have signed that they caught it lying.
 
@@ -212,8 +212,12 @@ def _print_verdict(found: Examination) -> None:
     from quorumcache.net.link import printable
 
     console, configuration, reports, health = console_of(), found.configuration, found.reports, found.health
-    for problem in health.problems:
-        console.print(f"[red]{problem.node}:[/red] {escape(printable(problem.detail[:300]))}\n  {problem.remedy}")
+    for name in dict.fromkeys(problem.node for problem in health.problems):
+        problems = [problem for problem in health.problems if problem.node == name]
+        for problem in problems:
+            console.print(f"[red]{name}:[/red] {escape(printable(problem.detail[:300]))}")
+        # Remedies can contradict each other, and that of the gravest problem comes first in any case.
+        console.print(f"  {problems[0].remedy}")
     for note in health.notes:
         console.print(f"{note.node} (not counted as a failure): {note.detail}\n  {note.remedy}")
     for name in found.convicted_writers:
@@ -226,6 +230,8 @@ def _print_verdict(found: Examination) -> None:
     )
     left = health.failures_left
     console.print(health.verdict, style="green" if left > 0 else "yellow" if left == 0 else "red")
+    if count := health.failed_operations_count:
+        console.print(f"[yellow]Clients report {count_text(count)} failed operations in the last minute.[/yellow]")
     for warning in warnings_of(configuration):
         console.print(f"[yellow]Warning:[/yellow] {escape(warning)}")
 

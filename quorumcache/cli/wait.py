@@ -34,6 +34,7 @@ def wait(
     configuration = follow_epochs(cluster, 2.0)[0].configuration
     left = run_loop(wait_until_ready(configuration, timeout_s=timeout, on_change=tell))
     if left:
+        tell(left)
         typer.echo(f"Not ready after {timeout:g} s: stop no node now. quorumcache status shows more.", err=True)
         raise typer.Exit(exit_codes.EXIT_UNAVAILABLE)
     typer.echo("Ready: one node may be stopped.")

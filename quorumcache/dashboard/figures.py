@@ -8,8 +8,11 @@ from typing import Final
 
 from quorumcache.ops.examination import Examination
 from quorumcache.ops.survey import number_of, table_of
+from quorumcache.telemetry.timings import BOUNDS_S
 
 HISTORY_S: Final = 3600.0
+#: Clients do not tell longer latencies apart.
+LATENCY_MS_MAX: Final = 1000 * BOUNDS_S[-1]
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,7 +14,7 @@ import jinja2
 
 from quorumcache.core.config import Configuration, warnings_of
 from quorumcache.core.config.succession import changes
-from quorumcache.dashboard.figures import Sample
+from quorumcache.dashboard.figures import LATENCY_MS_MAX, Sample
 from quorumcache.dashboard.plots import plots_of
 from quorumcache.errors import ConfigurationError
 from quorumcache.net.link import printable
@@ -87,6 +87,7 @@ def render(found: Examination, samples: Sequence[Sample], draft: Draft | None) -
         nodes=[_Node(found, report, usual_offset_us) for report in found.reports],
         fewest_answering=min(len(answering.keys() & names) for names in found.health.groups),
         sample=samples[-1],
+        latency_ms_max=LATENCY_MS_MAX,
         plots=plots_of(samples),
         draft=draft,
         warnings=warnings_of(found.configuration),

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from quorumcache.dashboard.figures import Sample
+from quorumcache.dashboard.figures import LATENCY_MS_MAX, Sample
 
 #: Only the nodes with the most reported lies get a plot.
 LIE_PLOTS_MAX: Final = 4
@@ -52,7 +52,7 @@ def plots_of(samples: Sequence[Sample]) -> list[Plot]:
         plot("Operations", counted("operations"), "/min"),
         plot("Unavailable or unknown", counted("unavailable", "unknown"), "/min"),
         plot("Misses", counted("missed"), "/min"),
-        plot("Latency, p99", [x.clients.p99_ms for x in samples], " ms"),
+        plot("Latency, p99", [x.clients.p99_ms and min(x.clients.p99_ms, LATENCY_MS_MAX) for x in samples], " ms"),
         plot("Full reads", [x.clients.full_reads_percent for x in samples], " %"),
         plot("Memory, fullest node", [x.memory_percent for x in samples], " %"),
         plot("Evictions", [x.most("evicted") for x in samples], "/min"),

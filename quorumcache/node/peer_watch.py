@@ -62,7 +62,11 @@ class PeerWatch:
             "quorum_margin": quorum_margin(self._configuration, away, self._index),
             "peer_checks": {} if self._checks is None else self._checks.status(),
             "peers": {
-                peer.info.name: {"reachable": peer.is_reachable, "clock_offset_s": peer.clock_offset_us / 1e6}
+                peer.info.name: {
+                    "reachable": peer.is_reachable,
+                    "unanswered": peer.unanswered_count,
+                    "clock_offset_s": peer.clock_offset_us / 1e6,
+                }
                 for peer in self._peers.values()
             },
         }

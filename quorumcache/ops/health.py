@@ -23,6 +23,9 @@ FORWARD_LAG_S_MIN: Final = 1.0
 #: A node is mute if it has failed this many checks of its peers in a row, and slow if each answer takes this long.
 MUTE_CHECKS_MIN: Final = 2
 SLOW_ANSWER_S_MIN: Final = 0.25
+#: A node is unreachable if its peers have had no answer to this many pings, one a second. After a node's start, they
+#: get as many seconds to connect.
+UNREACHABLE_PINGS_MIN: Final = 10
 
 Kind = Literal[
     "convicted",
@@ -32,9 +35,11 @@ Kind = Literal[
     "left",
     "sealed",
     "configuration",
+    "unreachable",
     "mute",
     "disk",
     "clock",
+    "floor",
     "loss",
     "recovering",
     "lagging",
@@ -52,14 +57,19 @@ REMEDIES: Final[dict[Kind, str]] = {
     "left": "Update your cluster file: quorumcache admin fetch",
     "sealed": "Start the nodes that are not running, so that the change can end.",
     "configuration": "Copy the cluster file from the machine on which it was changed to the side with the lower epoch.",
+    "unreachable": "Check the firewall between the nodes. The other nodes' logs say why they cannot connect.",
     "mute": f"Restart it. If that does not help, replace it: {_REPLACE}",
     "disk": "Make room on its disk. Its log says more.",
-    "clock": "Correct its clock, and check NTP on its machine.",
+    "clock": (
+        "Correct its clock, and check NTP on its machine. If the clock was ahead, wait for as long as it was ahead, "
+        f"without a restart. Or replace the node: {_REPLACE}"
+    ),
+    "floor": f"Wait for that time, or replace it: {_REPLACE}",
     "loss": (
         "More than f nodes lost their memory. Start all nodes that you can. To go on with the values that are left: "
         "quorumcache admin accept-loss"
     ),
-    "recovering": "Wait, and see docs/lost-memory.md if this does not end: quorumcache admin wait --ready",
+    "recovering": "It takes its entries from the other nodes. Wait for that: quorumcache admin wait --ready",
     "lagging": f"Check its network and its log. If this lasts for minutes, replace it: {_REPLACE}",
     "slow": "Check the load and the network of its machine.",
     "reported": "Either the node or these witnesses lie. Check it yourself: quorumcache status --deep",
@@ -72,6 +82,7 @@ _STATES: Final[dict[Kind, str]] = {
     "mute": "answers no reads",
     "disk": "takes no writes: its disk is full or fails",
     "clock": "wrong clock",
+    "floor": "its clock was ahead",
     "loss": "lost exact keys",
 }
 
@@ -134,6 +145,12 @@ class Health:
             f"{len(failed) + left}."
         )
 
+    @property
+    def failed_operations_count(self) -> int:
+        """Return how many operations of the last minute failed, as clients report it. A writer may lie about that."""
+        recent = (x.counts for x in self.testimonies if x.is_fresh(self.now_us))
+        return sum(counts.get("unavailable", 0) + counts.get("unknown", 0) for counts in recent)
+
     def gravest(self, node: str) -> Problem | None:
         """Return the gravest problem of the node with this name, or None if it has none."""
         return next((problem for problem in self.problems if problem.node == node), None)
@@ -161,6 +178,9 @@ def judge(
     mute = _by_peers(configuration, reports, "peer_checks", "unanswered", MUTE_CHECKS_MIN)
     slow = _by_peers(configuration, reports, "peer_checks", "answer_s", SLOW_ANSWER_S_MIN)
     late = _by_peers(configuration, reports, "forward_lag", "oldest_s", FORWARD_LAG_S_MIN)
+    cut_off = _unreachable(configuration, [x for x in reports if x.node.name not in explained])
+    found += cut_off
+    explained |= {problem.node for problem in cut_off}
     for name, claims in mute.items():
         if name not in explained:
             found.append(Problem(name, "mute", f"it reports its status, but answers no reads of {len(claims)} nodes"))
@@ -210,10 +230,20 @@ def _own_problems(configuration: Configuration, report: NodeReport) -> Iterator[
         yield Problem(name, "configuration", f"it works under another configuration, of epoch {epoch:g}")
     if status.get("storage_takes_writes") is False:
         yield Problem(name, "disk", "its storage takes no writes")
+    # A start sets the floor 2 `max_skew` ahead. Only a clock that was set back leaves it further ahead.
+    if (ahead_us := number_of(status, "floor_max_us") - number_of(status, "clock_us")) > 3 * configuration.max_skew_us:
+        yield Problem(name, "floor", f"it refuses writes for {ahead_us / 1e6:.0f} s more, because its clock was ahead")
     if count := number_of(status, "shards_recovering"):
         yield Problem(name, "recovering", f"it recovers {count:g} shards")
     elif count := number_of(status, "shards_silent"):
         yield Problem(name, "recovering", f"it does not vote yet in {count:g} shards")
+
+
+def _unreachable(configuration: Configuration, reports: Sequence[NodeReport]) -> list[Problem]:
+    """Return the nodes that answer this machine, but not their peers."""
+    settled = [x for x in reports if number_of(x.status or {}, "uptime_s") >= UNREACHABLE_PINGS_MIN]
+    lost = _by_peers(configuration, settled, "peers", "unanswered", UNREACHABLE_PINGS_MIN)
+    return [Problem(name, "unreachable", f"it runs, but {len(x)} nodes cannot reach it") for name, x in lost.items()]
 
 
 def _wrong_clocks(configuration: Configuration, reports: Sequence[NodeReport]) -> Iterator[Problem]:

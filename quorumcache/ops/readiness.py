@@ -16,6 +16,8 @@ from quorumcache.ops.health import Problem, judge
 from quorumcache.ops.survey import NodeReport, survey
 
 POLL_S: Final = 0.25
+#: The shortest time between two reports of progress. The words change with each recovered shard.
+REPORT_S_MIN: Final = 5.0
 
 
 def blockers(configuration: Configuration, reports: Sequence[NodeReport]) -> dict[str, str]:
@@ -53,15 +55,15 @@ async def wait_until_ready(
 
     After `timeout_s`, return the `blockers` that are left.
 
-    `on_change` is called with the blockers whenever they have changed.
+    `on_change` is called with the blockers if they have changed, at most once in `REPORT_S_MIN`.
     """
     loop = asyncio.get_running_loop()
-    end_s, before = loop.time() + timeout_s, None
+    end_s, next_s, before = loop.time() + timeout_s, loop.time(), None
     while True:
         found = blockers(configuration, await survey(configuration, timeout_s=min(2.0, timeout_s)))
         if not found or loop.time() >= end_s:
             return found
-        if found != before:
+        if found != before and loop.time() >= next_s:
             on_change(found)
-            before = found
+            before, next_s = found, loop.time() + REPORT_S_MIN
         await asyncio.sleep(POLL_S)

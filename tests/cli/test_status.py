@@ -51,6 +51,15 @@ def test_nodes_whose_disks_are_full_are_told_and_do_not_count(founded: Path, mon
     assert "Make room on its disk" in output
 
 
+def test_a_node_with_two_problems_gets_one_remedy(founded: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    lost = {"keys_blocked": 5, "shards_silent": 5}
+    _told(monkeypatch, founded, lost, lost)
+    output = run("status", "--cluster", founded)[1]
+    assert "does not vote yet" in output
+    assert "accept-loss" in output
+    assert "admin wait" not in output
+
+
 def test_a_cluster_file_from_which_nobody_leads_on_is_said_to_be_old(
     founded: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -46,3 +46,4 @@ async def test_a_wrong_clock_and_a_mute_peer_are_noticed() -> None:
         await until(lambda: status()["peers"]["n1"]["clock_offset_s"] > 500 and status()["quorum_margin"] == 1)
         await cluster.make_byzantine(3, "silent")
         await until(lambda: not status()["peers"]["n3"]["reachable"])
+        assert status()["peers"]["n3"]["unanswered"] >= peer_watch.UNANSWERED_PINGS_MAX

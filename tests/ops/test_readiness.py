@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from quorumcache.ops import readiness
 from quorumcache.ops.readiness import blockers
 from quorumcache.ops.survey import NodeReport
 from quorumcache.testing import LocalCluster
@@ -67,3 +68,16 @@ def test_with_seven_nodes_one_may_be_away() -> None:
         NodeReport(node, usual if node.index else None, "" if node.index else "gone") for node in configuration.nodes
     ]
     assert blockers(configuration, reports) == {}
+
+
+async def test_the_wait_does_not_report_each_recovered_shard(monkeypatch: pytest.MonkeyPatch) -> None:
+    left = iter(range(20, -1, -1))
+
+    async def survey(*_: object, **__: object) -> list[NodeReport]:
+        return _reports(shards_recovering=next(left))
+
+    for name, value in (("survey", survey), ("POLL_S", 0), ("REPORT_S_MIN", 3600)):
+        monkeypatch.setattr(readiness, name, value)
+    said: list[dict[str, str]] = []
+    assert await readiness.wait_until_ready(CONFIGURATION, timeout_s=3600, on_change=said.append) == {}
+    assert said == [{"n3": "it recovers 20 shards"}]

@@ -132,7 +132,7 @@ def test_the_program_tells_what_is_wrong_with_a_file(tmp_path: Path, capsys: pyt
     assert run(["evidence", "verify", str(good)]) == 0
     assert "node n2" in capsys.readouterr().out
     assert run(["evidence", "show", str(bad)]) == 7
-    assert "Not a valid proof" in capsys.readouterr().err
+    assert "Not valid" in capsys.readouterr().err
     assert run(["verify", str(good)]) == 7
     assert "quorumcache evidence verify" in " ".join(capsys.readouterr().err.split())
     bad.write_bytes(PROOF)
