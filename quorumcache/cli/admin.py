@@ -79,7 +79,8 @@ def show(
     for admin_key in config.admins:
         table.add_row("administrator", "", admin_key.hex(), "")
     for node in config.nodes:
-        table.add_row("node", node.name, node.key.hex(), " ".join(x for x in (escape(node.address), node.zone) if x))
+        place = (escape(node.address), node.zone, f"team {node.team}" if node.team else "")
+        table.add_row("node", node.name, node.key.hex(), " ".join(filter(None, place)))
     for writer in config.writers:
         table.add_row("writer", writer.name, writer.key.hex(), writer.status)
     for space in config.namespaces:
@@ -257,6 +258,7 @@ admin.command("set-namespace")(set_namespace)
 admin.command("set-quota")(set_quota)
 admin.command("remove-namespace")(remove_namespace)
 admin.command("set-cluster")(settings.set_cluster)
+admin.command("form-teams")(settings.form_teams)
 admin.command("accept-loss")(settings.accept_loss)
 admin.command("draft")(settings.draft)
 
@@ -331,6 +333,8 @@ def add_node(
 ) -> None:
     """Draft another node.
 
+    Before you add the first node to a cluster of 3f+1, run quorumcache admin form-teams. Writes then stay cheap.
+
     Example: [bold]quorumcache admin add-node n4 $(quorumcache keygen n4.key --role node) --address host:7415[/bold]
     """
     from quorumcache.core.config import amend
@@ -347,10 +351,11 @@ def set_node(
     name: Annotated[str | None, typer.Option(help="The node's new name.")] = None,
     zone: Annotated[str | None, typer.Option(help="The node's new zone.")] = None,
     weight: Annotated[int | None, typer.Option(help="The node's new share of the shards.")] = None,
+    team: Annotated[int | None, typer.Option(help="The node's new team, or 0 for none.")] = None,
     out: OutOption = None,
     cluster: ClusterOption = None,
 ) -> None:
-    """Draft a new address, name, zone or weight for a node. For a new key, use replace-node.
+    """Draft a new address, name, zone, weight or team for a node. For a new key, use replace-node.
 
     A running node keeps listening at its old address. Restart it when quorumcache admin apply asks for that.
 
@@ -358,7 +363,7 @@ def set_node(
     """
     from quorumcache.core.config import amend
 
-    changes = given(address=address, name=name, zone=zone, weight=weight)
+    changes = given(address=address, name=name, zone=zone, weight=weight, team=team)
     file, config = current(cluster)
     draft_change(file, config, amend.set_node(config, node, **changes), out)
 

@@ -41,6 +41,19 @@ def set_cluster(
     draft_change(file, config, amend.set_cluster(config, **settings), out)
 
 
+def form_teams(out: OutOption = None, cluster: ClusterOption = None) -> None:
+    """Draft one step towards full teams. The nodes of a team serve the same shards, which makes writes cheaper.
+
+    Sign and apply the draft. Repeat this until the command says that the teams are full.
+
+    Example: [bold]quorumcache admin form-teams --cluster my-cluster[/bold]
+    """
+    from quorumcache.core.config import amend
+
+    file, config = current(cluster)
+    draft_change(file, config, amend.form_teams(config), out)
+
+
 def accept_loss(out: OutOption = None, cluster: ClusterOption = None) -> None:
     """Draft that exact keys can be written again, after more than f nodes of a group lost their memory.
 

@@ -21,6 +21,7 @@ from quorumcache.core.config import (
     SignedConfiguration,
     WriterInfo,
 )
+from quorumcache.core.config.amend import in_teams
 from quorumcache.core.config.files import TEXT_CHARS_MAX, parse_toml, to_toml
 from quorumcache.core.config.rules import (
     ADMINS_MAX,
@@ -182,16 +183,18 @@ def found_cluster(
     admin_keys = {name: SigningKey.generate() for name in admins}
     node_keys = tuple(SigningKey.generate() for _ in range(count))
     writer_keys = {name: SigningKey.generate() for name in writers}
+    listed = tuple(
+        NodeInfo(i, f"n{i}", key.public, place, zone)
+        for i, (key, place, zone) in enumerate(zip(node_keys, places, zone_names, strict=True))
+    )
     configuration = Configuration(
         cluster_id=cluster_id,
         f=f,
         tls=tls,
         admins=tuple(key.public for key in admin_keys.values()),
         admins_needed=len(admins) // 2 + 1 if admins_needed is None else admins_needed,
-        nodes=tuple(
-            NodeInfo(i, f"n{i}", key.public, place, zone)
-            for i, (key, place, zone) in enumerate(zip(node_keys, places, zone_names, strict=True))
-        ),
+        # A single group needs no team. Without one, clients of protocol 1 can read the configuration.
+        nodes=in_teams(listed, 3 * f + 1) if count > 3 * f + 1 else listed,
         writers=tuple(
             WriterInfo(name, key.public, limits=limits.get(name, Limits())) for name, key in writer_keys.items()
         ),

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 import networkx as nx
 
 from quorumcache.core.config import Configuration, NamespaceInfo, NodeInfo, WriterInfo
+from quorumcache.core.config.amend import in_teams
 from sim.engine.plan import Plan
 from sim.settings import SimConfig
 from sim.world.clock import World
@@ -28,6 +29,9 @@ def configuration_of(config: SimConfig, plan: Plan, suite: Suite, writers: Seque
     if plan.primary_keys:
         namespaces.append(NamespaceInfo(NAMESPACE.decode(), mode="primary", ack=plan.primary_ack))
     zones = ("", "a", "b") if config.nodes > 3 * config.f + 1 else ("",)
+    nodes = tuple(
+        NodeInfo(i, f"n{i}", suite.key(f"node {i}").public, "", zones[i % len(zones)], 1) for i in range(config.nodes)
+    )
     return Configuration(
         cluster_id="sim",
         f=config.f,
@@ -37,10 +41,8 @@ def configuration_of(config: SimConfig, plan: Plan, suite: Suite, writers: Seque
         grace_us=plan.grace_us,
         admins=(suite.key(ADMIN).public,),
         admins_needed=1,
-        nodes=tuple(
-            NodeInfo(i, f"n{i}", suite.key(f"node {i}").public, "", zones[i % len(zones)], 1)
-            for i in range(config.nodes)
-        ),
+        # Clusters of 3f+2 nodes cover the placement without teams.
+        nodes=in_teams(nodes, 3 * config.f + 1) if config.nodes > 3 * config.f + 2 else nodes,
         namespaces=tuple(namespaces),
         writers=tuple(WriterInfo(name.replace(" ", "-"), suite.key(name).public) for name in dict.fromkeys(writers)),
     )

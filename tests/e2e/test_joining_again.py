@@ -73,11 +73,10 @@ async def test_a_node_that_starts_again_goes_on_joining_if_it_kept_its_state(tmp
 
 
 async def test_a_node_that_stays_goes_on_joining_the_shards_that_are_new_to_it(tmp_path: Path) -> None:
-    *ports, own = free_ports(5)
-    founded = found_cluster(nodes=5, addresses=[f"127.0.0.1:{port}" for port in (own, *ports)], shards=16)
-    before, key = founded.configuration, founded.nodes[0]
+    founded = found_cluster(nodes=5, addresses=[f"127.0.0.1:{port}" for port in free_ports(5)], shards=16)
+    before, key = founded.configuration, founded.nodes[3]
     after = amend.remove_node(before, before.nodes[4].name)
-    new = [number for number, group in enumerate(before.shard_groups) if 0 not in group.members]
+    new = [number for number, group in enumerate(before.shard_groups) if 3 not in group.members]
     assert new
     record = SealRecord(tmp_path / "node.seals", key.public)
     record.begin()
