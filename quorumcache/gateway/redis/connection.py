@@ -171,7 +171,7 @@ class Connection(asyncio.Protocol):
                 return
         self._wake()
 
-    def _answer(self, answer: bytes | Exception) -> None:
+    def _answer(self, answer: list[bytes] | Exception) -> None:
         """Send the replies to the requests that `_begin` started, and go on with the next ones."""
         was_waited_for, self._running, self._is_running = self._running is not None, None, False
         if self._task is None:
@@ -207,7 +207,7 @@ class Connection(asyncio.Protocol):
                     continue
                 if type(batch[0]) is Oversized:
                     session.is_aborted = True
-                    self._reply(_encoded(Fault(batch[0].reason)))
+                    self._reply([_encoded(Fault(batch[0].reason))])
                 elif self._wants_end and self._batches.may_block and session.queue is None:
                     break
                 else:
@@ -233,10 +233,12 @@ class Connection(asyncio.Protocol):
             raise ProtocolFault("Protocol error: a long request before authentication")
         return batch
 
-    def _reply(self, replies: bytes) -> None:
+    def _reply(self, replies: list[bytes]) -> None:
         if self._batches.finish():
-            self._reply_bytes = len(replies)
-            self._output.write(replies)
+            self._reply_bytes = 0
+            for piece in replies:
+                self._reply_bytes += len(piece)
+                self._output.write(piece)
         self._send_pushes()
 
     def _send_pushes(self) -> None:

@@ -53,10 +53,11 @@ def _grown(keys: Keys, key: bytes, bits: int) -> bytearray:
     return bytearray(data.ljust(size, b"\0"))
 
 
-def _save_if_changed(keys: Keys, key: bytes, data: bytearray) -> None:
+def _save_if_changed(keys: Keys, key: bytes, data: bytearray, *, has_event: bool = True) -> None:
     if data != (keys.string(key) or b""):
         keys.change_string(key, bytes(data))
-        keys.notify("setbit", key)
+        if has_event:
+            keys.notify("setbit", key)
 
 
 @_command("getbit", 3, "readonly fast", ONE_KEY, summary="Returns one bit.")
@@ -199,5 +200,7 @@ def bitfield(call: Call, keys: Keys) -> object:
         raise Fault("ERR BITFIELD_RO only supports the GET subcommand")
     data = _grown(keys, key, written_bits)
     replies = [step.run(data) for step in steps]
-    _save_if_changed(keys, key, data)
+    # As in Redis, a write that fails by its overflow grows the string without an event.
+    has_event = any(step.action != b"GET" and reply is not None for step, reply in zip(steps, replies, strict=True))
+    _save_if_changed(keys, key, data, has_event=has_event)
     return replies

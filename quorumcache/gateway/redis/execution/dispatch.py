@@ -12,7 +12,7 @@ from quorumcache.gateway.redis.execution.ordering import Numbered
 from quorumcache.gateway.redis.execution.routing import routed
 from quorumcache.gateway.redis.execution.steps import Running, RunningSteps, run_calls
 from quorumcache.gateway.redis.execution.table import Call, Command, find
-from quorumcache.gateway.redis.protocol.encoding import encode
+from quorumcache.gateway.redis.protocol.encoding import encode, joined
 from quorumcache.gateway.redis.protocol.errors import NO_AUTH, Fault, fault_of, unknown_command
 from quorumcache.gateway.redis.state.session import Session
 
@@ -24,7 +24,7 @@ QUEUE_BYTES_MAX: Final = 16 << 20
 TOO_MUCH: Final = f"ERR done, but the replies have more than {REPLIES_BYTES_MAX} bytes together: request less at once"
 
 
-async def answer(session: Session, requests: list[list[bytes]]) -> bytes:
+async def answer(session: Session, requests: list[list[bytes]]) -> list[bytes]:
     """Run requests in order, and return the bytes of their replies."""
     session.replies_bytes = session.read_bytes = 0
     try:
@@ -33,7 +33,9 @@ async def answer(session: Session, requests: list[list[bytes]]) -> bytes:
         session.memory.end()
 
 
-def begin(session: Session, requests: list[list[bytes]], ended: Callable[[bytes | Exception], None]) -> Running | None:
+def begin(
+    session: Session, requests: list[list[bytes]], ended: Callable[[list[bytes] | Exception], None]
+) -> Running | None:
     """Do the same as `answer`, but without a task. `ended` gets the replies' bytes, or an unexpected exception.
 
     This may call `ended` at once. It works only for commands that can all run together, outside of transactions. For
@@ -214,9 +216,9 @@ def _queued(session: Session, queue: list[list[bytes]], arguments: list[bytes]) 
     return "QUEUED"
 
 
-def _encoded(replies: list[Any], protocols: list[bool]) -> bytes:
-    """Return the replies' bytes. `protocols` says which replies are in RESP3."""
+def _encoded(replies: list[Any], protocols: list[bool]) -> list[bytes]:
+    """Return the replies' bytes in pieces. `protocols` says which replies are in RESP3."""
     out: list[bytes] = []
     for reply, resp3 in zip(replies, protocols, strict=True):
         encode(out, reply, resp3)
-    return b"".join(out)
+    return joined(out)

@@ -10,6 +10,7 @@ from quorumcache.client.exact.transaction import commit
 from quorumcache.client.pipeline import WriteSlot, run_pipeline
 from quorumcache.core.client.exact.draft import Change
 from quorumcache.core.client.outcome import Committed
+from quorumcache.core.client.transaction.marks import Content
 from quorumcache.core.model import DELETE, PUT
 from quorumcache.errors import InvalidValue, OutcomeUnknown, QuorumCacheError, Unavailable
 from quorumcache.gateway.redis.database import Database
@@ -73,14 +74,23 @@ async def write_outside(view: View, loader: Loader) -> None:
 
 
 async def repeat_commit(view: View, loader: Loader) -> dict[bytes, bytes] | None:
-    """Send a commit again whose outcome is unknown. Both replace the same versions, so only one can take effect."""
-    roots = view.snapshot.roots
+    """Send a commit again whose outcome is unknown. Return the written versions, or None if it stays unknown.
+
+    Both commits replace the same versions, so the second has a conflict if the first has taken effect.
+    """
+    roots, changes = view.snapshot.roots, changes_of(view)
     expected = {slot: roots[slot].version for slot in view.names}
-    result = await commit(database_of(view).strings._operations, expected, changes_of(view))
-    if not isinstance(result, Committed):
+    result = await commit(database_of(view).strings._operations, expected, changes)
+    versions = {
+        slot: Content(change.salt + change.value, change.expires_at_us).version if change.kind == PUT else b""
+        for slot, change in changes.items()
+    }
+    if not isinstance(result, Committed) and not any(
+        now.version and now.version == versions.get(slot) for slot, now in result.current.items()
+    ):
         return None
     await write_outside(view, loader)
-    return result.versions
+    return versions
 
 
 def changes_of(view: View) -> dict[bytes, Change]:
@@ -89,7 +99,7 @@ def changes_of(view: View) -> dict[bytes, Change]:
     return {
         slot: Change(DELETE)
         if record.data is None
-        else Change(PUT, record.data, record.expires_at_us, evictable_salt())
+        else Change(PUT, record.data, record.expires_at_us, view.salts.setdefault(slot, evictable_salt()))
         for slot, record in view.roots.items()
         if record.data is not None or loaded[slot].data is not None or slot not in view.read
     }

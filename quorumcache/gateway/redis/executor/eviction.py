@@ -110,8 +110,8 @@ class Eviction:
 
     @property
     def expects_room(self) -> bool:
-        """Whether keys were evicted so recently that nodes still have their tombstones."""
-        return self.policy != "noeviction" and time.monotonic() < self._evicted_s + _TOMBSTONE_S
+        """Whether a round is running, or keys were evicted so recently that nodes still have their tombstones."""
+        return self.policy != "noeviction" and (self._is_evicting or time.monotonic() < self._evicted_s + _TOMBSTONE_S)
 
     def on_full(self, slot: bytes, size_bytes: int, nodes_count: int) -> bool:
         """Begin to make room, because `nodes_count` nodes refused a write. Return whether the write should go on."""

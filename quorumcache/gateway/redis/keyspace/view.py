@@ -67,6 +67,8 @@ class View:
         self.pages: dict[bytes, PageWrite] = {}
         #: Written slots whose waiting clients have not been looked at yet.
         self.ready: list[bytes] = []
+        #: The salts of the written slots. They let a repeated commit recognise the writes of the first.
+        self.salts: dict[bytes, bytes] = {}
         #: After the commit: the versions of the written slots.
         self.versions: dict[bytes, bytes] = {}
         self.events: list[Event] = []

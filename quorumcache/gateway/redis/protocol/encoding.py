@@ -18,6 +18,7 @@
 
 from __future__ import annotations
 
+from itertools import groupby
 from typing import Any, Final
 
 from quorumcache.gateway.redis.protocol.errors import Fault
@@ -44,6 +45,7 @@ NULL_ARRAY: Final = object()
 OK: Final = "OK"
 #: Values of at least this size are not copied into one piece with their header.
 _LARGE_BYTES: Final = 16 << 10
+_JOINED_BYTES_MAX: Final = 1 << 20
 _SMALL: Final = [b":%d\r\n" % number for number in range(256)]
 
 
@@ -95,6 +97,19 @@ def encode(out: list[bytes], value: Any, resp3: bool) -> None:
         assert kind is float, f"no reply is a {kind.__name__}"
         text = double_text(value)
         out.append(b",%b\r\n" % text if resp3 else b"$%d\r\n%b\r\n" % (len(text), text))
+
+
+def joined(out: list[bytes]) -> list[bytes]:
+    """Return the same bytes in few pieces. Large values are not copied, so that many replies can share one value."""
+    if len(out) == 1:
+        return out
+    if sum(map(len, out)) <= _JOINED_BYTES_MAX:
+        return [b"".join(out)]
+    pieces: list[bytes] = []
+    for is_large, some in groupby(out, lambda piece: len(piece) >= _LARGE_BYTES):
+        run = list(some)
+        pieces += run if is_large else [b"".join(run)]
+    return pieces
 
 
 def _line(text: str) -> bytes:

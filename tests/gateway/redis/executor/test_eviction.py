@@ -3,16 +3,40 @@
 from __future__ import annotations
 
 import asyncio
+from typing import Any
 
 import pytest
 from redis.asyncio import Redis
 from redis.exceptions import OutOfMemoryError
 
 from quorumcache.core.config import NamespaceInfo
+from quorumcache.errors import OutcomeUnknown
+from quorumcache.gateway.redis.executor import commits
 from quorumcache.testing import LocalCluster
 from tests.support.redis_gateway import serving
 
 VALUE = bytes(400_000)
+
+
+@pytest.mark.parametrize("was_written", [False, True])
+async def test_an_unconfirmed_write_counts_once_while_room_is_made(
+    was_written: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def unconfirmed(*arguments: Any) -> None:
+        monkeypatch.undo()
+        if was_written:
+            await commits.commit(*arguments)
+        raise OutcomeUnknown("n1 has no room (the node is full, and evicts nothing from exact namespaces)")
+
+    async with (
+        LocalCluster(namespaces=[NamespaceInfo("exact", "exact")], tls=False) as cluster,
+        serving(await cluster.client()) as gateway,
+        Redis(port=gateway.port, socket_timeout=None) as r,
+    ):
+        gateway.executor.eviction._is_evicting = True
+        monkeypatch.setattr(commits, "commit", unconfirmed)
+        assert await r.pipeline().incr("a").incr("b").execute() == [1, 1]
+        assert await r.mget("a", "b") == [b"1", b"1"]
 
 
 async def test_only_cold_keys_are_evicted_and_only_if_the_policy_allows_it() -> None:
