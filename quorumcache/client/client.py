@@ -418,8 +418,8 @@ class Client:
 
             await client.set("user:7", b"Ada", ttl="10m")
 
-        `ttl`: how long the value lives: seconds, a `timedelta`, or text such as "10m" or "1h30m". None: as long as the
-        client's default says, or for ever. `math.inf`: for ever.
+        `ttl`: how long the value lives: seconds, a `timedelta`, or text such as "10m" or "1h30m". None: the client's
+        default, or for ever if it has none. `math.inf`: for ever.
 
         Raises InvalidKey and InvalidValue; PermissionDenied; Unavailable if nothing was written; OutcomeUnknown if the
         value may have been written or not.

@@ -66,7 +66,7 @@ def make_cursor(configuration: Configuration, namespace: bytes, prefix: bytes, p
 def read_cursor(text: object, configuration: Configuration, namespace: bytes, prefix: bytes) -> m.Position:
     """Return the position in a cursor. Raises Misuse if it is invalid, or from another listing or configuration."""
     if not isinstance(text, str) or not 0 < len(text) <= _CURSOR_CHARS_MAX:
-        raise Misuse("this is no cursor: pass the cursor of a page unchanged, or None to begin")
+        raise Misuse("this is not a cursor: pass the cursor of a page unchanged, or None to begin")
     try:
         data = base64.b64decode(text + "=" * (-len(text) % 4), altchars=b"-_", validate=True)
         cursor = msgspec.msgpack.decode(data, type=_Cursor)

@@ -348,7 +348,7 @@ def _name_of(subject: Subject) -> bytes:
 
 def _read_token(text: object, subject: Subject) -> _Token:
     if not isinstance(text, str) or not 0 < len(text) <= _TOKEN_CHARS_MAX:
-        raise Misuse("this is no token: pass the `token` of a watch unchanged, or None to begin")
+        raise Misuse("this is not a token: pass the `token` of a watch unchanged, or None to begin")
     try:
         data = base64.b64decode(text + "=" * (-len(text) % 4), altchars=b"-_", validate=True)
         token = msgspec.msgpack.decode(data, type=_Token)

@@ -1,6 +1,6 @@
 """Decides whether a node accepts another session, with limits for each public key and for clients without one.
 
-No client can take all places, so that there are always some for the others.
+No client can take all places.
 """
 
 from __future__ import annotations

@@ -52,7 +52,7 @@ class Responder(Protocol):
         """
 
     def lacking(self, request: Request) -> int:
-        """Return how many bytes of values the last answer lacks; 0 if it is complete. They have to be loaded."""
+        """Return how many bytes of values `fetch` has to load for the last answer; 0 if it is complete."""
 
     def fetch(self) -> bool:
         """Load the values that answers lacked. Return False if that fails."""

@@ -83,7 +83,7 @@ class Link:
         #: protocol.
         self.misbehaved = ""
         self.up = False
-        #: Whether there is no session and the last attempt to open one failed.
+        #: True if there is no session, and the last attempt to open one failed.
         self.is_away = False
         self.sent_count = 0
         self.dropped_count = 0

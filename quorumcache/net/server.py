@@ -48,8 +48,8 @@ HEARTBEAT_S: Final = 15.0
 #: Requests in smaller frames never take long.
 SMALL_BYTES_MAX: Final = 2048
 SESSION_PATH: Final = "/v1/session"
-#: The key under which plain HTTP requests take turns, and the approximate time that aiohttp needs for one, beside the
-#: answer itself.
+#: All plain HTTP requests share their turns under this key. Each also counts the time that aiohttp needs to parse and
+#: send it.
 PLAIN: Final = b"plain"
 PLAIN_NS: Final = 200_000
 
@@ -302,7 +302,7 @@ class NodeServer:
         opening = await self._first(websocket)
         if opening is None:
             return None
-        if why := mismatch(protocols, self._configuration):  # First, because another version may have another Hello.
+        if why := mismatch(protocols, self._configuration):  # Check this first: another version may have another Hello.
             await self._refuse(websocket, h.OTHER_VERSION, why)
             return None
         hello = h.read_hello(opening)

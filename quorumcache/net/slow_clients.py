@@ -18,7 +18,7 @@ GRACE_S: Final = 1.0
 class SlowPeers(Generic[K]):
     """Counts the bytes that are kept for each peer, and calls `end(peer)` to end the slowest.
 
-    A peer has to end after the server has waited for it for `wait_s_max` seconds. If all peers together take more than
+    A peer is ended when the server has waited `wait_s_max` seconds for it. If all peers together take more than
     `bytes_max`, the one with the longest wait ends earlier, but not before `GRACE_S`. Each peer counts as at least
     `least_bytes`, which limits the number of peers too.
     """

@@ -24,7 +24,7 @@ class Identity(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fiel
     key: bytes
 
 
-#: Takes the digest of an earlier configuration, and returns empty slots under it. None if it is not a predecessor.
+#: A function that returns empty slots for the earlier configuration with this digest, or None if there is none.
 Earlier = Callable[[bytes], Slots | None]
 
 

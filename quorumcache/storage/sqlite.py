@@ -341,7 +341,7 @@ class SqliteStorage:
         except (Damaged, sqlite3.Error) as fault:
             self._damaged = True
             with contextlib.suppress(OSError):
-                directory.mark(BROKEN, self.durability)  # At once, because the node may not stop cleanly.
+                directory.mark(BROKEN, self.durability)  # Record it at once: the node may not stop cleanly.
             raise DiskFailed(f"{directory.database} cannot be read: {fault}") from fault
         self.fetched_count += len(values)
         return values

@@ -1,6 +1,6 @@
 """Tells a damaged write-ahead log from one whose last transaction is half-written.
 
-SQLite reads a log up to the first frame that is not valid, and ignores the rest without a word. That is right after a
+SQLite reads a log up to the first frame that is not valid, and silently ignores the rest. That is right after a
 kill: the frame is half-written, and nobody was told that its transaction is stored. If later frames follow, the frame
 was damaged, and stored transactions are missing.
 

@@ -95,7 +95,7 @@ class Opener:
                 raise Unreadable("a frame that does not have the stated length")
             return body
         if flags != COMPRESSED or not self._compress or length > PAYLOAD_BYTES_MAX:
-            raise Unreadable("a frame with flags that were not agreed on, or over its bound")
+            raise Unreadable("a frame with flags that were not agreed on, or too long")
         return _inflate(body, length)
 
 

@@ -223,7 +223,7 @@ def _keys(secret: bytes, ephemeral: bytes, transcript: bytes) -> tuple[bytes, by
 
 def _decode(decoder: msgspec.msgpack.Decoder[T], data: bytes) -> T:
     if len(data) > HANDSHAKE_BYTES_MAX:
-        raise Unreadable("an opening message over its bound")
+        raise Unreadable("an opening message that is too long")
     try:
         return decoder.decode(data)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as fault:

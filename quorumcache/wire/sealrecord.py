@@ -3,8 +3,8 @@
 A node that forgot a seal would answer in an epoch that has ended, and so undo a revocation. Without a record it cannot
 even know that it forgot one. That is why the record belongs to the key, and does not depend on the node's storage.
 
-The record also shows whether a node ever ran with the key, and keeps the node's proofs of misbehaviour. Losing a proof
-does no harm.
+The record also shows whether a node ever ran with the key, and keeps the node's proofs of misbehaviour. Unlike the loss
+of a seal, the loss of a proof does no harm.
 """
 
 from __future__ import annotations

@@ -119,5 +119,5 @@ def _parse(file: Path, content: bytes) -> SignedPlan:
         read = msgspec.json.decode(decode_text(content), type=_PlanFile)
         plan = SparePlan(from_document(read.first), read.spares, read.replaceable, read.down_s, read.salt)
     except (ValueError, RecursionError, msgspec.DecodeError, ConfigurationError) as problem:
-        raise KeyFileError(f"{file}: is no plan of spares, or is damaged: {problem}") from None
+        raise KeyFileError(f"{file}: is not a plan of spares, or is damaged: {problem}") from None
     return SignedPlan(plan, {key: dict(own) for key, own in read.signatures})

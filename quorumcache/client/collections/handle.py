@@ -132,7 +132,7 @@ class Handle:
         """Return the number of fields, without reading them."""
         found = await self._read(COUNT.slot(self._base))
         if found is not None and found.fields is None:
-            found = await self._found()  # Nodes of an earlier version cannot count.
+            found = await self._found()  # Nodes of protocol version 1 cannot count.
         return 0 if found is None else found.count
 
     async def _page(self, limit: int, cursor: str | None) -> tuple[list[FieldEntry], str | None]:
@@ -141,7 +141,7 @@ class Handle:
         try:
             here = Range.first_page(await self._count(), limit) if cursor is None else Range.at(int(cursor))
         except ValueError:
-            raise Misuse("this is no cursor: pass the cursor of a page unchanged") from None
+            raise Misuse("this is not a cursor: pass the cursor of a page unchanged") from None
         found = await self._read(here.slot(self._base))
         if found is not None and found.fields is None:
             return await self._fields(), None

@@ -320,7 +320,7 @@ class Flusher:
         """Return the keys for which the cache may show another value than the database.
 
         Another process may have written a key, to the cache and the database in different orders. The process that
-        saved last finds out here, and deletes the key from the cache.
+        saved last notices that here, and deletes the key from the cache.
         """
         refused = {one.queued.key for one, _ in done.dead}
         last = {one.queued.key: one for one in left}

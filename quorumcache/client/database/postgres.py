@@ -150,7 +150,7 @@ class PostgresStore(Store):
         """Return whether a pooler such as PgBouncer is between this process and the server."""
         connection = await self._asyncpg.connect(self._dsn, timeout=self._timeout, statement_cache_size=0)
         try:
-            # A pooler tells its clients process numbers that it makes up.
+            # A pooler reports an invented process id, not that of the server.
             server = await connection.fetchval("SELECT pg_backend_pid()", timeout=self._timeout)
             return bool(server != connection.get_server_pid())
         finally:

@@ -105,7 +105,7 @@ class DurableQueue:
             ).fetchone()
             #: How many writes the database has refused, and their bytes.
             self.dead, self.dead_bytes = int(last[0]), int(last[1])
-            #: The highest number and version that were ever given out, as far as the file knows.
+            #: The highest sequence number and version that the file has recorded.
             self.last_seq = max(int(last[2]), *(one.seq for one in self.found[-1:]), 0)
             self.last_version = max([int(last[3]), *(one.version for one in self.found)])
         except sqlite3.OperationalError as fault:
@@ -118,7 +118,7 @@ class DurableQueue:
         except sqlite3.DatabaseError as fault:
             self._connection.close()
             raise Misuse(
-                f"{self.path} is damaged, or no queue ({fault}). It may hold writes that the database lacks: set it "
+                f"{self.path} is damaged, or not a queue ({fault}). It may hold writes that the database lacks: set it "
                 "aside, and inspect it"
             ) from fault
         except BaseException:

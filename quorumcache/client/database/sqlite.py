@@ -23,7 +23,7 @@ BUSY_S: Final = 5.0
 _REFUSED_CODES: Final = (sqlite3.SQLITE_CONSTRAINT, sqlite3.SQLITE_MISMATCH, sqlite3.SQLITE_TOOBIG)
 #: A fault of the table or a trigger. It may concern all rows, or only some.
 _TABLE_FAULT_CODES: Final = (sqlite3.SQLITE_ERROR, sqlite3.SQLITE_INTERNAL, sqlite3.SQLITE_AUTH, sqlite3.SQLITE_RANGE)
-# All others say that the database takes no changes now: it is locked, full, damaged, read-only.
+# All other codes mean that the database takes no changes at the moment, for example because it is locked or full.
 
 
 class SqliteStore(Store):

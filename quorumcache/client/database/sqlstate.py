@@ -59,7 +59,7 @@ _REFUSED_CLASSES: Final = {
     "54": "program limit exceeded, as by a key that is too long for its index",
     "P0": "PL/pgSQL error, as by RAISE",
 }
-#: These differ from their class.
+#: Codes that are treated differently from the rest of their class.
 _CODES: Final[dict[str, type[QuorumCacheError]]] = {"40002": InvalidValue}  # A constraint, checked at the end.
 
 

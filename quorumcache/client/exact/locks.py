@@ -119,7 +119,7 @@ class Lock:
             if end_s is not None and loop.time() + pause_s > end_s:
                 if unknown is not None:
                     raise error_of(unknown)
-                raise Unavailable(f"the lock was held by others for the {self._wait:g} s that it was waited for")
+                raise Unavailable(f"others held the lock during all of the {self._wait:g} s of waiting")
             await asyncio.sleep(random.uniform(pause_s / 2, pause_s))
             pause_s = min(2 * pause_s, CONTENTION_PAUSE_S_MAX)
 
@@ -150,7 +150,7 @@ class Lock:
         try:
             return await self._extend(self._ttl if ttl is None else _lock_s(ttl))
         except LockLost:
-            self._is_taken = False  # The caller knows, so the end of the `with` statement need not tell it again.
+            self._is_taken = False  # The caller gets LockLost here, so the `with` statement need not raise it again.
             raise
 
     async def _extend(self, ttl_s: float) -> int:

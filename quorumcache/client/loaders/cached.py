@@ -38,7 +38,7 @@ class CachedOptions(TypedDict, total=False):
 
 
 def keys_of(function: object, maker: KeyMaker | None, known: Known) -> Keys:
-    """Return the keys of a function's results; see `Keys`. Raises Misuse if it has no results that can be kept."""
+    """Return the keys of a function's results; see `Keys`. Raises Misuse if its results cannot be cached."""
     if isinstance(function, (classmethod, staticmethod, property)):
         raise Misuse(f"cached(...) must be below @{type(function).__name__}, next to the function")
     if not callable(function):
@@ -68,7 +68,7 @@ class CachedFunction(Generic[P, R]):
         keys: Keys,
         bound: tuple[Any, ...] = (),
     ) -> None:
-        functools.update_wrapper(self, keys.function)  # First, because it copies the function's attributes too.
+        functools.update_wrapper(self, keys.function)  # Call this first: it also copies the function's attributes.
         #: The function without the cache.
         self.__wrapped__ = MethodType(function, bound[-1]) if bound else function
         self._operations = operations
@@ -100,7 +100,7 @@ class CachedFunction(Generic[P, R]):
         """Return the result, from the cache or else from the function. Raises as `Client.get_or_set` does."""
         loader = functools.partial(self.__wrapped__, *args, **kwargs)
         if not self.is_async:
-            loader = functools.partial(asyncio.to_thread, loader)  # It must not hold up the loop.
+            loader = functools.partial(asyncio.to_thread, loader)  # A blocking function must not hold up the loop.
         value: R = await get_or_set(self._operations, self.key_of(*args, **kwargs), loader, self.policy)
         return value
 

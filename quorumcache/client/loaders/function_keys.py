@@ -143,7 +143,7 @@ class Keys:
             except TypeError:
                 others[name] = value
         if _is_made_at_run_time(self.name):
-            for name, value in _defaults(self.function):  # `key_of` adds the plain ones to each key.
+            for name, value in _defaults(self.function):  # `key_of` adds variables with plain values to each key.
                 try:
                     _plain(value, _NESTING_MAX)
                 except TypeError:
@@ -195,7 +195,7 @@ class _Template:
             if template:
                 text = template.format(**arguments)
             elif isinstance(value, (set, frozenset)):
-                text = "{" + ", ".join(sorted(map(repr, value))) + "}"  # Each process has its own order.
+                text = "{" + ", ".join(sorted(map(repr, value))) + "}"  # The order differs between processes.
             else:
                 text = format(value)
             if not isinstance(value, str) and _ADDRESS.search(text):

@@ -51,7 +51,7 @@ class Policy(NamedTuple):
     #: The namespace for the lock between processes, or None for no lock.
     lock: str | None
     lock_ttl: float
-    #: Whether None is kept as other values are; if not, each call runs the loader again.
+    #: Whether a result of None is stored. If not, each call runs the loader again.
     keep_none: bool
     #: Whether a caller gets the old value while the loader makes the next one.
     in_background: bool = True

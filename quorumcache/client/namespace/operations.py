@@ -253,7 +253,7 @@ class Operations:
         return envelope.escape(self.serialize(value))
 
     def serialize(self, value: Any) -> bytes:
-        """Return the serializer's bytes for `value`. Raises InvalidValue, also if they are too many."""
+        """Return the serializer's bytes for `value`. Raises InvalidValue, also if the value is too large."""
         data = self.serialize_any_size(value)
         most = self.value_bytes_max
         if len(data) > most:

@@ -334,7 +334,7 @@ class Engine:
             if not token.done():
                 token.set_result(outcome)
         self.window.end(done)
-        # Last, so that the callers that wake up can add their next operations to the batch.
+        # Do this last, so that the callers that wake up can add their next operations to the batch.
         for pace in self._paces:
             pace.release()
 

@@ -15,7 +15,7 @@ from typing import Final, Protocol
 
 
 class Batch(Protocol):
-    """A batch."""
+    """A batch that was sent. `finished` is set when all its operations have ended."""
 
     finished: bool
 

@@ -92,7 +92,7 @@ class Statistics:
                 self._types[type(outcome)] += 1
             if timed and token in timed:
                 operation, slot, count, sent_us = timed.pop(token)
-                namespace = slot[1 : 1 + slot[0]].decode()  # `slot_parts` would check the slot again.
+                namespace = slot[1 : 1 + slot[0]].decode()  # Faster than `slot_parts`, which validates the slot.
                 self.namespaces[namespace] += count
                 self.timings.add(operation, (self._now_us() - sent_us) / 1e6, count, namespace)
         self._types[found] += found_count

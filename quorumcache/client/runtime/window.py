@@ -22,7 +22,7 @@ COST_BYTES_MAX: Final = 8 << 20
 SMALL_BYTES: Final = COST_BYTES_MAX // COUNT_MAX
 #: A compare-and-set costs nodes as much time as a plain write of so many bytes.
 EXACT_BYTES: Final = 32 << 10
-#: If all operations under way take longer than this to end, nodes are busy, and fewer are sent at a time.
+#: If a turn (see `Window._share`) takes longer than this, the nodes are busy, and the window shrinks.
 TURN_S_MAX: Final = 1.0
 SHARE_MIN: Final = 1 / 16
 
@@ -33,7 +33,7 @@ class Window:
     def __init__(self) -> None:
         self._count = 0
         self._cost_bytes = 0
-        self._costs: dict[Any, int] = {}  # token -> cost, of those above SMALL_BYTES
+        self._costs: dict[Any, int] = {}  # Token -> cost, for operations above SMALL_BYTES.
         self._waiting: deque[asyncio.Future[None]] = deque()
         self._is_closed = False
         #: The fraction of both limits that applies. It is adjusted after each turn, while operations wait. A turn ends

@@ -70,7 +70,7 @@ class Witness:
             self._posting.cancel()
 
     def _take_lies(self, core: Coordinator, now_us: int) -> None:
-        if not core.epoch_watcher.lacks_history:  # Otherwise true entries of earlier epochs look forged.
+        if not core.epoch_watcher.lacks_history:  # Without the earlier configurations, their entries would look forged.
             for (node, offence), count in core.lies.items():
                 self._lies.note(core.configuration.nodes[node].key, offence, core.clock.time_us(now_us), count)
                 self._has_unreported = True

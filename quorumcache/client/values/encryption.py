@@ -46,7 +46,7 @@ def encryption_for(configuration: Configuration, namespace: str, keyring: Keyrin
     """
     if keyring is not None and not any(info.encryption == "client" for info in configuration.namespaces):
         raise Misuse(
-            "data keys are given, but no namespace of the cluster has encryption = 'client': values go unsealed"
+            "data keys are given, but no namespace of the cluster has encryption = 'client': values stay unencrypted"
         )
     info = configuration.namespace(namespace.encode())
     if info is None or info.encryption != "client":

@@ -463,7 +463,7 @@ async def test_files_that_are_no_queue_or_in_use_are_refused(fake: FakeClient, t
     with pytest.raises(Misuse, match=r"belongs to cluster 'fake', namespace 'default', not .* 'other'"):
         opened(fake, store, tmp_path)
     (tmp_path / "queue.db").write_bytes(b"no database, but of some length" * 100)
-    with pytest.raises(Misuse, match="is damaged, or no queue"):
+    with pytest.raises(Misuse, match="is damaged, or not a queue"):
         opened(fake, store, tmp_path)
     (tmp_path / "queue.db").unlink()
     with sqlite3.connect(tmp_path / "queue.db") as connection:
