@@ -37,7 +37,7 @@ from quorumcache.errors import ConfigurationError
 from quorumcache.wire.disk import replace_file
 from quorumcache.wire.keys import SigningKey, verify, write_key_file
 from quorumcache.wire.sealrecord import SealRecord, record_beside
-from quorumcache.wire.text_file import NotText, read_text
+from quorumcache.wire.text_file import NotText, lookalike_hint, read_text
 
 CLUSTER_FILE: Final = "cluster.toml"
 KEYS_DIRECTORY: Final = "keys"
@@ -281,10 +281,16 @@ def read_configuration(file: Path) -> SignedConfiguration:
     Raises ConfigurationError, which names the file, and FileNotFoundError.
     """
     try:
-        return parse_toml(read_text(file, TEXT_CHARS_MAX))
+        text = read_text(file, TEXT_CHARS_MAX)
     except FileNotFoundError:
         raise
     except OSError as problem:
         raise ConfigurationError(f"{file}: cannot be read: {problem.strerror}.") from None
-    except (ConfigurationError, NotText) as problem:
+    except NotText as problem:
         raise ConfigurationError(f"{file}: {problem}") from None
+    if not text.strip():
+        raise ConfigurationError(f"{file}: is empty. Copy the cluster's file again.")
+    try:
+        return parse_toml(text)
+    except ConfigurationError as problem:
+        raise ConfigurationError(f"{file}: {problem}{lookalike_hint(text)}") from None

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import codecs
+import re
+import unicodedata
 from pathlib import Path
 from typing import Final
 
@@ -14,6 +16,8 @@ _BYTE_ORDER_MARKS: Final = (
     (codecs.BOM_UTF16_LE, "utf-16"),
     (codecs.BOM_UTF16_BE, "utf-16"),
 )
+#: Characters that word processors and web pages put in place of spaces, quotes and hyphens, or that are invisible.
+_LOOKALIKE: Final = re.compile("[\u00a0\u2000-\u201f\u202f\u3000\ufeff]")
 
 
 class NotText(ValueError):
@@ -59,6 +63,15 @@ def why_not_text(encoding: str, line: int) -> str:
     return (
         f"line {line} is not UTF-8. If the file was saved in an older encoding, such as Windows-1252, save it as UTF-8"
     )
+
+
+def lookalike_hint(text: str) -> str:
+    """Return a sentence to append to a syntax error if `text` has, for example, a no-break space. Otherwise ""."""
+    found = _LOOKALIKE.search(text)
+    if found is None:
+        return ""
+    line = text.count("\n", 0, found.start()) + 1
+    return f". Line {line} has a {unicodedata.name(found[0]).lower()}: type that line again in a plain text editor"
 
 
 def read_text(file: Path, chars_max: int) -> str:

@@ -48,3 +48,17 @@ def test_a_cluster_file_that_an_editor_saved_keeps_its_signatures(tmp_path: Path
     file.write_bytes(b"# caf\xe9\n" + text.encode())
     with pytest.raises(ConfigurationError, match="line 1 is not UTF-8"):
         read_cluster_file(tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("text", "told"),
+    [
+        ("\n", "is empty"),
+        ("f = 1\nepoch =\u00a01\n", "Line 2 has a no-break space"),
+        ("cluster_id = \u201cshop\u201d\n", "Line 1 has a left double quotation mark"),
+    ],
+)
+def test_a_cluster_file_with_a_fault_that_is_hard_to_see_names_it(tmp_path: Path, text: str, told: str) -> None:
+    (tmp_path / "cluster.toml").write_text(text, encoding="utf-8")
+    with pytest.raises(ConfigurationError, match=told):
+        read_cluster_file(tmp_path)
