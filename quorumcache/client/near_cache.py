@@ -202,7 +202,7 @@ class NearCache:
         self._entries.move_to_end(slot)
         return near
 
-    def glance(self, key: Key) -> LocalEntry | None:
+    def peek(self, key: Key) -> LocalEntry | None:
         """Return the key's entry if it is in memory and still valid. Any thread may call this."""
         slot = self._operations.slot(key)
         near = self._entries.get(slot)

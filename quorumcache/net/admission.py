@@ -35,7 +35,7 @@ class Admission:
         """The number of sessions, without those of the cluster's nodes."""
         return self._total - sum(self._counts.get(key, 0) for key in self.nodes)
 
-    def opens(self, session: object, give_up: Callable[[], None]) -> None:
+    def begin_handshake(self, session: object, give_up: Callable[[], None]) -> None:
         """Count a session whose handshake begins. `give_up()` is called if it has to end."""
         while len(self._openings) >= self._openings_max:
             oldest = next(iter(self._openings))
@@ -43,7 +43,7 @@ class Admission:
             self._openings.pop(oldest)()
         self._openings[session] = give_up
 
-    def opened(self, session: object) -> None:
+    def end_handshake(self, session: object) -> None:
         """Stop counting a handshake: the session is open, or it ended early."""
         self._openings.pop(session, None)
 

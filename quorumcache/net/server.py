@@ -230,7 +230,7 @@ class NodeServer:
         except ConnectionError:
             # The client has left already, for example because it moved to another epoch. Without this, aiohttp would
             # log a traceback. The empty response is not sent.
-            _let_go(websocket, request)
+            _free_session(websocket, request)
             return web.Response()
         self.sessions_count += 1
         self._sockets.add(websocket)
@@ -243,12 +243,12 @@ class NodeServer:
             if request.transport is not None:
                 request.transport.abort()
 
-        admission.opens(websocket, give_up)
+        admission.begin_handshake(websocket, give_up)
         protocols = protocols_in(request.headers.get(PROTOCOLS_HEADER))
         try:
             channel = await self._open(websocket, protocols)
             if channel is not None:
-                admission.opened(websocket)
+                admission.end_handshake(websocket)
                 if refusal := admission.refusal(channel.client):
                     # Several clients asked for the last places at the same time.
                     self.sessions_refused_count += 1
@@ -270,14 +270,14 @@ class NodeServer:
             self.sessions_broken_count += 1
         finally:
             self.sessions_count -= 1
-            admission.opened(websocket)
+            admission.end_handshake(websocket)
             if client is not None:
                 admission.leave(client)
                 self._outdated_count -= PROTOCOL not in protocols
             self._sockets.discard(websocket)
             connection.on_large = None
             self._large.discard(connection)
-            _let_go(websocket, request)
+            _free_session(websocket, request)
         return websocket
 
     def _bound_unread(self, connection: Connection) -> None:
@@ -431,7 +431,7 @@ class NodeServer:
             await answers.send()
 
 
-def _let_go(websocket: web.WebSocketResponse, request: web.Request) -> None:
+def _free_session(websocket: web.WebSocketResponse, request: web.Request) -> None:
     """Free the memory of a session that has ended, about 60 KiB with TLS.
 
     aiohttp leaves a heartbeat timer and a reference cycle behind. Only the garbage collector would free them, and it

@@ -145,10 +145,10 @@ def test_strangers_get_half_of_the_sessions_a_key_a_quarter_and_nodes_theirs() -
 def test_the_oldest_of_too_many_openings_is_given_up(ends_first: bool) -> None:
     """If too many connections are still opening, the oldest of them is closed."""
     admission, given_up = Admission(8, frozenset(), openings_max=2), []
-    admission.opens("a", lambda: given_up.append("a"))
-    admission.opens("b", lambda: given_up.append("b"))
+    admission.begin_handshake("a", lambda: given_up.append("a"))
+    admission.begin_handshake("b", lambda: given_up.append("b"))
     if ends_first:
-        admission.opened("a")
-    admission.opens("c", lambda: given_up.append("c"))
+        admission.end_handshake("a")
+    admission.begin_handshake("c", lambda: given_up.append("c"))
     assert given_up == ([] if ends_first else ["a"])
     assert admission.given_up_count == len(given_up)

@@ -23,7 +23,7 @@ from quorumcache.errors import Misuse, PermissionDenied, Unavailable
 from quorumcache.net.epoch_change import chain_from
 
 #: Once enough nodes are connected, the client waits this long for the others, unless they refuse to connect.
-MORE_S: Final = 0.25
+STRAGGLERS_WAIT_S: Final = 0.25
 #: If nodes are missing for this long, the client asks the connected ones whether there is a later epoch.
 LOOK_S: Final = 1.0
 #: If the cluster file does not have the writer's key, nodes get this long to show a later epoch that does.
@@ -173,8 +173,8 @@ class Connection:
     async def _reach_nodes(self, is_patient: bool) -> None:
         """Wait until each node is connected or known to be unreachable.
 
-        Once at most f nodes are missing, wait only `MORE_S` longer. Raises Unavailable if fewer than q nodes are
-        connected at the deadline.
+        Once at most f nodes are missing, wait only `STRAGGLERS_WAIT_S` longer. Raises Unavailable if fewer than q nodes
+        are connected at the deadline.
         """
         engine, loop = self.engine, self.engine.loop
         began_s = loop.time()
@@ -188,7 +188,7 @@ class Connection:
                 if all(link.up or link.is_away for link in engine.links.values()):
                     break
                 enough_s = present_s if enough_s is None else enough_s
-                until_s = min(end_s, enough_s + MORE_S)
+                until_s = min(end_s, enough_s + STRAGGLERS_WAIT_S)
             else:
                 enough_s = None
                 if present_s < look_s:

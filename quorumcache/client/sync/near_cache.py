@@ -29,7 +29,7 @@ class SyncNearCache:
     def get(self, key: Key, default: T) -> Any | T: ...
 
     def get(self, key: Key, default: Any = None) -> Any:
-        near = self._twin.glance(key)
+        near = self._twin.peek(key)
         if near is not None:
             return self._twin.value_of(near, default)
         return self._run(self._twin.get(key, default))
