@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import errno
 import os
 import random
 import ssl
@@ -36,11 +35,10 @@ from quorumcache.wire.versions import OWN_PROTOCOLS, PROTOCOLS_HEADER
 CONNECT_S_MAX: Final = 5.0
 RETRY_S_MIN: Final = 0.1
 RETRY_S_MAX: Final = 5.0
-#: If the node's machine refuses connections, the pause is the time since the last session divided by `AWAY_RATIO`. It
-#: is at least `REFUSED_S`, because an attempt costs next to nothing, and at most `RETRY_S_MAX`.
-REFUSED_S: Final = 0.2
-AWAY_RATIO: Final = 400
-_REFUSED: Final = (errno.ECONNREFUSED, errno.EHOSTUNREACH, errno.ENETUNREACH)
+#: While no node runs at the address, the pause is the time since the last session divided by `AWAY_RATIO`. It is at
+#: least `ABSENT_S`, because an attempt costs next to nothing, and at most `RETRY_S_MAX`.
+ABSENT_S: Final = 0.12
+AWAY_RATIO: Final = 5000
 #: If a session ends sooner than this, the pause before the next one doubles.
 SESSION_S_MIN: Final = 1.0
 BACKLOG_BYTES_MAX: Final = 32 << 20
@@ -179,7 +177,7 @@ class Link:
         loop, delay_s = asyncio.get_running_loop(), RETRY_S_MIN
         left_s = loop.time()  # When the last session ended.
         while self._task is not None:
-            is_refused = False
+            is_absent = False
             try:
                 async with asyncio.timeout(CONNECT_S_MAX):
                     websocket, channel, answer = await self._open()
@@ -187,7 +185,7 @@ class Link:
                 self.problem = words_of(fault, tls=self._configuration.tls) or f"no answer within {CONNECT_S_MAX:g} s"
                 if isinstance(fault, WrongNodeKey):
                     self.misbehaved = self.problem
-                is_refused = isinstance(fault, aiohttp.ClientConnectorError) and fault.os_error.errno in _REFUSED
+                is_absent = _means_absent(fault)
                 if not self.is_away:
                     self.is_away = True
                     self._on_change(self.node.index, False, 0)
@@ -209,8 +207,8 @@ class Link:
                     delay_s = RETRY_S_MIN
             # Add a random part, so that the clients of a restarted node do not all return at the same moment.
             jitter = 0.5 + random.random() / 2
-            if is_refused:
-                await self._rest(jitter * REFUSED_S, jitter * min((loop.time() - left_s) / AWAY_RATIO, RETRY_S_MAX))
+            if is_absent:
+                await self._rest(jitter * ABSENT_S, jitter * min((loop.time() - left_s) / AWAY_RATIO, RETRY_S_MAX))
                 delay_s = RETRY_S_MIN
             else:
                 await asyncio.sleep(delay_s * jitter)
@@ -374,6 +372,15 @@ class Link:
             self._on_change(self.node.index, False, 0)
 
 
+def _means_absent(fault: BaseException) -> bool:
+    """Return whether a failed attempt to connect shows that no node runs at the address.
+
+    A refused connection is only one sign. A stopped container loses its host name, and a forwarded port hangs up.
+    """
+    is_cut = isinstance(fault, aiohttp.ClientOSError | aiohttp.ServerDisconnectedError)
+    return is_cut and not isinstance(fault, aiohttp.ClientSSLError)
+
+
 def words_of(fault: BaseException, *, tls: bool) -> str:
     """Return why a node could not be reached, in the operating system's words if possible.
 
@@ -392,6 +399,8 @@ def words_of(fault: BaseException, *, tls: bool) -> str:
             "if it is the node, it works under another configuration, with tls = true"
         )
     if isinstance(fault, aiohttp.ClientConnectorError):
+        if isinstance(fault.os_error, ConnectionResetError):
+            return "it closed the connection at once"
         number = fault.os_error.errno
         # A negative or missing number comes from the name lookup, whose error has its own text.
         return os.strerror(number) if number is not None and number > 0 else str(fault.os_error)

@@ -385,6 +385,8 @@ class Engine:
                 self._grace.cancel()
                 self._grace = None
         elif self._grace is None:
+            for index in away:
+                self.links[index].hurry()  # A node that was away for long may be back already.
             self._grace = self.loop.call_later(QUORUM_GRACE_S, self._on_quorum_lost)
 
     def _on_quorum_lost(self) -> None:

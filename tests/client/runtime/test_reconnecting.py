@@ -1,8 +1,10 @@
-"""The requests that a client sends to a node after a reconnect."""
+"""When a client reconnects to a node, and which requests it sends then."""
 
 from __future__ import annotations
 
 import asyncio
+
+import pytest
 
 from quorumcache.client.runtime.engine import Engine
 from quorumcache.core import messages as m
@@ -37,3 +39,38 @@ async def test_a_request_that_nobody_waits_for_is_not_sent_after_a_reconnect() -
         requests = cluster.node(0).status()["requests"]
         assert requests
         assert "Scan" not in requests
+
+
+@pytest.mark.parametrize("tls", [True, False])
+async def test_a_forwarded_port_that_hangs_up_does_not_delay_the_return(
+    tls: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """While a container restarts, its published port accepts connections and closes them."""
+    attempts = asyncio.Semaphore(0)
+
+    def hang_up(_reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        writer.close()
+        attempts.release()
+
+    async with LocalCluster(tls=tls) as cluster:
+        await cluster.kill(0)
+        host, _, port = cluster.configuration.nodes[0].address.partition(":")
+        monkeypatch.setattr("quorumcache.net.link.RETRY_S_MIN", 3600)  # The pause after other failures.
+        monkeypatch.setattr("quorumcache.net.link.ABSENT_S", 0.01)
+        async with await asyncio.start_server(hang_up, host, int(port)), await cluster.client() as client:
+            async with asyncio.timeout(60):
+                for _ in range(20):
+                    await attempts.acquire()
+            assert "no answer within" not in client.unreachable["n0"]
+
+
+async def test_a_node_that_was_away_for_long_is_tried_as_soon_as_it_is_needed(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("quorumcache.net.link.AWAY_RATIO", 1e-9)
+    monkeypatch.setattr("quorumcache.net.link.RETRY_S_MAX", 3600)
+    monkeypatch.setattr("quorumcache.client.runtime.engine.QUORUM_GRACE_S", 3600)
+    async with LocalCluster() as cluster:
+        await cluster.kill(0)
+        client = await cluster.client()
+        await cluster.restart(0)
+        await cluster.kill(1)
+        await until(client._engine, 0, up=True)
