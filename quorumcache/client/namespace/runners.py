@@ -72,7 +72,7 @@ class DirectRunner:
         engine = self._connection.engine
         if not engine.is_ready:
             engine = await self.open()
-        if not engine.window.take():
+        if not engine.window.take() and (is_write or not engine.window.take_all(1, 0)):
             await engine.window.wait()
         future: asyncio.Future[Outcome] = engine.loop.create_future()
         begin(future)

@@ -64,12 +64,14 @@ class Window:
         return False
 
     def take_all(self, count: int, cost_bytes: int) -> bool:
-        """Take `count` places for operations that cost `cost_bytes` together. Return False if there is less room."""
-        if (
-            self._count + count > COUNT_MAX * self._share
-            or (self._cost_bytes + cost_bytes > COST_BYTES_MAX and count > 1)
-            or not self._is_free
-            or self._waiting
+        """Take `count` places for operations that cost `cost_bytes` together. Return False if there is less room.
+
+        Operations without a cost, such as reads, pass a line that waits only because of its cost.
+        """
+        if self._count + count > COUNT_MAX * self._share:
+            return False
+        if cost_bytes and (
+            (self._cost_bytes + cost_bytes > COST_BYTES_MAX and count > 1) or not self._is_free or self._waiting
         ):
             return False
         self._count += count

@@ -62,6 +62,19 @@ async def test_large_values_take_the_room_of_others() -> None:
     assert here.take()
 
 
+async def test_a_read_passes_writes_that_wait_for_room() -> None:
+    here = Window()
+    assert here.take()
+    here.weigh("large", 101)
+    write = asyncio.create_task(here.wait())
+    await asyncio.sleep(0)
+    assert not here.take_all(1, 1)
+    assert here.take_all(1, 0)
+    assert not here.take_all(1, 0)
+    here.end([("large", None)])
+    await write
+
+
 async def test_nobody_waits_for_a_client_that_is_closed() -> None:
     here = Window()
     assert here.take_all(2, 0)
