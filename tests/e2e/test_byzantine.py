@@ -42,7 +42,7 @@ async def _write(client: Client, latest: dict[str, int], numbers: "itertools.cou
 @pytest.mark.attack
 @pytest.mark.parametrize("behaviour", [kind.name for kind in LIES])
 async def test_one_liar_of_four_changes_nothing(behaviour: str) -> None:
-    async with LocalCluster(writers=("a", "b"), byzantine={1: "honest"}) as cluster:
+    async with LocalCluster(writers=("a", "b"), byzantine={1: "honest"}, tls=False) as cluster:
         async with await cluster.client("a") as client:
             # The liar needs an old value that it can show later.
             await client.set_many(dict.fromkeys(KEYS, b"0"))
@@ -63,7 +63,7 @@ async def test_one_liar_of_four_changes_nothing(behaviour: str) -> None:
     ],
 )
 async def test_two_liars_of_seven_change_nothing(behaviours: tuple[str, str]) -> None:
-    async with LocalCluster(f=2, writers=("a", "b"), byzantine={0: "honest", 4: "honest"}) as cluster:
+    async with LocalCluster(f=2, writers=("a", "b"), byzantine={0: "honest", 4: "honest"}, tls=False) as cluster:
         async with await cluster.client("a") as client:
             await client.set_many(dict.fromkeys(KEYS, b"0"))
         await cluster.make_byzantine(0, behaviours[0])

@@ -68,7 +68,7 @@ async def audited(
 async def test_an_audit_names_the_equivocating_writer_and_node_and_nobody_else(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    async with LocalCluster(writers=("good", "evil"), byzantine={2: "equivocating-grants"}) as cluster:
+    async with LocalCluster(writers=("good", "evil"), byzantine={2: "equivocating-grants"}, tls=False) as cluster:
         async with await cluster.client("good") as client:
             await client.set_many({f"k{i}": b"v" for i in range(20)})
         assert (await audited(cluster.configuration))[0] == []
@@ -110,7 +110,7 @@ async def test_an_audit_names_the_equivocating_writer_and_node_and_nobody_else(
 async def test_a_node_is_held_to_what_it_signed(behaviour: str) -> None:
     """Retraction: a node that signs the truth, and later signs a lie about the same slot, is convicted."""
     slot = slot_of(b"default", b"k")
-    async with LocalCluster(writers=("a",), byzantine={1: "honest"}) as cluster:
+    async with LocalCluster(writers=("a",), byzantine={1: "honest"}, tls=False) as cluster:
         memory: Memory = {}
         async with await cluster.client("a") as client:
             await client.set("k", b"1")
@@ -134,7 +134,7 @@ async def test_restarts_and_new_values_convict_nobody() -> None:
     The node has forgotten its entries. It signs with another incarnation, which says so.
     """
     slots = (slot_of(b"default", b"k"), slot_of(b"default", b"never"))
-    async with LocalCluster(writers=("a",)) as cluster:
+    async with LocalCluster(writers=("a",), tls=False) as cluster:
         memory: Memory = {}
         async with await cluster.client("a") as client:
             for value in (b"1", b"2"):

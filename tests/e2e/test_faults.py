@@ -101,7 +101,7 @@ async def test_a_node_stopped_under_load_and_let_go_again_is_not_missed() -> Non
 
 
 async def test_f_nodes_of_seven_killed_one_after_another() -> None:
-    async with LocalCluster(f=2, processes=True, writers=("a", "b")) as cluster:
+    async with LocalCluster(f=2, processes=True, writers=("a", "b"), tls=False) as cluster:
         async with _loaded(cluster) as load:
             await cluster.kill(0)
             await load.more(200)

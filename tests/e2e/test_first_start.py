@@ -100,7 +100,7 @@ async def test_a_first_start_in_a_later_epoch_needs_recovery(tmp_path: Path) -> 
 
 @pytest.mark.parametrize("processes", [False, True])
 async def test_a_restarted_node_of_a_local_cluster_recovers(processes: bool) -> None:
-    async with LocalCluster(processes=processes, namespaces=SPACES[1:], shards=8) as cluster:
+    async with LocalCluster(processes=processes, namespaces=SPACES[1:], shards=8, tls=False) as cluster:
         async with await cluster.client(namespace="locks") as client:
             assert await client.add("k", b"v") is not None
         status = [await cluster.status(number) for number in range(4)]

@@ -20,7 +20,10 @@ TYPED = tuple(NamespaceInfo(f"{kind}s", type=kind) for kind in ("counter", "set"
 
 
 async def test_pages_keys_and_deletion_of_a_prefix() -> None:
-    async with LocalCluster(namespaces=(NamespaceInfo("other"),)) as cluster, await cluster.client() as client:
+    async with (
+        LocalCluster(namespaces=(NamespaceInfo("other"),), tls=False) as cluster,
+        await cluster.client() as client,
+    ):
         users = {f"user:{i}" for i in range(1500)}
         await client.set_many(dict.fromkeys(users, b"v"))
         await client.set_many({"use": b"v", "user": b"v", "é": b"v"})
@@ -51,7 +54,11 @@ async def test_pages_keys_and_deletion_of_a_prefix() -> None:
 
 
 async def test_a_reader_can_list_but_not_clear() -> None:
-    async with LocalCluster() as cluster, await cluster.client() as writer, await cluster.client(None) as reader:
+    async with (
+        LocalCluster(tls=False) as cluster,
+        await cluster.client() as writer,
+        await cluster.client(None) as reader,
+    ):
         assert (await reader.scan()).keys == []
         assert await reader.clear() == 0
         await writer.set("k", b"v")
@@ -61,7 +68,7 @@ async def test_a_reader_can_list_but_not_clear() -> None:
 
 
 async def test_keys_with_fields_are_listed_and_deleted_as_a_whole() -> None:
-    async with LocalCluster(namespaces=TYPED) as cluster, await cluster.client() as client:
+    async with LocalCluster(namespaces=TYPED, tls=False) as cluster, await cluster.client() as client:
         for i in range(20):
             await client.counter(f"c{i}").add(i)
             await client.set_(f"s{i}").add("a", "b")
@@ -78,7 +85,7 @@ async def test_keys_with_fields_are_listed_and_deleted_as_a_whole() -> None:
 
 async def test_hidden_keys_cannot_be_listed_but_cleared() -> None:
     hidden = (NamespaceInfo("private", encryption="client", hide_keys=True),)
-    async with LocalCluster(namespaces=hidden) as cluster:
+    async with LocalCluster(namespaces=hidden, tls=False) as cluster:
         keys = DataKeys.generate()
         async with await cluster.client(namespace="private", data_keys=keys) as client:
             await client.set_many({"a": b"1", "b": b"2"})
@@ -91,7 +98,7 @@ async def test_hidden_keys_cannot_be_listed_but_cleared() -> None:
 
 async def test_with_one_node_lost_and_another_that_got_none_of_the_writes_nothing_is_missing() -> None:
     """2f+1 nodes answer a listing, and one of them has no key at all. A read settles each key, so none is missing."""
-    async with LocalCluster(op_time=0.5) as cluster, await cluster.client() as client:
+    async with LocalCluster(op_time=0.5, tls=False) as cluster, await cluster.client() as client:
         names = {f"k{i}" for i in range(50)}
         await client.set_many(dict.fromkeys(names, b"v"))
         slots = cluster.node(2).node.slots
@@ -108,7 +115,7 @@ async def test_with_one_node_lost_and_another_that_got_none_of_the_writes_nothin
 
 
 async def test_the_blocking_client_lists_too() -> None:
-    async with LocalCluster() as cluster:
+    async with LocalCluster(tls=False) as cluster:
 
         def run() -> None:
             with SyncClient(cluster.signed, key=cluster.writers["default"]) as client:

@@ -42,6 +42,7 @@ async def _run(directory: Path, writers: int, count: int, kills: int) -> None:
         namespaces=SPACES,
         byzantine={0: "changing"},
         storage="sqlite",
+        tls=False,
     ) as cluster:
         file = directory / "cluster.toml"
         file.write_text(to_toml(cluster.signed))

@@ -33,7 +33,7 @@ async def _confirmed(cluster: LocalCluster, nodes: range | list[int] = range(4))
 
 
 async def test_ordinary_operations_work_in_mode_primary() -> None:
-    async with LocalCluster(namespaces=[FAST]) as cluster, await cluster.client(namespace="fast") as client:
+    async with LocalCluster(namespaces=[FAST], tls=False) as cluster, await cluster.client(namespace="fast") as client:
         await client.set("k", b"v", ttl=60)
         assert await client.get("k") == b"v"
         assert 50 < (await client.ttl("k") or 0) <= 60
@@ -59,7 +59,7 @@ async def test_ordinary_operations_work_in_mode_primary() -> None:
 
 @pytest.mark.parametrize("storage", ["memory", "sqlite"])
 async def test_forwarded_writes_survive_the_loss_of_any_node(storage: str) -> None:
-    async with LocalCluster(processes=True, namespaces=[FAST], storage=storage, op_time=10.0) as cluster:
+    async with LocalCluster(processes=True, namespaces=[FAST], storage=storage, op_time=10.0, tls=False) as cluster:
         client = await cluster.client(namespace="fast")
         await client.set_many(dict.fromkeys(KEYS, b"before"))
         await _confirmed(cluster)
@@ -88,7 +88,7 @@ async def test_forwarded_writes_survive_the_loss_of_any_node(storage: str) -> No
 async def test_with_ack_2_a_write_survives_its_primary_at_once() -> None:
     """With `ack` 2, a write survives even if its primary is killed at once, because another node has stored it."""
     space = NamespaceInfo("fast", mode="primary", ack=2)
-    async with LocalCluster(processes=True, namespaces=[space], op_time=10.0) as cluster:
+    async with LocalCluster(processes=True, namespaces=[space], op_time=10.0, tls=False) as cluster:
         client: Client = await cluster.client(namespace="fast")
         while client.unreachable:  # noqa: ASYNC110 - it skips nodes that it cannot reach yet, and readers would ask them first
             await asyncio.sleep(0.01)
@@ -100,7 +100,7 @@ async def test_with_ack_2_a_write_survives_its_primary_at_once() -> None:
 
 async def test_a_lying_node_forges_nothing() -> None:
     async with (
-        LocalCluster(namespaces=[FAST], byzantine={2: "forged-value"}) as cluster,
+        LocalCluster(namespaces=[FAST], byzantine={2: "forged-value"}, tls=False) as cluster,
         await cluster.client(namespace="fast") as client,
     ):
         await client.set_many({key: key.encode() for key in KEYS})
@@ -110,7 +110,7 @@ async def test_a_lying_node_forges_nothing() -> None:
 
 async def test_rights_and_limits_hold_here_too() -> None:
     space = NamespaceInfo("fast", mode="primary", writers=("owner",), ttl_s_max=60)
-    async with LocalCluster(namespaces=[space], writers=("owner", "guest")) as cluster:
+    async with LocalCluster(namespaces=[space], writers=("owner", "guest"), tls=False) as cluster:
         owner = await cluster.client("owner", namespace="fast")
         guest = await cluster.client("guest", namespace="fast")
         await owner.set("k", b"v", ttl=10)
@@ -122,7 +122,7 @@ async def test_rights_and_limits_hold_here_too() -> None:
 
 
 async def test_the_blocking_client_as_well() -> None:
-    async with LocalCluster(namespaces=[FAST]) as cluster:
+    async with LocalCluster(namespaces=[FAST], tls=False) as cluster:
 
         def use() -> Any:
             with SyncClient(cluster.signed, key=cluster.writers["default"], namespace="fast") as client:

@@ -8,7 +8,7 @@ from quorumcache.wire.proof import check_proof
 
 
 async def test_a_value_comes_with_a_proof_of_itself_or_not_at_all() -> None:
-    async with LocalCluster() as cluster, await cluster.client(serializer="str") as client:
+    async with LocalCluster(tls=False) as cluster, await cluster.client(serializer="str") as client:
         await client.set("k", "value")
         found = await client.get("k", with_proof=True)
         assert found is not None
@@ -21,7 +21,7 @@ async def test_a_value_comes_with_a_proof_of_itself_or_not_at_all() -> None:
 
 
 async def test_a_namespace_without_a_limit_takes_values_up_to_the_protocols() -> None:
-    async with LocalCluster(value_bytes_max=0) as cluster, await cluster.client() as client:
+    async with LocalCluster(value_bytes_max=0, tls=False) as cluster, await cluster.client() as client:
         await client.set("k", bytes(1 << 20))
         with pytest.raises(InvalidValue, match="1048576"):
             await client.set("k", bytes((1 << 20) + 1))

@@ -17,7 +17,7 @@ SPACES = [NamespaceInfo("sets", "set")]
 
 
 async def test_a_node_that_was_away_is_complete_again() -> None:
-    async with LocalCluster(processes=True, storage="sqlite", namespaces=SPACES, shards=16) as cluster:
+    async with LocalCluster(processes=True, storage="sqlite", namespaces=SPACES, shards=16, tls=False) as cluster:
         async with await cluster.client() as client:
             await client.set_many({f"k{i}": b"old" for i in range(200)})
             await cluster.kill(3)
@@ -42,7 +42,7 @@ async def test_a_node_that_was_away_is_complete_again() -> None:
 
 
 async def test_status_deep_names_the_odd_node(tmp_path: Path) -> None:
-    async with LocalCluster(namespaces=SPACES, shards=16) as cluster, await cluster.client() as client:
+    async with LocalCluster(namespaces=SPACES, shards=16, tls=False) as cluster, await cluster.client() as client:
         await client.set("k", b"v")
         await client.set("l", b"w")
         file = tmp_path / "cluster.toml"

@@ -31,7 +31,7 @@ SECRET = b"nobody is to read this"
 
 @pytest_asyncio.fixture
 async def cluster() -> AsyncIterator[LocalCluster]:
-    async with LocalCluster(namespaces=SPACES, rights=RIGHTS, limits=LIMITS, writers=WRITERS) as cluster:
+    async with LocalCluster(namespaces=SPACES, rights=RIGHTS, limits=LIMITS, writers=WRITERS, tls=False) as cluster:
         owner = await cluster.client("owner", namespace="closed")
         await owner.set_many({"mine": SECRET, "shared/a": b"for guests"})
         yield cluster
@@ -185,7 +185,7 @@ async def test_rights_and_limits_hold_for_fields_too() -> None:
     spaces = (NamespaceInfo("tags", type="set", writers=("owner",)),)
     rights = (RightInfo(("guest",), "tags", ("write",), "open/"), RightInfo(("busy",), "tags", ("write",)))
     limits = {"busy": Limits(fields_max=3)}
-    async with LocalCluster(namespaces=spaces, rights=rights, limits=limits, writers=WRITERS) as cluster:
+    async with LocalCluster(namespaces=spaces, rights=rights, limits=limits, writers=WRITERS, tls=False) as cluster:
         owner, guest, busy = [await cluster.client(who, namespace="tags") for who in WRITERS]
         await guest.set_("open/a").add("x", "y")
         with pytest.raises(PermissionDenied, match="guest has no right to write in namespace tags"):

@@ -29,7 +29,7 @@ SPACES = (
 
 @pytest_asyncio.fixture
 async def cluster() -> AsyncIterator[LocalCluster]:
-    async with LocalCluster(namespaces=SPACES, writers=("default", "mallory")) as cluster:
+    async with LocalCluster(namespaces=SPACES, writers=("default", "mallory"), tls=False) as cluster:
         yield cluster
 
 
@@ -154,7 +154,7 @@ async def test_keys_that_are_missing_or_of_no_use_are_misuse(cluster: LocalClust
     assert asked == ["sealed"]
     assert await (await client_of(cluster, keys=path)).get("k") == b"out of sight"
     assert b"in sight" in kept(cluster)
-    async with LocalCluster() as other:
+    async with LocalCluster(tls=False) as other:
         with pytest.raises(Misuse, match="no namespace of the cluster has encryption"):
             await other.client(data_keys=KEYS)
 

@@ -96,6 +96,7 @@ async def test_all_nodes_killed_at_random_points_under_load_lose_nothing_acknowl
         grace=1.0,
         storage="sqlite",
         durability=durability,
+        tls=False,
     ) as cluster:
         clients = [await cluster.client(name) for name in ("a", "b", None)]
         for key in KEYS:
@@ -127,7 +128,7 @@ async def test_all_nodes_killed_at_random_points_under_load_lose_nothing_acknowl
 
 
 async def test_nodes_stopped_in_order_go_on_with_what_they_had() -> None:
-    async with LocalCluster(storage="sqlite") as cluster:
+    async with LocalCluster(storage="sqlite", tls=False) as cluster:
         async with await cluster.client() as client:
             await client.set_many(dict.fromkeys(KEYS, b"kept"))
             await client.delete(KEYS[0])
@@ -144,7 +145,9 @@ async def test_nodes_stopped_in_order_go_on_with_what_they_had() -> None:
 async def test_keys_with_fields_come_back_as_they_were() -> None:
     """Keys with fields survive a kill of all nodes: a counter does not run backwards, and a set loses no member."""
     spaces = [NamespaceInfo(kind, kind) for kind in ("counter", "set", "map", "siblings")]
-    async with LocalCluster(processes=True, storage="sqlite", namespaces=spaces, writers=("a", "b")) as cluster:
+    async with LocalCluster(
+        processes=True, storage="sqlite", namespaces=spaces, writers=("a", "b"), tls=False
+    ) as cluster:
         for name in ("a", "b"):
             async with await cluster.client(name) as client:
                 await client.counter("hits").add(20)
@@ -167,7 +170,10 @@ async def test_a_wiped_or_damaged_node_starts_as_one_without_stored_state() -> N
 
     Reads go on meanwhile.
     """
-    async with LocalCluster(processes=True, storage="sqlite", op_time=1.0) as cluster, await cluster.client() as client:
+    async with (
+        LocalCluster(processes=True, storage="sqlite", op_time=1.0, tls=False) as cluster,
+        await cluster.client() as client,
+    ):
         await client.set_many(dict.fromkeys(KEYS, b"kept"))
         await cluster.kill(2)
         database = cluster.data_directory(2) / "entries.sqlite"
@@ -194,7 +200,10 @@ async def test_with_full_disks_writes_are_refused_reads_go_on_and_room_ends_it()
 
     A refused write does not show up later.
     """
-    async with LocalCluster(processes=True, storage="sqlite", op_time=1.0) as cluster, await cluster.client() as client:
+    async with (
+        LocalCluster(processes=True, storage="sqlite", op_time=1.0, tls=False) as cluster,
+        await cluster.client() as client,
+    ):
         await client.set_many(dict.fromkeys(KEYS, b"before"))
         no_limit = resource.prlimit(cluster.pid(0), resource.RLIMIT_FSIZE)
         for node in (0, 1):
@@ -239,7 +248,10 @@ async def test_with_power_no_reply_leaves_before_the_disk_has_what_it_says() -> 
 
     Reads wait too, because a value that was returned must not be forgotten.
     """
-    async with LocalCluster(f=0, storage="sqlite", durability="power") as cluster, await cluster.client() as client:
+    async with (
+        LocalCluster(f=0, storage="sqlite", durability="power", tls=False) as cluster,
+        await cluster.client() as client,
+    ):
         await client.set("k", b"before")
         syncer, disk = _syncer(cluster, 0), threading.Event()
         at_once = syncer._sync
@@ -262,7 +274,10 @@ async def test_with_power_no_reply_leaves_before_the_disk_has_what_it_says() -> 
 
 
 async def test_a_node_whose_disk_fails_to_sync_ends_and_does_not_trust_it_again() -> None:
-    async with LocalCluster(storage="sqlite", durability="power") as cluster, await cluster.client() as client:
+    async with (
+        LocalCluster(storage="sqlite", durability="power", tls=False) as cluster,
+        await cluster.client() as client,
+    ):
         await client.set_many(dict.fromkeys(KEYS, b"kept"))
 
         def fail() -> None:
@@ -280,7 +295,7 @@ async def test_a_node_whose_disk_fails_to_sync_ends_and_does_not_trust_it_again(
 
 
 async def test_a_node_does_not_start_where_another_keeps_its_entries() -> None:
-    async with LocalCluster(storage="sqlite") as cluster:
+    async with LocalCluster(storage="sqlite", tls=False) as cluster:
         taken = cluster.data_directory(1)
         await cluster.kill(0)
         cluster.data_directory = lambda node: taken  # type: ignore[method-assign]

@@ -47,7 +47,7 @@ def queries_of(node: RunningNode) -> list[int]:
 
 
 async def test_more_values_than_memory_are_all_there_and_after_a_restart() -> None:
-    async with LocalCluster(storage="sqlite", bytes_max=MEMORY) as cluster, await cluster.client() as client:
+    async with LocalCluster(storage="sqlite", bytes_max=MEMORY, tls=False) as cluster, await cluster.client() as client:
         await fill(client)
         assert await client.get_many(list(VALUES)) == VALUES
         for node in range(4):
@@ -71,7 +71,7 @@ async def test_more_values_than_memory_are_all_there_and_after_a_restart() -> No
 
 async def test_the_values_of_one_frame_are_fetched_with_one_query() -> None:
     """A node loads all values that the answers in a frame need with one query, up to the size of a frame."""
-    async with LocalCluster(storage="sqlite", bytes_max=MEMORY) as cluster, await cluster.client() as client:
+    async with LocalCluster(storage="sqlite", bytes_max=MEMORY, tls=False) as cluster, await cluster.client() as client:
         small = {f"s{number}": b"%0100d" % number for number in range(100)}
         await client.set_many(small)
         await fill(client)
@@ -86,7 +86,7 @@ async def test_the_values_of_one_frame_are_fetched_with_one_query() -> None:
 
 async def test_a_wiped_node_recovers_from_peers_whose_values_are_on_disk() -> None:
     async with (
-        LocalCluster(storage="sqlite", bytes_max=MEMORY, op_time=1.0) as cluster,
+        LocalCluster(storage="sqlite", bytes_max=MEMORY, op_time=1.0, tls=False) as cluster,
         await cluster.client() as client,
     ):
         await fill(client)
@@ -107,7 +107,7 @@ async def test_a_wiped_node_recovers_from_peers_whose_values_are_on_disk() -> No
 async def test_keys_with_fields_are_whole_wherever_their_values_are() -> None:
     spaces = [NamespaceInfo("map", "map"), NamespaceInfo("set", "set")]
     async with (
-        LocalCluster(storage="sqlite", bytes_max=MEMORY, namespaces=spaces) as cluster,
+        LocalCluster(storage="sqlite", bytes_max=MEMORY, namespaces=spaces, tls=False) as cluster,
         await cluster.client() as client,
     ):
         ages = {f"f{number}": value_of(number)[:2000] for number in range(30)}
@@ -130,7 +130,7 @@ async def test_a_value_that_is_not_what_was_written_ends_the_node_and_is_never_s
 
     The next start does not trust the database.
     """
-    async with LocalCluster(storage="sqlite", bytes_max=MEMORY) as cluster, await cluster.client() as client:
+    async with LocalCluster(storage="sqlite", bytes_max=MEMORY, tls=False) as cluster, await cluster.client() as client:
         await fill(client)
         node = cluster.node(0)
         with sqlite3.connect(cluster.data_directory(0) / "entries.sqlite") as database:

@@ -37,7 +37,7 @@ async def test_sessions_that_are_over_are_freed_without_the_collector() -> None:
     def count() -> int:
         return sum(type(each) is web.WebSocketResponse for each in gc.get_objects())
 
-    async with LocalCluster() as cluster:
+    async with LocalCluster(f=0) as cluster:  # Peers would open sessions of their own meanwhile.
         async with await cluster.client():
             pass
         gc.collect()

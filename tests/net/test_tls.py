@@ -403,7 +403,7 @@ async def test_junk_below_tls_harms_nobody(monkeypatch: pytest.MonkeyPatch, capl
     """Random bytes, wrong lengths, incomplete handshakes and silent clients only end their own connection."""
     monkeypatch.setattr(tls, "HANDSHAKE_S_MAX", 0.5)
     randomness = random.Random(11)
-    async with LocalCluster() as cluster, await cluster.client() as client:
+    async with LocalCluster(f=0) as cluster, await cluster.client() as client:
         host, _, port = cluster.configuration.nodes[0].address.rpartition(":")
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
@@ -433,9 +433,7 @@ async def test_junk_below_tls_harms_nobody(monkeypatch: pytest.MonkeyPatch, capl
         await asyncio.gather(*(throw(data) for data in junk))
         await client.set("k", b"v")
         assert await client.get("k") == b"v"
-        # One session is the client's. The others are those of the three other nodes, if they already compare their
-        # data.
-        assert cluster.node(0).server.sessions_count in (1, 4)
+        assert cluster.node(0).server.sessions_count == 1  # The client's.
         assert not [record for record in caplog.records if record.levelname in ("ERROR", "CRITICAL")]
 
 

@@ -37,6 +37,7 @@ class Live:
         max_skew_us: int = 50_000,
         storage: str = "memory",
         is_new: bool = False,
+        tls: bool = False,
     ) -> None:
         self.directory = directory
         self._storage = storage
@@ -51,6 +52,7 @@ class Live:
             max_skew_us=max_skew_us,
             op_time_us=op_time_us,
             shards=16,
+            tls=tls,
         )
         self.signed = self.founded.signed
         self.running: dict[bytes, RunningNode] = {}
