@@ -91,9 +91,11 @@ async def own_cluster(port: int, *, encrypted: bool = True) -> AsyncIterator[Own
     finally:
         await asyncio.gather(*(node.stop() for node in nodes))
         # asyncio accepts each TLS connection in a task, which closing the server does not end.
-        if accepting := asyncio.all_tasks() - {asyncio.current_task()}:
-            await asyncio.wait(accepting, timeout=1)
-            await asyncio.sleep(0.01)
+        await asyncio.sleep(0.01)
+        async with asyncio.timeout(20):
+            while accepting := asyncio.all_tasks() - {asyncio.current_task()}:
+                await asyncio.wait(accepting)
+                await asyncio.sleep(0.01)
 
 
 @asynccontextmanager
@@ -259,14 +261,12 @@ async def test_no_less_will_do(make: Callable[[SigningKey, Path], ssl.SSLContext
     impostor = Impostor()
     with socket.create_server(("127.0.0.1", 0)) as place:
         port = place.getsockname()[1]
-    async with own_cluster(port) as own:
-        running = await asyncio.start_server(
-            impostor.serve, "127.0.0.1", port, ssl=make(own.founded.nodes[0], tmp_path)
-        )
-        try:
+    # The impostor stops last, because asyncio leaks a connection that arrives while its server closes.
+    with ExitStack() as afterwards:
+        async with own_cluster(port) as own:
+            context = make(own.founded.nodes[0], tmp_path)
+            afterwards.callback((await asyncio.start_server(impostor.serve, "127.0.0.1", port, ssl=context)).close)
             assert words in await own.problem()
-        finally:
-            running.close()
     assert not impostor.told
 
 
