@@ -124,7 +124,7 @@ class Following:
                 self.sealed.append((signed, tuple(reply.sealed.seals)))
                 self._wait_us = ASK_US  # The next epoch will begin soon.
         except ConfigurationError:
-            return False  # This node lies, or disagrees with enough others.
+            return False  # The reply has an invalid step or successor.
         return True
 
     def _take_history(self, documents: list[bytes]) -> bool:

@@ -74,7 +74,7 @@ def paths_of(leaves: bytes) -> list[bytes]:
     return paths
 
 
-# Each round of a write needs the same tree, and so do reports. The cache holds at most 128 trees of 64 KiB.
+# Prepare, commit and reports of a batch all need its tree. The cache holds at most 128 trees of 64 KiB.
 @lru_cache(maxsize=128)
 def _levels(leaves: bytes) -> tuple[bytes, ...]:
     """Return the levels of the tree from the leaves up, without the top."""

@@ -75,7 +75,7 @@ class Testimony(msgspec.Struct, frozen=True, array_like=True):
         return -MINUTE_US <= now_us - self.time_us < COUNTS_LIFE_US
 
     def standing(self, now_us: int) -> list[Accusation]:
-        """Return the accusations that have not ended. A date in the future must not make one last longer."""
+        """Return the accusations that have not ended. A date in the future does not prolong an accusation."""
         return [x for x in self.accusations if -MINUTE_US <= now_us - x.last_us < ACCUSATION_LIFE_US]
 
 
@@ -191,7 +191,7 @@ def has_correct_node(configuration: Configuration, nodes: Collection[int]) -> bo
 def cases_in(
     configuration: Configuration, testimonies: Iterable[Testimony], now_us: int, trusted: Collection[str] = ()
 ) -> list[Case]:
-    """Return a case for each node that the verified `testimonies` name, at most one testimony for each process.
+    """Return a case for each node that the verified `testimonies` name. Pass at most one for each process.
 
     A node is accused if more than f nodes of one group say that it lied. Any number of writers may lie, so a writer's
     word counts only if its name is in `trusted`.

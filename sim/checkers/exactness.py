@@ -52,7 +52,7 @@ class _Slot:
     def __init__(self) -> None:
         self.line: list[_Decided] = []  # sorted by stamp
         self.known: dict[bytes, _Decided] = {}
-        # (epoch, ballot, digest) -> correct nodes; and ballot -> (epoch, digest) -> correct nodes.
+        # The correct nodes that signed: grants by (epoch, ballot, digest), votes by ballot and (epoch, digest).
         self.grants: dict[tuple[bytes, bytes, bytes], set[int]] = {}
         self.votes: dict[bytes, dict[tuple[bytes, bytes], set[int]]] = {}
         #: The end of each operation, and the highest stamp that operations had returned by then.

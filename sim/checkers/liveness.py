@@ -86,8 +86,8 @@ class Liveness(Checker):
     def _is_crowded(self, op: Op) -> bool:
         """Return whether nodes had no room for a key with fields.
 
-        Either the table of promises was full, because such a key needs several promises. Or the key itself fills most
-        of a node's memory, so the node cannot drop it to make room.
+        Either the table of promises had no room for the several promises that such a key needs. Or the key itself fills
+        most of a node's memory, so the node cannot drop it to make room.
         """
         if not op.type or op.type == "exact":
             return False

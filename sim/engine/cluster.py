@@ -244,7 +244,7 @@ class Cluster:
         """True if a correct node cannot finish the recovery of a shard that it joined.
 
         Too many members of the previous group had lost their memory, or had left and moved on before the node asked
-        them. Such a node evicts nothing, and cannot stand in for a node that lags.
+        them. Such a node evicts nothing, and cannot help a read if another node lags.
         """
         is_hasty = self.epochs is not None and self.epochs.is_hasty
         if self.phase == "faults" or (self.keeps_state and not is_hasty):

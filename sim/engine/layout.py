@@ -41,7 +41,7 @@ def configuration_of(config: SimConfig, plan: Plan, suite: Suite, writers: Seque
         grace_us=plan.grace_us,
         admins=(suite.key(ADMIN).public,),
         admins_needed=1,
-        # Clusters of 3f+2 nodes cover the placement without teams.
+        # Clusters of 3f+2 nodes get no teams, so that runs test that placement too.
         nodes=in_teams(nodes, 3 * config.f + 1) if config.nodes > 3 * config.f + 2 else nodes,
         namespaces=tuple(namespaces),
         writers=tuple(WriterInfo(name.replace(" ", "-"), suite.key(name).public) for name in dict.fromkeys(writers)),

@@ -399,7 +399,7 @@ def test_a_primary_cannot_keep_a_write_from_ending_by_what_it_says_of_time(lie: 
 def test_ahead_or_busy_is_waited_for_at_most_half_of_op_time(code: int) -> None:
     """Protocol 10, put: A node that answers AHEAD or BUSY is waited for during half of `op_time` at most.
 
-    This also holds if 4 `max_skew` are more than `op_time`.
+    This also holds if 4 `max_skew` is longer than `op_time`.
     """
     cluster = clustered(max_skew_us=2 * S)
     client = cluster.client()
@@ -450,7 +450,7 @@ def test_a_write_that_all_rejected_may_have_taken_effect() -> None:
     assert outcome.kind == UNKNOWN
 
 
-def test_a_read_asks_the_third_at_once_where_the_first_is_silent_and_the_second_behind() -> None:
+def test_a_read_asks_the_third_at_once_if_the_first_is_silent_and_the_second_behind() -> None:
     cluster = clustered()
     client = cluster.client()
     order = order_of(cluster, "k")
@@ -464,7 +464,7 @@ def test_a_read_asks_the_third_at_once_where_the_first_is_silent_and_the_second_
     assert found(finish(client, token, within_us=cluster.configuration.grace_us + 20_000)) == b"v"
 
 
-def test_a_miss_does_not_wait_for_the_last_f_nodes_where_all_others_lost_what_they_held() -> None:
+def test_a_miss_does_not_wait_for_the_last_f_nodes_if_all_others_are_recovering() -> None:
     """Protocol 10, get: If all but f nodes say that they lost their state, the read is a miss at once."""
     cluster = clustered()
     client = cluster.client()

@@ -36,7 +36,7 @@ def test_nth(numbers: list[int], n: int) -> None:
 
 @given(st.integers(1, 4), st.data())
 def test_median_within_the_correct_range(f: int, data: st.DataObject) -> None:
-    """Protocol 4, write step 1: f liars cannot move the median out of the range of the correct clocks."""
+    """Protocol 4, write rule 1: f liars cannot move the median out of the range of the correct clocks."""
     correct = data.draw(st.lists(st.integers(-100, 100), min_size=f + 1, max_size=2 * f + 1))
     liars = data.draw(st.lists(st.integers(-(10**9), 10**9), min_size=max(0, 2 * f + 1 - len(correct)), max_size=f))
     median = quorum.median_of(data.draw(st.permutations(correct + liars)))
@@ -77,7 +77,7 @@ def test_bitmaps(drawn: tuple[int, set[int]]) -> None:
 
 @given(st.integers(1, 3), st.data())
 def test_cluster_time_with_liars(f: int, data: st.DataObject) -> None:
-    """Protocol 4, write step 1: Cluster time lies within the range of the correct clocks, whichever nodes answer."""
+    """Protocol 4, write rule 1: Cluster time lies within the range of the correct clocks, whichever nodes answer."""
     clock = ClusterClock(2 * f + 1, guess_us=0)
     now_us = 1_000_000_000
     correct = data.draw(st.lists(st.integers(-1_000_000, 1_000_000), min_size=2 * f + 1, max_size=2 * f + 1))
@@ -105,7 +105,7 @@ def test_cluster_time_needs_q_different_nodes() -> None:
 
 @given(st.lists(st.tuples(st.integers(0, 3), st.integers(-(10**7), 10**7), st.integers(0, 10**6)), max_size=30))
 def test_cluster_time_never_runs_backwards(reports: list[tuple[int, int, int]]) -> None:
-    """Protocol 4, write step 1: Each time that a client proposes is later than the last, so no stamp is used twice."""
+    """Protocol 4, write rule 1: Each time that a client proposes is later than the last, so no stamp is used twice."""
     clock = ClusterClock(3, guess_us=0)
     now_us, last_us = 10**9, 0
     for node, offset, step_us in reports:
@@ -118,7 +118,7 @@ def test_cluster_time_never_runs_backwards(reports: list[tuple[int, int, int]]) 
 
 
 def test_a_wrong_guess_is_left_behind() -> None:
-    """Protocol 4, write step 1: A client can give up a wrong first guess of cluster time.
+    """Protocol 4, write rule 1: A client can give up a wrong first guess of cluster time.
 
     It then has to draw another nonce, because times may repeat.
     """

@@ -336,7 +336,7 @@ def grace_in_prepare(t: Transcript) -> None:
 def promises_age_out(t: Transcript) -> None:
     """Promises age out and raise the floor. So they do not block a slot for ever.
 
-    w2 crashes again and again between prepare and commit, until it has 4 open promises (max_open) at A and B. If
+    w2 crashes again and again between prepare and commit, until it has 4 open promises (open_max) at A and B. If
     promises were kept for ever, w2 could never write this slot again, and enough crashed writers would fill every
     table. A promise older than 2 max_skew + op_time = 7 s is dropped. This raises the floor to the time of its stamp,
     so a late commit of it is refused. Nothing that was promised since can be contradicted.
@@ -362,9 +362,9 @@ def overtaken(t: Transcript) -> None:
     """A write may end just before the entry that refuses it, if that entry was not complete when the write began.
 
     w1 is far away, and w2 is near. Whenever a prepare of w1 arrives, w2 has written something newer, so w1 would get
-    STALE for ever. The second refusal proves an entry V. The stamp of V is above a stamp that was itself above
-    everything in a quorum of answers to the first attempt. So V was not complete when w1's write began. w1 completes V,
-    and its own write counts as done just before V.
+    STALE for ever. The second refusal proves an entry V. V is above w1's second stamp, which is above everything that q
+    nodes answered to the first attempt. So V was not complete when w1's write began. w1 completes V, and its own write
+    counts as done just before V.
 
     (protocol 4, write 3; protocol 11, overtaken)
     """

@@ -146,7 +146,7 @@ def test_clients_that_die_in_their_turn_cost_a_bounded_wait() -> None:
 def test_clients_that_know_nothing_of_turns_go_on_beside_those_that_do(monkeypatch: pytest.MonkeyPatch) -> None:
     """Clients without tickets succeed beside clients that take turns.
 
-    Half of all operations have random nonces in their ballots, as earlier versions do.
+    Half of all operations have random nonces in their ballots, as clients of protocol version 1 do.
     """
     draw = random.Random(1)
 

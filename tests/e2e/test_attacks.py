@@ -163,7 +163,7 @@ async def test_connections_that_open_no_session_do_not_stay(monkeypatch: pytest.
 async def test_a_flood_of_plain_requests_is_one_among_others() -> None:
     """Thousands of requests for the status do not hold up other clients.
 
-    A connection that asks for a session and opens none gets a single answer.
+    A failed request for a session ends its connection.
     """
     async with LocalCluster(tls=False) as cluster:
         host, _, port = cluster.configuration.nodes[0].address.rpartition(":")

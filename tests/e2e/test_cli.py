@@ -230,7 +230,7 @@ def test_no_child_outlives_an_up_that_dies(tmp_path: Path) -> None:
 def test_strangers_do_not_use_up_the_descriptors_of_a_node(tmp_path: Path) -> None:
     """Many connections do not use up a node's file descriptors.
 
-    Most shells allow few of them at first, and more to a process that asks.
+    The usual limit is low, so the node has to raise it.
     """
     command = 'ulimit -Sn 128 && exec "$0" -m quorumcache.cli up --directory "$1" --f 0 --no-http --no-redis --no-tls'
     process = subprocess.Popen(

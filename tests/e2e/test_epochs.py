@@ -146,7 +146,7 @@ async def test_a_client_holds_to_the_limits_of_the_present_epoch(tmp_path: Path)
                 await client.set("k", bytes(101), ttl=100)
 
 
-async def test_a_new_key_will_do_with_the_cluster_file_of_the_previous_epoch(tmp_path: Path) -> None:
+async def test_a_new_key_works_with_the_cluster_file_of_the_previous_epoch(tmp_path: Path) -> None:
     """A writer's rotated key works with the old cluster file, because a program may get the key before the file."""
     new, stranger = SigningKey.generate(), SigningKey.generate()
     async with live(tmp_path) as cluster:
@@ -248,7 +248,7 @@ async def test_a_node_that_was_away_leads_clients_with_an_old_file_on(tmp_path: 
         assert record.unfollowed(cluster.configuration) is None
 
 
-async def test_a_node_whose_disk_is_full_goes_over_at_its_next_start(tmp_path: Path) -> None:
+async def test_a_node_whose_disk_is_full_changes_its_epoch_at_its_next_start(tmp_path: Path) -> None:
     """Decision 0022: A node whose disk is full moves to the next epoch at its next start.
 
     Its record says that the next epoch has begun, and its database is still of the epoch before.
@@ -262,7 +262,7 @@ async def test_a_node_whose_disk_is_full_goes_over_at_its_next_start(tmp_path: P
             key = founded.nodes[2]
             full = cluster.running[key.public]
             assert 0 < full.status()["values_in_memory"] < 40
-            await cluster.refilled()  # Nobody could report a shard that this node leaves before it has recovered it.
+            await cluster.refilled()  # A node cannot report a shard that it leaves while it recovers.
             assert isinstance(full.storage, SqliteStorage)
             database = full.storage._database
             assert database is not None

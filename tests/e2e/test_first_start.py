@@ -73,7 +73,7 @@ async def test_only_the_first_start_is_the_first(tmp_path: Path, storage: str) -
     first = node_of(founded, tmp_path, storage=storage)
     assert await unsure(first) == (0, 0, False)
     if storage == "sqlite":
-        # Stored state counts as always. If it was lost, the record knows that the node ran before.
+        # With stored state, there is nothing to recover. Without it, the record shows that the node ran before.
         assert await unsure(node_of(founded, tmp_path, storage=storage)) == (0, 0, False)
         shutil.rmtree(tmp_path / "data")
     else:
@@ -82,7 +82,7 @@ async def test_only_the_first_start_is_the_first(tmp_path: Path, storage: str) -
 
 
 async def test_a_node_that_ended_before_it_listened_counts_as_used(tmp_path: Path) -> None:
-    """A node that ended before it listened counts as used, because the mark is set before the first answer."""
+    """A node that ended before it listened counts as used, because it marks its key before it answers anything."""
     founded = founded_in(tmp_path)
     node_of(founded, tmp_path)
     assert await unsure(node_of(founded, tmp_path)) == (8, 8, True)

@@ -45,7 +45,7 @@ def take_step(node: RunningNode, step: Step) -> None:
 async def test_a_node_that_starts_again_goes_on_joining_if_it_kept_its_state(tmp_path: Path, storage: str) -> None:
     """A node that restarts with its state goes on joining. A node that lost its state recovers as after any loss.
 
-    Otherwise two joining nodes could take each other's empty reports for the word of the group, and entries would be
+    Otherwise two joining nodes could count each other's empty reports towards a quorum, and entries would be
     gone for every reader. A node that lost its state may have confirmed a write that the old group does not know.
     """
     key = SigningKey.generate()

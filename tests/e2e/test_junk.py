@@ -174,5 +174,5 @@ async def test_junk_at_a_live_node_harms_nobody_else(warm: int, count: int, encr
             if (status := await cluster.status(0))["sessions"]["open"] <= 5:
                 break
             await asyncio.sleep(0.05)
-        assert status["sessions"]["open"] <= 5  # The client has one, and each of two peers has two.
+        assert status["sessions"]["open"] <= 5  # The client has one session, and each of two peers has two.
         assert await client.get_many(KEYS) == {key: key.encode() for key in KEYS}

@@ -1,6 +1,7 @@
 """Nodes with storage, as real processes: they are killed, run out of disk space, are stopped and start again.
 
-No acknowledged write is lost, and no grant is forgotten (end of protocol 3). A write that cannot be stored is refused.
+No acknowledged write is lost, and no grant is forgotten (protocol 3, all requests). A write that cannot be stored is
+refused.
 """
 
 from __future__ import annotations
@@ -121,8 +122,7 @@ async def test_all_nodes_killed_at_random_points_under_load_lose_nothing_acknowl
                 assert await load.read_once(reader, key), key
     verdict = load.history.check()
     assert verdict.is_clean, verdict.examples
-    # A read may miss if nodes are away for longer than the grace time. But then no f+1 nodes say that there is no
-    # value.
+    # A read may miss if nodes are away for longer than the grace time. But then at most f nodes vouch for the miss.
     assert not load.lost
     assert verdict.writes > 10 * ROUNDS
 
@@ -133,7 +133,7 @@ async def test_nodes_stopped_in_order_go_on_with_what_they_had() -> None:
             await client.set_many(dict.fromkeys(KEYS, b"kept"))
             await client.delete(KEYS[0])
         for node in range(4):
-            await cluster.kill(node)  # A node in this process is not killed, but stopped in order.
+            await cluster.kill(node)  # A node in this process is not killed, but stopped cleanly.
         for node in range(4):
             await cluster.restart(node)
         assert all([(await cluster.status(node))["resumed"] for node in range(4)])
@@ -294,7 +294,7 @@ async def test_a_node_whose_disk_fails_to_sync_ends_and_does_not_trust_it_again(
         assert await client.get_many(KEYS) == dict.fromkeys(KEYS, b"newer")
 
 
-async def test_a_node_does_not_start_where_another_keeps_its_entries() -> None:
+async def test_a_node_does_not_start_in_another_nodes_data_directory() -> None:
     async with LocalCluster(storage="sqlite", tls=False) as cluster:
         taken = cluster.data_directory(1)
         await cluster.kill(0)

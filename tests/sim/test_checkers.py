@@ -261,7 +261,7 @@ def floored(floor_us: int, *, restarts: int = 0, evicted: int = 0, recovering: b
         (floored(0, evicted=1), True),
     ],
 )
-def test_floors_are_below_what_is_young_but_for_starts(node: SimpleNamespace, is_fine: bool) -> None:
+def test_floors_stay_below_young_entries_except_after_a_start(node: SimpleNamespace, is_fine: bool) -> None:
     """Protocol 7: a node drops only entries older than 2 max_skew, and none while it recovers."""
     view = View()
     view.nodes = [node]
@@ -360,7 +360,7 @@ PLAIN = base_of(ALICE, 2_000, 0)
         ({0: KEY, 1: KEY}, 1, False, True),  # The nodes were full before the read started.
     ],
 )
-def test_a_key_may_be_missed_where_too_many_nodes_are_full(
+def test_a_key_may_be_missed_if_too_many_nodes_are_full(
     full: dict[int, bytes], liars: int, late: bool, fails: bool
 ) -> None:
     assert judge_miss(keyed_view([PLAIN] * 4, liars), full, late=late) == fails

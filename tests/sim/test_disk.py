@@ -12,7 +12,7 @@ from tests.support.slot_steps import apply, new_slots, picture, steps
 
 
 @given(st.lists(steps, min_size=1, max_size=6), st.integers(0, 6))
-def test_it_gives_back_what_was_written_but_for_what_it_loses(frames: list[Any], lost: int) -> None:
+def test_the_disk_returns_all_writes_except_the_lost_ones(frames: list[Any], lost: int) -> None:
     slots = new_slots()
     assert slots.journal is not None
     disk = Disk(slots)

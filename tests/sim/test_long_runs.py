@@ -30,7 +30,7 @@ def test_operations_that_are_over_are_forgotten_and_counted() -> None:
 
 
 def test_forgetting_does_not_change_what_happens() -> None:
-    """Only the digest differs, because a long run hashes forgotten operations in another order."""
+    """Forgetting changes only the digest, because a long run hashes forgotten operations in another order."""
     whole, short = run(LONG.but(operations_kept=100_000), 3), run(LONG, 3)
     kept = {op.id: op.row() for op in whole.ops}
     assert all(kept[op.id] == op.row() for op in short.ops)

@@ -49,7 +49,7 @@ class FakeCache:
             self._held[key] = (stamp, value)
 
     def deliver(self) -> None:
-        """Let the late writes take effect whose outcome was unknown."""
+        """Apply the late writes, whose outcome was unknown."""
         late, self._late = self._late, []
         for key, stamp, value in late:
             self.put(key, stamp, value)

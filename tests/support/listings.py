@@ -223,7 +223,7 @@ def lying(lie: Lie) -> Callable[[m.Request, m.Reply], m.Reply | None]:
 
 
 KEYS: Final = [f"key {i}" for i in range(60)]
-#: Lies that no correct node could tell. The client ignores such an answer and suspects the node.
+#: Lies whose form gives them away. The client ignores such an answer and suspects the node.
 NONSENSE: Final = (
     "absent_digests",
     "backwards",

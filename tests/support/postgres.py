@@ -103,7 +103,7 @@ class Postgres:
             time.sleep(0.05)
 
     def stop(self, number: int = signal.SIGINT) -> None:
-        """Stop the server. SIGINT closes connections and stops it in order. SIGQUIT is a crash."""
+        """Stop the server. SIGINT closes connections and stops it cleanly. SIGQUIT is a crash."""
         if self._process is not None:
             self._process.send_signal(number)
             self._process.wait(START_S_MAX)

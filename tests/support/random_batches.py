@@ -33,8 +33,8 @@ CONFIGURATION = configuration_of(
     writers=("w1", "w2"),
     rights=(RightInfo(("w1",), "puts", (WRITE,), ""),),
 )
-#: The first limits have room for every batch. The others are too small for the largest entries, or are reached on the
-#: way.
+#: The first limits have room for every batch. The others are too small for the largest entries, or fill up during a
+#: test.
 LIMITS = (
     NodeLimits(),
     NodeLimits(bytes_max=2500),

@@ -220,7 +220,7 @@ class ReadReply(Reply, tag=6):
 
     `digests` has 32 bytes for each slot, zeros if it is empty. A digest covers the stamp. `values` has two strings for
     each slot in the requested range: its header and its salted value. Both are empty if the slot is empty, or if the
-    node left the value out. For a key with fields, node/store/keys.py defines the digest and the packed fields.
+    node left the value out. For a key with fields, types/digests.py defines the digest and the packed fields.
     """
 
     digests: Annotated[bytes, Meta(max_length=32 * READ_SLOTS_MAX)]

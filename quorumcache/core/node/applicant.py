@@ -65,8 +65,8 @@ class Applicant:
 def is_member(trusted: Configuration, key: bytes, record: KeyRecord, *, keeps: bool = False) -> bool:
     """Return whether the last configuration that `record` leads to from `trusted` names `key`.
 
-    Raises ConfigurationError if the node has left the cluster. The exception is `keeps`, which says that its storage
-    still has its data. The result is True then, so that the node can report this data to the nodes that took its place.
+    For a node that has left the cluster, return True if its storage `keeps` its data, so that it can report to the
+    nodes that took its place. Otherwise raise ConfigurationError.
     """
     chain = chain_from(trusted, record)
     named = [each for each in chain if each.node_by_key(key) is not None]

@@ -61,7 +61,7 @@ class Ended:
         """
         node = self.node
         if request.configuration != node.configuration.digest:
-            return node.handle(request, now_us, client)  # This only rejects the request.
+            return node.handle(request, now_us, client)  # The answer is WRONG_CONFIGURATION.
         is_exact = isinstance(request, m.ExactReport)
         if not isinstance(request, m.Report | m.ExactReport) or (is_exact and not self._successor.exact_prefixes):
             digest = self._successor.digest.hex()[:16]

@@ -87,7 +87,7 @@ def commit_all(node: NodeState, request: m.CommitAll, now_us: int) -> m.Reply:
     if len(leaves) != 32 * count or len(set(request.slots)) != count:
         raise Malformed("a request needs as many leaves as slots, and each slot once")
     found: list[tuple[m.Locked, Header, bytes] | None] = []
-    stored = bytearray(count)  # 1 if the entry is already current. The client repeats a request whose answer was lost.
+    stored = bytearray(count)  # 1 if the entry is already current, as after a repeated request.
     string = b"" if count == 1 else ballots_string(merkle.root_of(leaves))
     for place, slot in enumerate(request.slots):
         leaf = leaves[32 * place : 32 * place + 32]

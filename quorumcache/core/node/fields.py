@@ -209,7 +209,7 @@ def outline(node: NodeState, request: m.Outline, now_us: int) -> m.Reply:
     proof_bytes = m.OUTLINE_BYTES_MAX
     if len(key.fields) <= 512:
         held_of = key.fields.values()
-        # Making a path can mean hashing the whole batch, so large batches count too.
+        # Add a cost for large batches, because making a path can mean hashing the whole batch.
         batches = {id(held.batch): len(held.batch.leaves) for held in held_of}
         proof_bytes = sum(map(proof_cost, held_of)) + sum(batches.values()) // 8
     if key.size + proof_bytes < m.OUTLINE_BYTES_MAX:

@@ -45,7 +45,7 @@ class Job(ABC):
 
     #: True if the driver should give all sessions time to open before the first request.
     waits_for_sessions = False
-    #: True if a reply can make work due that only the machine's `wake` does.
+    #: True if the machine's `wake` has to run after each reply.
     wakes_after_reply = False
 
     def __init__(self, machine: Machine, configuration: Configuration, begin_us: int) -> None:

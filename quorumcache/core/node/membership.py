@@ -178,7 +178,7 @@ class Membership:
         return not slots.shards[request.shard].recovering
 
     def serves(self, digest: bytes) -> bool:
-        """Return whether a client that uses this configuration may open a session, to learn the next one at least."""
+        """Return whether a client with this configuration may open a session. Old ones may, to ask what followed."""
         return digest == self._digest or digest in self._places or digest == self.successor_digest
 
     def is_client(self, key: bytes) -> bool:

@@ -91,7 +91,7 @@ def recall(node: NodeState, proof: Proof) -> None:
         key = proves(proof, node.verifier).key
     except Malformed:
         return
-    if _needs_proof(node, key) and not isinstance(proof, Retraction):  # Only clients find retractions.
+    if _needs_proof(node, key) and not isinstance(proof, Retraction):  # Only audits find retractions.
         _keep(node, proof)
 
 

@@ -241,8 +241,8 @@ class Verifier:
         """Return whether the writer signed the intent for the header under `root` in an epoch of `serving`.
 
         Another client may finish a header in a later epoch than the one in which it was locked. The intent may also be
-        from the epoch before the oldest in `serving`. Only its digest is known, which is enough if the group was the
-        same.
+        from the epoch before the oldest in `serving`. The verifier knows only the digest of that epoch, which is enough
+        if the group was the same.
         """
         heads = [(each.digest, group.id) for each, group in self.serving(slot, under)]
         first = self._standing[b"" if under is None else under.digest][-1]
@@ -264,7 +264,7 @@ class Verifier:
                 if under is not None and each.epoch > under.epoch:
                     continue
                 if len(found) == EPOCHS_BACK or (found and all_nodes_rejoin(found[-1], each)):
-                    # If all nodes started empty after the epoch `each`, the slot may have had another shard.
+                    # `each` is too old, or all nodes started empty after it, perhaps with other shards.
                     break
                 found.append(each)
             self._standing[digest] = found

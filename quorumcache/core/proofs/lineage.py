@@ -37,7 +37,7 @@ _LINE_BYTES_MAX: Final = LINE_MAX * _LINE_ITEM.size
 
 
 class Lineage(msgspec.Struct, frozen=True):
-    """The parsed metadata. `line` has (half a digest, time in microseconds), and `is_whole` if it is complete."""
+    """The parsed metadata. Each item of `line` is (half a digest, time). `is_whole`: the line is complete."""
 
     after: bytes
     line: tuple[tuple[bytes, int], ...]

@@ -51,7 +51,7 @@ class Range(NamedTuple):
 
     @classmethod
     def at(cls, cursor: int) -> Range:
-        """Return the page that a cursor leads to. Raises ValueError if it is not a cursor."""
+        """Return the range of the page that a cursor names. Raises ValueError if it is not a cursor."""
         first, width = cursor >> 8, (cursor & LAST_BUCKET) + 1
         if not 0 < first <= LAST_BUCKET:
             raise ValueError(f"{cursor} is not a cursor")

@@ -99,7 +99,7 @@ def test_read_2_a_write_back_counts_ok_and_evicted_only(code: int, found: bool) 
 
 
 def test_read_2_no_good_set_among_all_answers_is_a_miss() -> None:
-    """Protocol 4, read step 2: If each absent answer has a floor above the only entry, the read is a miss."""
+    """Protocol 4, read rule 2: If each absent answer has a floor above the only entry, the read is a miss."""
     cluster = Cluster()
     client = cluster.client()
     plant(cluster, 0, craft.craft("a", START_US, b"v"))
@@ -186,7 +186,7 @@ def answers(*given: tuple[int | None, int]) -> dict[int, Answer]:
     ],
 )
 def test_good_sets(given: list[tuple[int | None, int]], expected: list[int]) -> None:
-    """Protocol 4, read step 2: q answers are good if their highest entry is above the floor of each absent answer."""
+    """Protocol 4, read rule 2: q answers are good if their highest entry is above the floor of each absent answer."""
     assert [entry.time_us for entry, _ in good_entries(answers(*given), 3)] == expected
 
 

@@ -203,7 +203,7 @@ def half_read(cluster: Cluster, client: Client) -> None:
     cluster.clients.remove(client)
 
 
-def test_a_key_that_begins_anew_is_never_mixed_with_what_it_was() -> None:
+def test_a_recreated_key_is_never_mixed_with_its_old_generation() -> None:
     cluster = cluster_of()
     client, other = cluster.client(), cluster.client("w2")
     filled(cluster, client)

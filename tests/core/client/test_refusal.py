@@ -1,4 +1,4 @@
-"""Protocol 4, write steps 2 and 3: how a writer reacts to each kind of refusal, and overtaken writes."""
+"""Protocol 4, write rules 2 and 3: how a writer reacts to each kind of refusal, and overtaken writes."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def test_stale_nodes_make_the_next_attempt_exceed_what_they_proved(f: int) -> No
 
 
 def test_unproven_stale_is_ignored_and_costs_nothing_but_another_attempt() -> None:
-    """Protocol 4, write step 2: A claim without proof is ignored."""
+    """Protocol 4, write rule 2: A claim without proof is ignored."""
     cluster = Cluster()
 
     def lie(request: m.Request, reply: m.Reply) -> m.Reply:
@@ -73,7 +73,7 @@ def test_a_stale_proof_that_proves_nothing_is_a_lie(what: str) -> None:
 
 @FS
 def test_f_plus_1_floors_are_believed_up_to_the_f_plus_1st(f: int) -> None:
-    """Protocol 4, write step 2: The next stamp is just above the (f+1)-th highest claimed floor."""
+    """Protocol 4, write rule 2: The next stamp is just above the (f+1)-th highest claimed floor."""
     cluster = Cluster(f)
     for node in range(f + 1):
         raise_floor(cluster, node, "a", START_US + 1000 + node)
@@ -95,7 +95,7 @@ def test_one_liar_cannot_raise_the_first_retry_with_a_floor() -> None:
 
 @pytest.mark.parametrize("claim_us", [2 * S, 3 * S, 3 * S + 1, 100 * S, (1 << 62) - START_US])
 def test_a_high_floor_at_one_node_and_a_liar_delay_a_write_but_do_not_stop_it(claim_us: int) -> None:
-    """Protocol 4, write step 2: From the second attempt on, any floor up to cluster time + 3 `max_skew` is believed."""
+    """Protocol 4, write rule 2: From the second attempt on, any floor up to cluster time + 3 `max_skew` is believed."""
     cluster = Cluster()
     cluster.lies[3] = floor_liar(START_US + claim_us)
     raise_floor(cluster, 2, "a", START_US + S)
@@ -108,10 +108,11 @@ def test_a_high_floor_at_one_node_and_a_liar_delay_a_write_but_do_not_stop_it(cl
 
 
 def test_beside_a_liar_a_slow_clock_is_waited_for_with_the_stamp_that_there_is() -> None:
-    """Protocol 4, write step 2d: If only a slow clock refuses a stamp, the client sends the same stamp again.
+    """Protocol 4, write rule 2d: If only a slow clock refuses a stamp, the client sends the same stamp again.
 
     It knows cluster time only to a round trip, so its stamp may be slightly more than `max_skew` ahead of a correct
-    node. Another stamp would be too, and each attempt would leave a promise at the other nodes until they answer BUSY.
+    node. A new stamp would be as far ahead, and each attempt would leave a promise at the other nodes until they answer
+    BUSY.
     """
     cluster = Cluster()
     cluster.lies[3] = floor_liar(START_US + 100 * S)
@@ -128,7 +129,7 @@ def test_beside_a_liar_a_slow_clock_is_waited_for_with_the_stamp_that_there_is()
 
 
 def test_ahead_alone_waits_and_sends_the_same_bytes_again() -> None:
-    """Protocol 4, write step 2: If nodes only answer AHEAD, the client waits and sends the same bytes again."""
+    """Protocol 4, write rule 2: If nodes only answer AHEAD, the client waits and sends the same bytes again."""
     cluster = Cluster()
     client = cluster.client()
     client.core.note_ahead(slot("a"), START_US + 1_500_000, START_US)
@@ -170,7 +171,7 @@ def test_busy_waits_longer_each_time_and_leaves_no_promises_behind() -> None:
 
 @FS
 def test_f_plus_1_denied_fail_and_f_do_not(f: int) -> None:
-    """Protocol 4, write step 2: f+1 nodes that answer DENIED fail a write, and f do not."""
+    """Protocol 4, write rule 2: f+1 nodes that answer DENIED fail a write, and f do not."""
 
     def deny(request: m.Request, reply: m.Reply) -> m.Reply:
         if isinstance(request, m.Prepare):
@@ -232,7 +233,7 @@ def overtake(cluster: Cluster, client: Client, rival: Client) -> object:
 
 
 def test_a_write_overtaken_twice_completes_the_other_entry_and_is_ordered_before_it() -> None:
-    """Protocol 4, write step 3: A write that is overtaken twice completes the other entry and ends just before it.
+    """Protocol 4, write rule 3: A write that is overtaken twice completes the other entry and ends just before it.
 
     Otherwise a writer 100 ms away would get STALE for ever against a writer 2 ms away (protocol 11).
     """
@@ -247,7 +248,7 @@ def test_a_write_overtaken_twice_completes_the_other_entry_and_is_ordered_before
 
 
 def test_a_write_refused_once_is_not_overtaken_yet() -> None:
-    """Protocol 4, write step 3: A write that was refused only once is not overtaken.
+    """Protocol 4, write rule 3: A write that was refused only once is not overtaken.
 
     The other entry may have been complete before the write began.
     """
@@ -262,8 +263,8 @@ def test_a_write_refused_once_is_not_overtaken_yet() -> None:
 
 
 @pytest.mark.parametrize("why", ["value not to be had", "revoked"])
-def test_an_overtaken_write_goes_on_where_the_other_entry_is_not_to_be_had_or_stored(why: str) -> None:
-    """Protocol 4, write step 3: If the other entry cannot be read, or is refused as REVOKED, the writer tries again."""
+def test_an_overtaken_write_retries_if_the_other_entry_cannot_be_completed(why: str) -> None:
+    """Protocol 4, write rule 3: If the other entry cannot be read, or is refused as REVOKED, the writer tries again."""
     cluster = Cluster()
     client, rival = cluster.client("w1"), cluster.client("w2")
     token = overtake(cluster, client, rival)
@@ -317,7 +318,7 @@ def test_new_attempts_have_new_salts_and_stamps() -> None:
 
 
 def test_f_denied_do_not_fail_a_write_that_others_refuse_for_better_reasons() -> None:
-    """Protocol 4, write step 2: f nodes that answer DENIED do not fail a write that others refuse for other reasons."""
+    """Protocol 4, write rule 2: f nodes that answer DENIED do not fail a write that others refuse for other reasons."""
     cluster = Cluster()
     raise_floor(cluster, 2, "a", START_US + 10)
 
@@ -332,7 +333,7 @@ def test_f_denied_do_not_fail_a_write_that_others_refuse_for_better_reasons() ->
 
 
 def test_a_floor_that_no_correct_node_could_have_is_not_believed_however_often_it_is_claimed() -> None:
-    """Protocol 4, write step 2: A claimed floor above cluster time + 3 `max_skew` is never believed."""
+    """Protocol 4, write rule 2: A claimed floor above cluster time + 3 `max_skew` is never believed."""
     cluster = Cluster()
     raise_floor(cluster, 2, "a", START_US + S)
     low, high = floor_liar(START_US), floor_liar(START_US + 100 * S)
@@ -366,7 +367,7 @@ def test_a_liar_does_not_make_a_write_that_is_ahead_try_one_stamp_after_another(
 
 
 def test_a_write_below_what_the_first_answers_showed_is_not_overtaken() -> None:
-    """Protocol 4, write step 3: A write is not overtaken if the first answers showed something above its stamp.
+    """Protocol 4, write rule 3: A write is not overtaken if the first answers showed something above its stamp.
 
     The other entry may have been complete when this write began.
     """

@@ -140,7 +140,7 @@ def test_values_come_from_the_nearest_node() -> None:
 
 
 def test_a_near_node_that_keeps_values_back_loses_its_place() -> None:
-    """A near node that sends digests but no values loses its place.
+    """A near node that withholds values is no longer asked first.
 
     Until then it costs a few reads one more round trip.
     """
@@ -165,7 +165,7 @@ def test_a_near_node_that_is_silent_when_asked_for_values_loses_its_place() -> N
 
 
 def test_reads_under_way_when_a_node_falls_silent_end_soon() -> None:
-    """If a node falls silent, the reads under way end soon, even if they are more than may be hedged at once."""
+    """If a node falls silent, the reads under way end soon, even if there are more reads than hedges are allowed."""
     keys = [f"k{i}" for i in range(60)]
     network = network_of(keys, 1, 1, 1, 1)
     for key in keys:

@@ -1,6 +1,6 @@
-"""Protocol 4, watch: a client is told of each complete change, or of something newer, or of a gap.
+"""Protocol 4, watch: a watch reports each complete change, a newer one, or a gap.
 
-It is never told of a change that nobody made. Nodes and coordinators are real. Nodes lie, restart, miss messages and
+It never reports a change that nobody made. Nodes and coordinators are real. Nodes lie, restart, miss messages and
 lose their feeds.
 """
 
@@ -42,7 +42,7 @@ class Watcher:
         self._collect()
 
     def poll(self, for_us: int = S // 2) -> list[Told]:
-        """Let this time pass, and return the changes that were told."""
+        """Let this time pass, and return the reported changes."""
         count, end_us = len(self.told), self.cluster.now_us + for_us
         while self.cluster.now_us < end_us:
             news: list[object] = []
@@ -75,7 +75,7 @@ class Watcher:
         self.watching.gap = False
 
     def newest(self, key: str) -> bytes:
-        """Return the newest stamp that was told of the key."""
+        """Return the newest reported stamp of the key."""
         return max((header_stamp(t.header) for t in self.told if t.header and t.slot == slot(key)), default=b"")
 
 
@@ -120,7 +120,7 @@ def test_only_what_is_watched_is_told(subject: Subject, expected: set[str]) -> N
 
 
 def test_a_write_that_one_correct_node_alone_can_tell_of_is_told_after_a_read() -> None:
-    """A complete write that only one node names is told after a read. One other node hides it, and one is down."""
+    """A complete write that only one node names is reported after a read. One other node hides it, and one is down."""
     cluster = Cluster()
     writer = cluster.client()
     watcher = Watcher(cluster)
@@ -178,13 +178,13 @@ def test_a_liar_plants_nothing_and_its_reads_become_few() -> None:
     assert watcher.reads < 32 + 16 + 8 + 4 + 2 + 70
     assert len(watcher.watching._hints) <= WAITING_MAX
     assert watcher.gaps == 0
-    # Real changes are still told.
+    # Real changes are still reported.
     stamp = stamp_of_write(writer, "there", b"more")
     watcher.poll()
     assert watcher.newest("there") == stamp
 
 
-def test_two_nodes_that_start_anew_within_op_time_make_a_gap_and_one_does_not() -> None:
+def test_two_restarts_within_op_time_make_a_gap_and_one_does_not() -> None:
     cluster = Cluster()
     watcher = Watcher(cluster)
     cluster.advance(1)
@@ -198,7 +198,7 @@ def test_two_nodes_that_start_anew_within_op_time_make_a_gap_and_one_does_not() 
     assert watcher.gaps == 1
 
 
-def test_two_nodes_that_start_anew_far_apart_make_none() -> None:
+def test_two_restarts_far_apart_make_no_gap() -> None:
     cluster = Cluster()
     watcher = Watcher(cluster)
     for node in (0, 1, 2):
@@ -336,7 +336,7 @@ def test_a_key_that_is_empty_or_a_number_that_no_feed_has_harms_nobody() -> None
 
 @pytest.mark.parametrize("seed", range(40))
 def test_whatever_happens_complete_writes_are_told_or_something_newer_or_a_gap(seed: int) -> None:
-    """Each complete write is told, or something newer, or a gap.
+    """The watch reports each complete write, a newer one, or a gap.
 
     Writes are random, messages are lost, nodes restart with and without their feeds, and a liar hides or invents
     changes.

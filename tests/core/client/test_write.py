@@ -63,7 +63,7 @@ def test_f_plus_1_silent_nodes_make_a_write_unavailable_after_op_time(f: int) ->
 
 
 def test_silent_nodes_get_the_same_bytes_again() -> None:
-    """Protocol 4, write step 2: Silent nodes get the same bytes again."""
+    """Protocol 4, write rule 2: Silent nodes get the same bytes again."""
     cluster = Cluster()
     client = cluster.client()
     client.write("a", b"v")
@@ -76,7 +76,7 @@ def test_silent_nodes_get_the_same_bytes_again() -> None:
 
 
 def test_a_commit_without_q_answers_is_outcome_unknown() -> None:
-    """Protocol 4, write step 4: If fewer than q nodes answer a commit, the outcome is unknown."""
+    """Protocol 4, write rule 4: If fewer than q nodes answer a commit, the outcome is unknown."""
     cluster = Cluster()
     client = cluster.client()
     token = client.write("a", b"v")
@@ -197,7 +197,7 @@ def test_grants_that_a_node_did_not_sign_do_not_count() -> None:
     ],
 )
 def test_only_ok_and_evicted_complete_a_write(codes: int, counts: bool) -> None:
-    """Protocol 4, write step 4: Only OK and EVICTED count as answers to a commit."""
+    """Protocol 4, write rule 4: Only OK and EVICTED count as answers to a commit."""
     cluster = Cluster()
     cluster.down = {3}
     client = cluster.client()
@@ -287,7 +287,7 @@ def test_writes_of_one_turn_are_one_batch() -> None:
 
 
 def test_a_wrong_guess_of_cluster_time_does_not_stop_writes() -> None:
-    """Protocol 4, write step 1: A wrong first guess of cluster time ends when q nodes have told their clocks."""
+    """Protocol 4, write rule 1: A wrong first guess of cluster time ends when q nodes have told their clocks."""
     for guess_us in (3600 * S, -3600 * S):
         cluster = Cluster()
         client = cluster.client()
@@ -330,8 +330,8 @@ def test_a_client_without_a_key_cannot_write() -> None:
     assert outcome.kind == NO_PERMISSION
 
 
-def test_a_value_is_sealed_anew_for_each_stamp_that_it_is_proposed_under() -> None:
-    """Protocol 4, write step 2: If a value is proposed under another stamp, it is encrypted again for that stamp."""
+def test_a_value_is_encrypted_again_for_each_stamp() -> None:
+    """Protocol 4, write rule 2: If a value is proposed under another stamp, it is encrypted again for that stamp."""
     cluster = Cluster()
     first, second = cluster.client(), cluster.client("w2")
     for i in range(3):

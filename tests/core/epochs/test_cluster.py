@@ -127,7 +127,7 @@ def _read_in_both(seals: int) -> list[bytes | None]:
     return [value_of(outcome)] if isinstance(outcome, Found | Missed) else []
 
 
-def test_a_client_of_before_reads_nothing_old_once_something_new_is_complete() -> None:
+def test_a_client_of_the_previous_epoch_reads_no_replaced_value() -> None:
     """Decision 0016, point 1: With q seals, no quorum is left in the old epoch, so a client there reads nothing old.
 
     With only 2f seals, the client reads an old value.

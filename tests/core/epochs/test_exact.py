@@ -1,7 +1,7 @@
 """Protocol 17 when the epoch changes and the groups stay the same.
 
 Nodes keep their votes and locks. Locks of the old epoch are finished in the next one, unless their writer is revoked.
-No client judges its operation by the entries of another epoch.
+A client never decides from entries of another epoch whether its operation won.
 """
 
 from __future__ import annotations

@@ -108,7 +108,7 @@ def test_a_node_that_sealed_while_recovering_gives_no_report() -> None:
     assert isinstance(world.ask(JOINER.public, FIRST.nodes[0].key, request), m.ExactReportReply)
 
 
-def test_votes_of_before_are_read_by_the_numbers_of_before() -> None:
+def test_old_votes_are_checked_with_the_old_node_numbers() -> None:
     """Votes of the old epoch are checked with the old numbers of the nodes and the old id of the group."""
     turned = with_nodes(FIRST, [7, 2, 1, 0])
     world = moved(turned)
@@ -212,7 +212,7 @@ def test_a_start_with_stored_state_knows_what_it_joined() -> None:
     assert slots.state_of(slots.shards[0]) & 6 == 0
 
 
-def test_nobody_counts_on_the_floor_of_who_joined_before_it_was_told() -> None:
+def test_a_joining_nodes_floor_confirms_nothing_before_its_reports() -> None:
     """Until a joining node has its reports, it answers RECOVERING to commits below its floor, not EVICTED.
 
     It may still take an older entry from nodes that lagged, so such a commit is not complete there.

@@ -64,7 +64,7 @@ def test_a_node_whose_next_epoch_comes_meanwhile_learns_what_was_before() -> Non
 def test_more_history_than_one_reply_carries_is_learnt(monkeypatch: pytest.MonkeyPatch, lies: str) -> None:
     """A history that is longer than one reply reaches a node, although messages are lost, and then a client.
 
-    A liar tells nothing, or no more than one reply carries.
+    A liar sends nothing, or only the first reply.
     """
     monkeypatch.setattr(epochmessages, "STEPS_MAX", 3)
     world = World(configuration_of())
@@ -113,7 +113,7 @@ def test_a_node_that_moves_two_epochs_still_joins_the_shards_of_the_first() -> N
     slots = node.node.slots
     moves = [(move.before, each.joined) for move, each in zip(node.moved, carried, strict=True)]
     assert still_joining(moves, slots) == [(FIRST, carried[0].joined)]
-    # A start that finds the shards recovering has the same result, unless it is noted that they were recovered.
+    # After a restart, these shards still count as joined, unless the record notes their recovery.
     chain = [FIRST, second, node.configuration]
     assert joined_over(chain, slots.recovering, away, lambda _before: False) == [(FIRST, carried[0].joined)]
     assert joined_over(chain, slots.recovering, away, lambda before: before == FIRST) == []
@@ -138,7 +138,7 @@ def test_a_node_that_moves_two_epochs_still_joins_the_shards_of_the_first() -> N
     assert all(recovery.finished for recovery in recoveries)
 
 
-def test_it_is_said_before_anybody_signs_where_those_who_leave_are_needed() -> None:
+def test_a_draft_says_if_leaving_nodes_have_to_stay_up() -> None:
     """Before administrators sign a change, they are told if a leaving node has to stay up.
 
     If fewer than q members stay and a leaving node stops too soon, the joining nodes wait for ever.

@@ -28,7 +28,7 @@ def lying(node: Membership, *kinds: type[m.Request]) -> None:
 def test_a_liar_that_rejects_and_a_node_that_sealed_fail_no_operation() -> None:
     """Protocol 5.6: Operations succeed even if f liars reject them while another node has sealed the epoch.
 
-    A seal is no refusal. The other nodes still answer, or seal the epoch too.
+    SEALED does not count as a rejection. The other nodes still answer, or seal the epoch too.
     """
     world = World(configuration_of())
     writer, reader = Person(world), Person(world, None)

@@ -165,7 +165,7 @@ def test_a_delete_is_not_lost_to_a_new_time_to_live_behind_it() -> None:
 
 
 def test_a_delete_does_not_stand_before_what_goes_on() -> None:
-    """Protocol 4, write step 3: A deletion is not done if the generation that it should delete still goes on.
+    """Protocol 4, write rule 3: A deletion is not done if the generation that it should delete still goes on.
 
     Only a liar shows the tombstones that overtake the deletion. The other nodes hold a base with a higher stamp that
     continues the generation.
@@ -202,7 +202,7 @@ def test_a_delete_does_not_stand_before_what_goes_on() -> None:
 
 
 def test_a_liars_word_for_another_generation_does_not_starve_a_writer() -> None:
-    """Protocol 4, write steps 2 and 3: A writer raises its stamp above each certified entry, whatever a liar claims.
+    """Protocol 4, write rules 2 and 3: A writer raises its stamp above each certified entry, whatever a liar claims.
 
     A Byzantine writer keeps the field ahead of all clocks, and a liar claims another generation. Without a higher
     stamp, the writer would look for that generation until its time is over.
@@ -403,7 +403,7 @@ def test_nobody_writes_into_anothers_sibling() -> None:
 def test_one_writer_does_not_fill_a_key_with_siblings() -> None:
     """Protocol 6, siblings: One writer gets only a part of a key's siblings, so that other writers have room.
 
-    A sibling that claims to have seen the maximum of other writes can never be replaced.
+    A sibling with a full vector can never be replaced.
     """
     cluster = cluster_of()
     client = cluster.client("w1")

@@ -119,7 +119,7 @@ def test_rule_4_a_recovering_shard_takes_what_is_above_its_floor() -> None:
     assert alone.commit(alone.draft().put(at_us=START_US + 2 * SECOND_US + 1)) == ["OK"]
 
 
-def test_rule_4_not_where_this_very_promise_is_open() -> None:
+def test_rule_4_does_not_apply_to_an_open_promise() -> None:
     """Protocol 3, commit rule 4: An entry whose promise is open is stored, even if the floor has risen above it."""
     alone = Alone()
     draft = alone.draft().put()
@@ -137,7 +137,7 @@ def test_rule_4_another_promise_does_not_count() -> None:
     assert alone.commit(alone.draft().put()) == ["EVICTED"]
 
 
-def test_rule_4_not_where_the_slot_holds_something() -> None:
+def test_rule_4_does_not_apply_to_a_slot_with_an_entry() -> None:
     """Protocol 3, commit rule 4: The floor matters only for absent slots.
 
     A slot with an older entry takes the new one.

@@ -150,7 +150,7 @@ def test_a_ballot_lives_for_op_time() -> None:
     assert code_of(cluster, hand.vote(hand.ballot(cluster.now_us))) == "OK"
 
 
-def test_rights_of_the_writer_and_of_who_proposes() -> None:
+def test_rights_of_the_writer_and_of_the_proposer() -> None:
     configuration = exact_configuration(revoked=("w2",))
     cluster = Cluster(configuration=configuration)
     assert code_of(cluster, Hand(configuration, START_US, name="w2").vote()) == "DENIED"
@@ -266,7 +266,7 @@ def test_a_commit_below_the_floor_is_for_who_knows_it() -> None:
 
 
 def test_a_dead_entry_stays_replaceable_and_a_vote_keeps_it_only_briefly() -> None:
-    """A vote that led to nothing keeps a dead entry for `life` only, so nodes forget it at about the same time."""
+    """A failed vote keeps a deleted or expired entry for `life` only, so nodes forget it at about the same time."""
     cluster = cluster_of()
     made = Hand(cluster.configuration, START_US, expires_at_us=START_US + S)
     voted_us = START_US + GAP_US + LIFE_US - S
@@ -371,7 +371,7 @@ def test_two_reports_are_not_enough() -> None:
     assert recover(cluster, recovery)
 
 
-def test_a_slot_is_in_doubt_where_somebody_may_have_forgotten_it() -> None:
+def test_a_slot_is_doubtful_if_a_reporter_may_have_forgotten_it() -> None:
     """A slot is in doubt if one reporter lacks it and has a higher floor.
 
     The node is silent there until that is settled.

@@ -94,7 +94,7 @@ def test_a_listing_is_no_use_of_a_key() -> None:
     assert place.uses == before
 
 
-def test_it_stops_within_a_shard_only_where_keys_or_bytes_are_full(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_list_stops_within_a_shard_only_if_it_is_full(monkeypatch: pytest.MonkeyPatch) -> None:
     one = Alone(configuration_of(shards=1))
     filled(*[b"key %02d" % i for i in range(10)], alone=one)
     reply = asked(one, count=4)

@@ -222,7 +222,7 @@ def test_a_stranger_ends_no_epoch() -> None:
     assert not world.nodes[target].is_sealed
 
 
-def test_a_second_successor_is_refused_for_good() -> None:
+def test_a_second_successor_is_refused_permanently() -> None:
     """Decision 0016, point 6: A node that sealed its epoch for one successor refuses every other one.
 
     Administrators who sign two successors can stop the cluster, but not split it.

@@ -279,7 +279,7 @@ def test_rule_6_ahead() -> None:
 
 
 def test_rule_7_busy_writer() -> None:
-    """Protocol 3, prepare rule 7: A writer has at most `max_open` open promises on a slot. Others are not affected."""
+    """Protocol 3, prepare rule 7: A writer has at most `open_max` open promises on a slot. Others are not affected."""
     alone = Alone()
     for i in range(4):
         assert alone.grants(alone.draft(nonce=i).put(at_us=START_US + i))

@@ -85,7 +85,7 @@ def test_a_proof_has_one_length(place: tuple[int, int], length: int) -> None:
     assert is_good(SOME[at], other) == (length == len(proof))
 
 
-def test_a_tree_of_one_or_of_too_many_is_none() -> None:
+def test_a_tree_of_one_or_of_too_many_is_refused() -> None:
     """A single vote is signed on its own.
 
     A tree of more than 256 votes is refused, because its paths would be too long.
@@ -102,7 +102,7 @@ def test_a_tree_of_one_or_of_too_many_is_none() -> None:
     assert string_under(SOME[0], head + merkle.path_of(leaves, 0)) is None
 
 
-def test_a_signature_for_several_is_no_other() -> None:
+def test_a_signature_over_a_tree_is_valid_for_nothing_else() -> None:
     """A signature over a tree's root is not valid for any other kind of message, and other signatures are no proofs."""
     proof, root = PROOFS[2][0], bytes(range(32))
     verifier = Verifier(verify, [])

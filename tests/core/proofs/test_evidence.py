@@ -66,7 +66,7 @@ def test_a_node_does_not_grant_what_is_current_where_it_may_have_promised_anothe
     assert convicted(alone.node) == [W1]
 
 
-def test_a_node_grants_what_is_current_again_where_the_certificate_has_its_own_grant() -> None:
+def test_the_current_header_is_granted_again_if_its_certificate_has_the_nodes_grant() -> None:
     """Protocol 3, prepare rule 2: A node grants the current header again if its certificate has the node's grant."""
     alone = Alone()
     draft = alone.draft().put("k", b"D")
@@ -76,7 +76,7 @@ def test_a_node_grants_what_is_current_again_where_the_certificate_has_its_own_g
     assert not alone.node.evidence
 
 
-def test_a_field_that_is_current_is_granted_again_only_where_this_node_granted_it() -> None:
+def test_a_current_field_is_granted_again_only_if_this_node_granted_it() -> None:
     """Protocol 6: Prepare rule 2 holds for keys with fields too. A node without a grant in the certificate refuses."""
     space = NamespaceInfo("maps", "map", "quorum", ("*",), 1 << 20, 0)
     configuration = configuration_of(namespaces=(space,))

@@ -162,7 +162,7 @@ def test_a_key_that_signed_says_which_draft_is_in_the_way() -> None:
     with pytest.raises(ConfigurationError, match="can never be completed"):
         notes.sign(b"b", lambda draft: draft == b"b")
     second = notes.sign(b"b", lambda draft: draft == b"a")
-    # The signature exists, so it can be given again, even without the withdrawals.
+    # The key has signed this draft, so it may sign it again without any withdrawal.
     assert second.sign(b"b", lambda draft: False) == second
     with pytest.raises(ConfigurationError, match="can never sign it"):
         notes.withdraw(b"a", is_deleted=True).sign(b"a", lambda draft: False)

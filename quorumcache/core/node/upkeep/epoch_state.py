@@ -23,7 +23,7 @@ from quorumcache.core.node.store.memory import Memory, Pool
 from quorumcache.core.node.store.slots import Slots
 from quorumcache.core.node.store.values import Values
 
-#: Values that are loaded to report shards that the node left may take the node's memory divided by this number.
+#: To report shards that it left, a node loads values from disk. They may take 1 / `LEFT_PART` of its memory.
 LEFT_PART: Final = 4
 
 
@@ -94,8 +94,8 @@ def joined_over(
 
     `chain` is the configurations up to the present one, and `has_joined` tells whether the node noted that it recovered
     the shards of an epoch. The result has the form that `still_joining` takes, the oldest epoch first. The node lost
-    all other shards in `recovering`. It also lost everything older than an epoch in which all members started without
-    data, because all nodes were stopped for that and nobody is left to ask.
+    all other shards in `recovering`. A shard also counts as lost if all nodes started empty after the node joined it,
+    because nobody is left to ask.
     """
     after = chain[-1]
     own = after.node_by_key(key)
@@ -166,8 +166,8 @@ def carry(old: Slots, new: Slots, key: bytes, now_us: int, counting: Container[b
        their stamps. If the base or one field of a key is dropped, the whole key is: otherwise a removed field could
        come back. Entries for which there is no room are dropped too.
     4. Promises of revoked writers are dropped, and the floor rises to their stamps. All others stay, because
-       certificates that they are part of count in the next epoch. They no longer prove anything, since no proof spans
-       two epochs.
+       certificates that they are part of count in the next epoch. Their intents go, because no proof of misbehaviour
+       spans two epochs.
     """
     before, after = old.configuration, new.configuration
     own = after.node_by_key(key)

@@ -325,7 +325,7 @@ def test_another_may_have_come_in_between() -> None:
 
 
 def test_a_change_with_nothing_to_do_reads_the_current_entry() -> None:
-    """A change that finds nothing to do must read first, because the entry that its client knows may be outdated."""
+    """A change that would do nothing must read first, because the entry that its client knows may be outdated."""
     cluster = Cluster(configuration=exact_configuration())
     client = cluster.client()
     first, second = ask(client, put(b"v")), ask(client, add(b"w"))

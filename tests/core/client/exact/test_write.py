@@ -328,7 +328,7 @@ def test_a_settled_entry_shows_which_header_won() -> None:
 
 
 @pytest.mark.parametrize(("apart_us", "verdict"), [(0, LOST), (GAP_US, LOST), (GAP_US + 1, FORGOTTEN)])
-def test_a_line_that_begins_anew(apart_us: int, verdict: str) -> None:
+def test_a_line_that_begins_again(apart_us: int, verdict: str) -> None:
     """I2: If a slot's line of entries begins again within `gap` of the client's header, the client has lost.
 
     If it begins later, nodes may have forgotten the header.

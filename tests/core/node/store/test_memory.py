@@ -1,4 +1,4 @@
-"""The memory of a node and of its namespaces: exact sums, quotas, and which namespace has to give way."""
+"""The memory of a node and of its namespaces: exact sums, quotas, and which namespace has to evict."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def test_a_namespace_at_its_quota_evicts_from_itself() -> None:
     assert count_of(slots, "test") == count_of(slots, "large") == 20
 
 
-def test_a_full_node_takes_from_whoever_is_furthest_above_its_share() -> None:
+def test_a_full_node_evicts_from_the_namespace_furthest_above_its_share() -> None:
     """A full node evicts from the namespace that is furthest above its share. The others keep their entries."""
     slots = slots_of(8 * QUOTA)
     fill(slots, "small", 20)
@@ -71,7 +71,7 @@ def test_a_full_node_takes_from_whoever_is_furthest_above_its_share() -> None:
     assert count_of(slots, "small") == 20
 
 
-def test_a_flood_too_young_to_go_takes_nothing_from_who_keeps_within_its_share() -> None:
+def test_a_flood_of_young_entries_spares_namespaces_within_their_share() -> None:
     """A flood of entries that are too young to be evicted takes no room from namespaces within their share."""
     slots = slots_of(8 * QUOTA)
     fill(slots, "small", 20)

@@ -93,7 +93,7 @@ def test_a_value_stays_in_memory_until_it_is_stored() -> None:
     assert kept.put("more", START_US + 100, 8000)
 
 
-def test_where_even_headers_do_not_fit_entries_are_evicted() -> None:
+def test_entries_are_evicted_if_even_headers_do_not_fit() -> None:
     kept = Kept(QUOTA)
     for number in range(200):
         assert kept.put(f"k{number}", START_US + number * 4_000_000, 100)

@@ -68,7 +68,7 @@ def test_a_node_that_was_away_has_everything_again() -> None:
 def test_running_writes_are_left_to_their_writers() -> None:
     """Entries that are still being written are left to their writers.
 
-    Otherwise busy nodes would spend most of their time on naming these entries to each other.
+    Otherwise busy nodes would spend most of their time listing these entries for each other.
     """
     cluster = cluster_of()
     client = cluster.client()
@@ -201,8 +201,8 @@ def test_the_budget_bounds_what_is_asked_for() -> None:
 def test_shards_that_recover_are_left_to_that() -> None:
     """Anti-entropy leaves out shards that recover.
 
-    A wiped node lacks everything, and nearly all of it is below its floor. Naming it in each round would take more time
-    than the recovery.
+    A wiped node lacks everything, and nearly all of it is below its floor. Listing it in each round would take more
+    time than the recovery.
     """
     cluster = cluster_of()
     client = cluster.client()

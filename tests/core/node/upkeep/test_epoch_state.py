@@ -34,7 +34,7 @@ def activate(
     return moved, carry(alone.node.slots, moved.node.slots, key, alone.now_us, moved.node.verifier.chain)
 
 
-def test_entries_promises_and_floors_stay_where_the_node_stays() -> None:
+def test_a_node_that_stays_keeps_entries_promises_and_floors() -> None:
     """Decision 0016, points 3 and 9: A node that stays in a group keeps its entries, promises and floors."""
     alone = Alone(FIRST)
     stored, open_ = alone.draft().put("a", b"1"), alone.draft().put("b", b"2", at_us=START_US + 5)
@@ -54,7 +54,7 @@ def test_entries_promises_and_floors_stay_where_the_node_stays() -> None:
     assert (moved.value("b"), moved.promises("b")) == (b"2", 0)
 
 
-def test_a_revoked_writers_entries_and_promises_go_for_good() -> None:
+def test_a_revoked_writers_entries_and_promises_are_dropped_permanently() -> None:
     """Decision 0016, point 4: A node drops the entries of a revoked writer, and answers REVOKED to later ones."""
     alone = Alone(FIRST)
     honest, bad = alone.draft("w2").put("a", b"1"), alone.draft("w1").put("a", b"2", at_us=START_US + 10)
@@ -85,7 +85,7 @@ def test_entries_certified_before_the_oldest_epoch_are_evicted() -> None:
     assert (moved.value("a"), moved.floor("a")) == (None, START_US)
 
 
-def test_a_key_goes_whole_where_a_field_of_it_does() -> None:
+def test_a_whole_key_is_dropped_with_one_of_its_fields() -> None:
     """If the writer of a field is revoked, the whole key is dropped.
 
     If only a removal were dropped, the field that it removed could come back.
@@ -133,7 +133,7 @@ def test_a_shard_that_is_joined_begins_above_all_that_was_granted() -> None:
 @pytest.mark.parametrize(
     ("changes", "anew"), [({"shards": 16}, True), ({"f": 0}, True), ({"grace_us": 1}, False), ({"f": 1}, False)]
 )
-def test_all_members_join_anew_where_f_falls_or_shards_are_others(changes: dict[str, int], anew: bool) -> None:
+def test_all_members_rejoin_if_f_falls_or_the_shards_change(changes: dict[str, int], anew: bool) -> None:
     """Protocol 9: All members join their shards again if f falls or the number of shards changes."""
     alone = Alone(FIRST)
     draft = alone.draft().put("a", b"1")

@@ -202,7 +202,7 @@ def test_nothing_older_replaces_a_revoked_writers_entry() -> None:
 
 
 @pytest.mark.parametrize("has_served", [False, True])
-def test_nor_does_it_take_votes_from_those_of_before(has_served: bool) -> None:
+def test_nor_does_it_take_votes_from_the_previous_group(has_served: bool) -> None:
     before = exact_configuration()
     after = with_nodes(before, [0, 1, 2, 7])
     node = Node(after, JOINED, JOINER.sign, Verifier(verify, [after, before]), started_us=SECOND_US)

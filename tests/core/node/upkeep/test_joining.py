@@ -99,7 +99,7 @@ class Move:
 
 
 @pytest.mark.parametrize("silent", [set(), {1}, {2}, {3}, {0}])
-def test_a_joiner_learns_all_that_was_complete_from_the_group_of_before(silent: set[int]) -> None:
+def test_a_joiner_learns_all_complete_writes_from_the_previous_group(silent: set[int]) -> None:
     """Decision 0022: A joining node learns all complete writes from any q members of the old group.
 
     Members that leave count too. The node does not wait before it asks. It is active only after it has asked again for
@@ -115,7 +115,7 @@ def test_a_joiner_learns_all_that_was_complete_from_the_group_of_before(silent: 
 
 
 @pytest.mark.parametrize(("silent", "expected"), [(set(), b"v2"), ({0}, None)])
-def test_any_q_reports_will_do(silent: set[int], expected: bytes | None) -> None:
+def test_any_q_reports_are_enough(silent: set[int], expected: bytes | None) -> None:
     """Protocol 7: If a reporter lacks an entry and has a floor above it, the entry needs q other reports."""
     move = Move()
     move.silent = silent
@@ -148,7 +148,7 @@ def test_a_joiner_waits_for_q_however_long() -> None:
     assert (move.value, move.recovering) == (b"v2", False)
 
 
-def test_reports_of_who_recovers_itself_do_not_count() -> None:
+def test_a_recovering_members_report_does_not_count() -> None:
     """Decision 0022: Reports of a node that is recovering itself do not count.
 
     Otherwise q nodes could count each other's empty reports.

@@ -29,7 +29,7 @@ from tests.support.late_reports import FOUR, Late, late
 class LongAgo(Late):
     """All values were written long before.
 
-    The liar first hides the old value, and names it when asked only for later ones.
+    The liar hides the old value in its first report, and shows it in the second.
     """
 
     def seal(self, index: int) -> None:
@@ -60,7 +60,7 @@ def test_nothing_over_is_read_however_late_members_ask(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_nothing_acknowledged_is_lost_where_nothing_goes(seed: int) -> None:
+def test_nothing_acknowledged_is_lost_if_nodes_drop_nothing(seed: int) -> None:
     late(seed, quiet=True).check(strict=True)
 
 
