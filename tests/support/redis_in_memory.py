@@ -79,7 +79,7 @@ class InMemory:
         snapshot.pages.update({slot: self.pages.get(slot) for slot in self.view.missing_pages})
         for listing in self.view.missing_listings:
             stored = [slot_parts(slot)[1] for slot in snapshot.roots]
-            snapshot.listings[listing] = [key for key in stored if Glob(listing.key).fits(key)]
+            snapshot.listings[listing] = [key for key in stored if Glob(listing.key).matches(key)]
 
     def _commit(self, snapshot: Snapshot) -> None:
         self.roots = {slot: root for slot, root in (snapshot.roots | self.view.roots).items() if root.data is not None}

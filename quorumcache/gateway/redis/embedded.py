@@ -22,7 +22,7 @@ from quorumcache.gateway.redis.executor.job import Job
 from quorumcache.gateway.redis.keyspace.keys import Keys
 from quorumcache.gateway.redis.protocol.errors import Fault, error_in
 from quorumcache.gateway.redis.settings import Settings
-from quorumcache.gateway.redis.state.memory import RepliesMemory, ReplyMemory
+from quorumcache.gateway.redis.state.memory import ReplyBudget, ReplyMemory
 from quorumcache.gateway.redis.structures.section import Section
 from quorumcache.gateway.redis.structures.tree import PagedMap
 from quorumcache.gateway.redis.whole_values import HASH
@@ -35,7 +35,7 @@ class _Embedded:
     """An executor that the concurrent calls of one client share, so that they do not race for a key."""
 
     def __init__(self, operations: Operations) -> None:
-        client, settings, replies = Client.__new__(Client), Settings(), RepliesMemory(lambda: False)
+        client, settings, replies = Client.__new__(Client), Settings(), ReplyBudget(lambda: False)
         client._operations = operations
         self.database = databases_of(client, settings)[0]
         self.executor = Executor(client, settings, [self.database], lambda: ReplyMemory(replies), lambda *_: None)

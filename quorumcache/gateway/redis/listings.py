@@ -78,7 +78,7 @@ async def all_keys(database: Database, pattern: bytes) -> list[bytes]:
     """Return the keys that match a pattern. Raises Fault if they are too many."""
     glob, found = Glob(pattern), list[bytes]()
     async for page in pages_of_keys(database, glob.prefix):
-        found += filter(glob.fits, page)
+        found += filter(glob.matches, page)
         if len(found) > LISTED_KEYS_MAX:
             raise Fault(f"ERR more than {LISTED_KEYS_MAX} keys: use SCAN")
     return found

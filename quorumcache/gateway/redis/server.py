@@ -19,7 +19,7 @@ from quorumcache.gateway.redis import commands
 from quorumcache.gateway.redis.connection import Connection
 from quorumcache.gateway.redis.protocol.listening import REDIS_BACKLOG, listening, port_of, tls_options
 from quorumcache.gateway.redis.settings import Settings, Worker
-from quorumcache.gateway.redis.state.memory import RepliesMemory
+from quorumcache.gateway.redis.state.memory import ReplyBudget
 from quorumcache.gateway.redis.state.shared import SharedState
 from quorumcache.net.slow_clients import SlowPeers
 
@@ -37,7 +37,7 @@ class RedisGateway(SharedState):
     """
 
     def __init__(self, client: Client, settings: Settings, worker: Worker | None = None) -> None:
-        super().__init__(client, settings, RepliesMemory(lambda: self.slow.is_full), worker)
+        super().__init__(client, settings, ReplyBudget(lambda: self.slow.is_full), worker)
         #: The connections whose clients do not read their replies.
         self.slow = SlowPeers[asyncio.Transport](
             settings.replies_bytes_max, settings.output_s_max, lambda transport: transport.abort()

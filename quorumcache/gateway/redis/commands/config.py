@@ -25,7 +25,10 @@ async def config(call: Call) -> object:
         case "GET" if words:
             values = {name.encode(): value.encode() for name, value in _settings_of(gateway).items()}
             return {
-                name: values[name] for glob in map(Glob, map(bytes.lower, words)) for name in values if glob.fits(name)
+                name: values[name]
+                for glob in map(Glob, map(bytes.lower, words))
+                for name in values
+                if glob.matches(name)
             }
         case "SET" if words and len(words) % 2 == 0:
             await _set(

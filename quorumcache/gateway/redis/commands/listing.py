@@ -102,7 +102,7 @@ async def scan(call: Call) -> object:
     while number < len(listings):
         listing = listings[number]
         stored, following = await keys_of_shards(listing.client, listing.prefix, shard, options.limit)
-        found += await _of_kind(listing, list(filter(glob.fits, await listing.live(stored))), options.kind)
+        found += await _of_kind(listing, list(filter(glob.matches, await listing.live(stored))), options.kind)
         if following is not None:
             return [b"%d" % ((epoch * size + number) * size + following), found]
         number, shard = number + 1, 0

@@ -88,7 +88,7 @@ def scan_items(call: Call, items: PagedMap | Section, options: ScanOptions) -> t
         following = _cursor_at(start + count, name)
         cursors.keep(key, following, name)
     glob = Glob(options.pattern)
-    return b"%d" % following, [item for item in found if glob.fits(item[0])]
+    return b"%d" % following, [item for item in found if glob.matches(item[0])]
 
 
 def _cursor_at(position: int, name: bytes) -> int:

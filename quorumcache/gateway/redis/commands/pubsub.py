@@ -118,7 +118,7 @@ async def pubsub(call: Call) -> object:
     subcommand = call.arguments[1].upper()
     if subcommand == b"CHANNELS" and len(words) <= 1:
         glob = Glob(words[0] if words else b"*")
-        return sorted({name for each in interests for name in each.channels if glob.fits(name)})
+        return sorted({name for each in interests for name in each.channels if glob.matches(name)})
     if subcommand == b"NUMSUB":
         return [item for name in words for item in (name, sum(each.channels.get(name, 0) for each in interests))]
     if subcommand == b"NUMPAT" and not words:

@@ -144,7 +144,7 @@ class Keys:
         found = set(self.view.snapshot.listings[listing])
         for slot, record in self.view.roots.items():
             part, key = self.view.names[slot]
-            if part.number == self.database.number and glob.fits(key):
+            if part.number == self.database.number and glob.matches(key):
                 (found.add if _kind_of(record) else found.discard)(key)
         return sorted(found)
 

@@ -55,7 +55,7 @@ class Glob:
         self._fits = [others ^ places for places in named]
         self._end = place
 
-    def fits(self, text: bytes) -> bool:
+    def matches(self, text: bytes) -> bool:
         """Return whether the pattern matches the whole text."""
         stars, fits = self._stars, self._fits
         # Track all places where the match may continue, so that no part of the text is tried twice.

@@ -31,7 +31,7 @@ LARGE_REPLIES_BYTES: Final = 4 << 20
 _MEMORY_POLL_S: Final = 0.05
 
 
-class RepliesMemory:
+class ReplyBudget:
     """Limits the replies of all connections while they are made.
 
     `is_full()` returns whether finished replies that clients have not read take too much memory already.
@@ -107,7 +107,7 @@ class RepliesMemory:
 class ReplyMemory:
     """Limits the replies of one connection while they are made."""
 
-    def __init__(self, together: RepliesMemory) -> None:
+    def __init__(self, together: ReplyBudget) -> None:
         self._together = together
         self._made_bytes = 0
         self._reading = 0

@@ -14,7 +14,7 @@ from quorumcache.gateway.redis.settings import Settings, Worker
 from quorumcache.gateway.redis.state.activity import Activity
 from quorumcache.gateway.redis.state.cursors import Cursors
 from quorumcache.gateway.redis.state.deadlines import Deadlines
-from quorumcache.gateway.redis.state.memory import RepliesMemory, ReplyMemory
+from quorumcache.gateway.redis.state.memory import ReplyBudget, ReplyMemory
 from quorumcache.gateway.redis.state.messaging.channels import Channels
 from quorumcache.gateway.redis.state.messaging.notifications import Notifications
 from quorumcache.telemetry.timings import Timings
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 class SharedState:
     """The part of a gateway that commands use, as `call.session.gateway`. It knows no sockets."""
 
-    def __init__(self, client: Client, settings: Settings, replies: RepliesMemory, worker: Worker | None) -> None:
+    def __init__(self, client: Client, settings: Settings, replies: ReplyBudget, worker: Worker | None) -> None:
         self.client = client
         self.settings = settings
         #: None if the gateway has only one process.

@@ -41,7 +41,7 @@ from quorumcache.gateway.redis.execution.table import COMMANDS, Call, find
 from quorumcache.gateway.redis.protocol.errors import Fault
 from quorumcache.gateway.redis.state import memory
 from quorumcache.gateway.redis.state.deadlines import Deadlines
-from quorumcache.gateway.redis.state.memory import RepliesMemory, ReplyMemory
+from quorumcache.gateway.redis.state.memory import ReplyBudget, ReplyMemory
 
 
 class _Clock:
@@ -168,7 +168,7 @@ class _Commands:
     """Commands of one connection that run with `_Nodes`."""
 
     def __init__(self, deadlines: Deadlines, *runs: Callable[[Call], Steps], memory: ReplyMemory | None = None) -> None:
-        self.memory = memory or ReplyMemory(RepliesMemory())
+        self.memory = memory or ReplyMemory(ReplyBudget())
         self.ends: list[Exception | None] = []
         self.replies: list[Any] = [None] * len(runs)
         calls = []
@@ -235,7 +235,7 @@ async def test_many_reads_leave_in_growing_parts_with_a_time_for_each(monkeypatc
 
 async def test_large_replies_are_made_one_after_the_other(monkeypatch: pytest.MonkeyPatch) -> None:
     """Only one large reply is read at a time. Small replies never wait for it."""
-    nodes, deadlines, together = _Nodes(monkeypatch), await _deadlines(), RepliesMemory()
+    nodes, deadlines, together = _Nodes(monkeypatch), await _deadlines(), ReplyBudget()
     slots = [b"%d" % i for i in range(12)]
 
     def run(call: Call) -> Steps:
@@ -267,7 +267,7 @@ async def test_many_values_are_not_read_at_a_time_but_few_always(monkeypatch: py
     """The gateway limits how many values it reads at once. Small reads never wait."""
     monkeypatch.setattr(memory, "READING_MAX", 20)
     monkeypatch.setattr(memory, "READS_FREE", 4)
-    nodes, deadlines, together = _Nodes(monkeypatch), await _deadlines(), RepliesMemory()
+    nodes, deadlines, together = _Nodes(monkeypatch), await _deadlines(), ReplyBudget()
     ReplyMemory(together).took([Found(b"", bytes(100_000))])  # A large value makes the gateway limit further reads.
 
     def run(call: Call) -> Steps:
@@ -334,7 +334,7 @@ async def test_commands_behind_one_whose_time_is_over_go_on(monkeypatch: pytest.
     for number, name in enumerate((b"set", b"get")):
         command = replace(COMMANDS[name], run=_reading(b"%d" % number))
         calls.append((number, Call(command, [name, b"k", b"v"], cast(Any, None), cast(Any, _Place(0)))))
-    RunningSteps(cast(Client, None), deadlines, ReplyMemory(RepliesMemory()), calls, replies, ends.append).start()
+    RunningSteps(cast(Client, None), deadlines, ReplyMemory(ReplyBudget()), calls, replies, ends.append).start()
     assert nodes.asked == [[b"0"]]
     clock.go_on(1.01)
     assert nodes.asked == [[b"0"], [b"1"]]
@@ -355,7 +355,7 @@ async def test_a_client_that_can_do_nothing_answers_all_turns(monkeypatch: pytes
     for number in range(count):
         command = replace(COMMANDS[b"append"], run=_reading(b"a"))
         calls.append((number, Call(command, [b"APPEND", b"k", b"v"], cast(Any, None), cast(Any, _Place(0)))))
-    RunningSteps(cast(Client, None), deadlines, ReplyMemory(RepliesMemory()), calls, replies, ends.append).start()
+    RunningSteps(cast(Client, None), deadlines, ReplyMemory(ReplyBudget()), calls, replies, ends.append).start()
     assert ends == [None]
     assert all("the client is closed" in str(reply) for reply in replies)
     assert len(deadlines) == 0

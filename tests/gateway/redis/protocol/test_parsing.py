@@ -182,13 +182,13 @@ def test_errors_pushes_sets_and_numbers_are_encoded_as_the_protocol_has_them() -
 )
 def test_patterns_fit_as_in_redis(pattern: bytes, fits: list[bytes], not_fits: list[bytes]) -> None:
     glob = Glob(pattern)
-    assert [text for text in fits + not_fits if glob.fits(text)] == fits
+    assert [text for text in fits + not_fits if glob.matches(text)] == fits
     assert all(text.startswith(glob.prefix) for text in fits)
 
 
 def test_a_hostile_pattern_ends() -> None:
     """A pattern with many `*` is matched in a short time."""
-    assert not Glob(b"a*" * 500 + b"b").fits(b"a" * 1000)
+    assert not Glob(b"a*" * 500 + b"b").matches(b"a" * 1000)
 
 
 @given(st.integers(-(2**70), 2**70))

@@ -193,7 +193,7 @@ def hrandfield(call: Call) -> Steps:
 def hscan(call: Call) -> Steps:
     options = scan_options(call.arguments[3:], b"NOVALUES")
     cursor, found = yield from read_page(call, HASH, max(options.limit, SCANNED_MIN))
-    names = list(filter(Glob(options.pattern).fits, found))
+    names = list(filter(Glob(options.pattern).matches, found))
     if not options.has_values:
         return [cursor, names]
     return [cursor, [word for name in names for word in (name, _value(call.database, found[name]))]]

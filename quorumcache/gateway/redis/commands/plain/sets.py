@@ -67,7 +67,7 @@ def srandmember(call: Call) -> Steps:
 def sscan(call: Call) -> Steps:
     options = scan_options(call.arguments[3:])
     cursor, found = yield from read_page(call, SET, max(options.limit, SCANNED_MIN))
-    return [cursor, list(filter(Glob(options.pattern).fits, found))]
+    return [cursor, list(filter(Glob(options.pattern).matches, found))]
 
 
 def _combined(call: Call, combine: Callable[[list[set[bytes]]], set[bytes]]) -> Steps:

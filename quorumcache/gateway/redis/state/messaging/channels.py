@@ -56,7 +56,7 @@ class Channels:
 
     def receivers(self, channel: bytes) -> int:
         """Return how many subscribers a message on the channel would reach."""
-        matching = (len(sessions) for glob, sessions in self.patterns.values() if glob.fits(channel))
+        matching = (len(sessions) for glob, sessions in self.patterns.values() if glob.matches(channel))
         return len(self.channels.get(channel, ())) + sum(matching)
 
     def publish(self, channel: bytes, message: bytes) -> int:
@@ -66,7 +66,7 @@ class Channels:
             session.push(Push([b"message", channel, message]))
             told += 1
         for pattern, (glob, sessions) in list(self.patterns.items()):
-            if glob.fits(channel):
+            if glob.matches(channel):
                 for session in list(sessions):
                     session.push(Push([b"pmessage", pattern, channel, message]))
                     told += 1

@@ -33,7 +33,7 @@ class Interest(msgspec.Struct, frozen=True):
 
     def receivers(self, channel: bytes) -> int:
         """Return how many of the listed subscribers get a message on `channel`."""
-        matching = (count for pattern, count in self.patterns.items() if _glob(pattern).fits(channel))
+        matching = (count for pattern, count in self.patterns.items() if _glob(pattern).matches(channel))
         return self.channels.get(channel, 0) + sum(matching)
 
     def bounded(self) -> Interest:
