@@ -201,8 +201,9 @@ class Batch:
                 )
             except QuorumCacheError as error:
                 doubt = error if isinstance(error, OutcomeUnknown) else doubt
-                is_full = str(fault_of(error)).startswith("OOM")
-                if not is_full or not self._services.eviction.expects_room or time.monotonic() > end_s:
+                # A write that has waited for room may end with another reason, such as its age.
+                may_be_full = error is doubt or str(fault_of(error)).startswith("OOM")
+                if not may_be_full or not self._services.eviction.expects_room or time.monotonic() > end_s:
                     raise doubt or error from None
                 outcomes = ()
                 if doubt is None:

@@ -26,7 +26,7 @@ async def test_an_unconfirmed_write_counts_once_while_room_is_made(
         monkeypatch.undo()
         if was_written:
             await commits.commit(*arguments)
-        raise OutcomeUnknown("n1 has no room (the node is full, and evicts nothing from exact namespaces)")
+        raise OutcomeUnknown("n1 accepts only writes with a later time")
 
     async with (
         LocalCluster(namespaces=[NamespaceInfo("exact", "exact")], tls=False) as cluster,
