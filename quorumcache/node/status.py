@@ -26,6 +26,8 @@ def status_of(lifecycle: Lifecycle, storage: Storage, watch: PeerWatch, started_
     lag = node.forwarding.lag(now_us)
     nodes = configuration.nodes
     in_use = {x.key: x.name for x in configuration.writers if x.status != "revoked"} | {x.key: x.name for x in nodes}
+    # A start sets the floor 2 `max_skew` ahead. Only a clock that was set back leaves it further ahead.
+    ahead_us = slots.floor_max_us - now_us
     status = {
         "name": info.name,
         "index": info.index,
@@ -74,6 +76,7 @@ def status_of(lifecycle: Lifecycle, storage: Storage, watch: PeerWatch, started_
             for peer, (count, age_us) in sorted(lag.items())
         },
         "floor_max_us": slots.floor_max_us,
+        "floor_ahead_s": ahead_us / 1e6 if ahead_us > 3 * configuration.max_skew_us else 0,
         "evidence": len(node.evidence),
         "convicted": sorted(in_use[key] for key in node.accused if key in in_use),
         "requests": dict(node.request_counts),
@@ -95,6 +98,8 @@ def _reasons_not_to_serve(status: dict[str, Any]) -> Iterator[str]:
         yield f"it does not vote yet in {status['shards_silent']} shards"
     if status.get("storage_takes_writes") is False:
         yield "its disk takes no writes"
+    if status["floor_ahead_s"]:
+        yield f"it refuses writes for {status['floor_ahead_s']:.0f} s more, because its clock was ahead"
     if status["quorum_margin"] < 0:
         away = [name for name, peer in status["peers"].items() if not peer["reachable"]]
         yield f"it has no quorum without {', '.join(away)}"

@@ -23,9 +23,9 @@ FORWARD_LAG_S_MIN: Final = 1.0
 #: A node is mute if it has failed this many checks of its peers in a row, and slow if each answer takes this long.
 MUTE_CHECKS_MIN: Final = 2
 SLOW_ANSWER_S_MIN: Final = 0.25
-#: A node is unreachable if its peers have had no answer to this many pings, one a second. After a node's start, they
-#: get as many seconds to connect.
-UNREACHABLE_PINGS_MIN: Final = 10
+#: A node is also mute if it has not answered this many pings, one a second. After its start, its peers get as many
+#: seconds to connect.
+MUTE_PINGS_MIN: Final = 10
 
 Kind = Literal[
     "convicted",
@@ -35,7 +35,6 @@ Kind = Literal[
     "left",
     "sealed",
     "configuration",
-    "unreachable",
     "mute",
     "disk",
     "clock",
@@ -57,8 +56,7 @@ REMEDIES: Final[dict[Kind, str]] = {
     "left": "Update your cluster file: quorumcache admin fetch",
     "sealed": "Start the nodes that are not running, so that the change can end.",
     "configuration": "Copy the cluster file from the machine on which it was changed to the side with the lower epoch.",
-    "unreachable": "Check the firewall between the nodes. The other nodes' logs say why they cannot connect.",
-    "mute": f"Restart it. If that does not help, replace it: {_REPLACE}",
+    "mute": f"Check the firewall between the nodes, then restart it. If that does not help, replace it: {_REPLACE}",
     "disk": "Make room on its disk. Its log says more.",
     "clock": (
         "Correct its clock, and check NTP on its machine. If the clock was ahead, wait for as long as it was ahead, "
@@ -176,11 +174,11 @@ def judge(
     # A node that is down or between two epochs fails its peers' checks too.
     explained = {problem.node for problem in found}
     mute = _by_peers(configuration, reports, "peer_checks", "unanswered", MUTE_CHECKS_MIN)
+    # Peers do not check a node that refuses their connections, so its pings count too.
+    settled = [x for x in reports if number_of(x.status or {}, "uptime_s") >= MUTE_PINGS_MIN]
+    mute |= _by_peers(configuration, settled, "peers", "unanswered", MUTE_PINGS_MIN)
     slow = _by_peers(configuration, reports, "peer_checks", "answer_s", SLOW_ANSWER_S_MIN)
     late = _by_peers(configuration, reports, "forward_lag", "oldest_s", FORWARD_LAG_S_MIN)
-    cut_off = _unreachable(configuration, [x for x in reports if x.node.name not in explained])
-    found += cut_off
-    explained |= {problem.node for problem in cut_off}
     for name, claims in mute.items():
         if name not in explained:
             found.append(Problem(name, "mute", f"it reports its status, but answers no reads of {len(claims)} nodes"))
@@ -230,20 +228,12 @@ def _own_problems(configuration: Configuration, report: NodeReport) -> Iterator[
         yield Problem(name, "configuration", f"it works under another configuration, of epoch {epoch:g}")
     if status.get("storage_takes_writes") is False:
         yield Problem(name, "disk", "its storage takes no writes")
-    # A start sets the floor 2 `max_skew` ahead. Only a clock that was set back leaves it further ahead.
-    if (ahead_us := number_of(status, "floor_max_us") - number_of(status, "clock_us")) > 3 * configuration.max_skew_us:
-        yield Problem(name, "floor", f"it refuses writes for {ahead_us / 1e6:.0f} s more, because its clock was ahead")
+    if (ahead_s := number_of(status, "floor_ahead_s")) > 0:
+        yield Problem(name, "floor", f"it refuses writes for {ahead_s:.0f} s more, because its clock was ahead")
     if count := number_of(status, "shards_recovering"):
         yield Problem(name, "recovering", f"it recovers {count:g} shards")
     elif count := number_of(status, "shards_silent"):
         yield Problem(name, "recovering", f"it does not vote yet in {count:g} shards")
-
-
-def _unreachable(configuration: Configuration, reports: Sequence[NodeReport]) -> list[Problem]:
-    """Return the nodes that answer this machine, but not their peers."""
-    settled = [x for x in reports if number_of(x.status or {}, "uptime_s") >= UNREACHABLE_PINGS_MIN]
-    lost = _by_peers(configuration, settled, "peers", "unanswered", UNREACHABLE_PINGS_MIN)
-    return [Problem(name, "unreachable", f"it runs, but {len(x)} nodes cannot reach it") for name, x in lost.items()]
 
 
 def _wrong_clocks(configuration: Configuration, reports: Sequence[NodeReport]) -> Iterator[Problem]:

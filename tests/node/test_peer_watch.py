@@ -6,6 +6,8 @@ import time
 import pytest
 
 from quorumcache.node import peer_watch
+from quorumcache.ops.health import judge
+from quorumcache.ops.survey import NodeReport
 from quorumcache.testing import LocalCluster
 from tests.support.monitoring import get, series_of, until
 
@@ -47,3 +49,13 @@ async def test_a_wrong_clock_and_a_mute_peer_are_noticed() -> None:
         await cluster.make_byzantine(3, "silent")
         await until(lambda: not status()["peers"]["n3"]["reachable"])
         assert status()["peers"]["n3"]["unanswered"] >= peer_watch.UNANSWERED_PINGS_MAX
+
+
+async def test_a_floor_that_a_wrong_clock_left_in_the_future_is_a_failure() -> None:
+    async with LocalCluster(f=0, tls=False) as cluster:
+        node = cluster.node(0)
+        node.node.slots.floor_max_us = node.clock_us() + 2 * node.configuration.max_skew_us
+        assert node.status()["not_ready"] == []
+        node.node.slots.floor_max_us += 3_600_000_000
+        assert "its clock was ahead" in node.status()["not_ready"][0]
+        assert [x.kind for x in judge(node.configuration, [NodeReport(node.info, node.status())]).problems] == ["floor"]

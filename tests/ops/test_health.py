@@ -90,18 +90,11 @@ def test_a_mute_node_counts_as_failed_and_a_slow_one_does_not(figure: str, left:
 
 
 def test_a_node_that_its_peers_cannot_reach_counts_as_failed() -> None:
-    cut_off = _healthy(uptime_s=60, peers={"n3": {"unanswered": 10}}, peer_checks={"n3": {"unanswered": 2}})
-    assert [(x.node, x.kind) for x in judge(FOUR, cut_off).problems] == [("n3", "unreachable")]
+    cut_off = _healthy(uptime_s=60, peers={"n3": {"unanswered": 10}})
+    assert [(x.node, x.kind) for x in judge(FOUR, cut_off).problems] == [("n3", "mute")]
     assert not judge(FOUR, cut_off[:1] + _healthy(uptime_s=60)[1:]).problems, "one peer may lie"
     restarted = _healthy(uptime_s=60, peers={"n3": {"unanswered": 300}})[:3] + _healthy(uptime_s=1)[3:]
     assert not judge(FOUR, restarted).problems
-
-
-@pytest.mark.parametrize(("ahead_s", "kinds"), [(2, []), (600, ["floor"])])
-def test_a_floor_that_a_wrong_clock_left_in_the_future_counts_as_a_failure(ahead_s: int, kinds: list[str]) -> None:
-    reports = _healthy(clock_us=START_US)
-    reports[3] = _healthy(clock_us=START_US, floor_max_us=START_US + ahead_s * 1_000_000)[3]
-    assert [x.kind for x in judge(FOUR, reports).problems] == kinds
 
 
 def test_failed_operations_of_clients_are_counted_but_change_no_verdict() -> None:
