@@ -1,18 +1,20 @@
 """Compares the memory that entries take in a node with the node's own accounting.
 
 For each size of values and of batches, a new cluster is filled. The table has the growth of the node processes'
-resident memory for each entry, and the growth that the nodes count. Two options measure something else:
+resident memory for each entry, and the growth that the nodes count. Three options measure something else:
 
 - `--churn MIB`: nodes with this memory limit are overwritten several times. Prints how far their memory grows.
 - `--states N`: a node has N entries that clients wrote, that it loaded from SQLite, or that it recovered from other
   nodes.
+- `--parts`: the Python objects that a node keeps for an entry of 128 bytes, written in a batch of 64.
 
-    python bench/memory.py [--sizes 16,128,...] [--batches 1,8,...] [--mib N | --churn MIB | --states N] [--no-tls]
+    python bench/memory.py [--sizes 16,128,...] [--batches 1,8,...] [--mib N | --churn MIB | --states N | --parts]
 """
 
 from __future__ import annotations
 
 import asyncio
+import itertools
 import shutil
 import sys
 from pathlib import Path
@@ -21,8 +23,10 @@ from typing import Any, Final
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 import aiohttp
+import msgspec
 
 from bench.cluster import arguments, run_loop, running_cluster, write_json
+from bench.core import KEYS, Parties
 from quorumcache.client import Client
 from quorumcache.core.config import SignedConfiguration
 from quorumcache.core.node.state import NodeLimits
@@ -181,6 +185,34 @@ async def states(entries: int, size: int, batch: int, storage: str, *, tls: bool
     return figures
 
 
+def parts() -> dict[str, float]:
+    """Print the bytes of each part of an entry. Python's allocator rounds each object up to a multiple of 16."""
+    parties, numbers = Parties(1, real=False), itertools.count()
+    for _ in range(KEYS // 64):
+        parties.round(batch=64, writes=True, numbers=numbers)
+    slots = parties.nodes[0].slots
+    held, places = list(slots.current.values()), slots.memory.places
+    batches = list({id(each.batch): each.batch for each in held}.values())
+    certificates = [each.certificate for each in batches]
+    grants = [grant for each in certificates for grant in each.grants]
+    fields = [part for each in (*batches, *certificates, *grants) for part in msgspec.structs.astuple(each)]
+    signed = [part for part in fields if part and not isinstance(part, int)]
+    objects = {
+        "value and salt": [each.salted for each in held],
+        "signed header": [each.header for each in held],
+        "digest of the header": [each.digest for each in held],
+        "key, for lookups": list(slots.current),
+        "record that links these": held,
+        "place in the order of eviction": [*places.values(), *(place.cost for place in places.values())],
+        "three hash tables": [slots.current, places, *(shard.slots for shard in slots.shards)],
+        "share of the batch's certificate and leaves": [*batches, *grants, *signed],
+    }
+    figures = {name: sum(-(-sys.getsizeof(x) // 16) * 16 for x in some) / KEYS for name, some in objects.items()}
+    figures["sum"] = sum(figures.values())
+    print("| part | bytes |\n|---|---:|", *(f"| {name} | {size:.0f} |" for name, size in figures.items()), sep="\n")
+    return figures
+
+
 def main() -> None:
     """Run the chosen measurement, and print it."""
     parser = arguments(__doc__ or "")
@@ -197,8 +229,11 @@ def main() -> None:
         metavar="ENTRIES",
         help="instead: measure a node that was filled, restarted, and recovered",
     )
+    parser.add_argument("--parts", action="store_true", help="instead: list the objects of one entry")
     options = parser.parse_args()
-    if options.states:
+    if options.parts:
+        figures = parts()
+    elif options.states:
         size, batch = int(options.sizes.split(",")[0]), int(options.batches.split(",")[0])
         figures = {}
         entries = options.states // batch * batch
