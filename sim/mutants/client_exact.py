@@ -5,7 +5,10 @@ from __future__ import annotations
 from typing import Any
 
 from quorumcache.core.client.exact.batch import ExactBatch
+from quorumcache.core.client.exact.draft import change_of, visible
+from quorumcache.core.client.exact.queue import ExactQueue
 from quorumcache.core.client.exact.write import ExactWrite
+from quorumcache.core.client.outcome import Unchanged
 from quorumcache.core.node import exact_batch
 from quorumcache.core.proofs.certificate import Verifier
 from sim.mutants.base import Catalogue, Patches
@@ -47,3 +50,24 @@ def _decided_by_2f(patches: Patches) -> None:
     patches.wrap(exact_batch, "_check_signed", make)
     patches.wrap(Verifier, "check_certificate", make)
     patches.wrap(Verifier, "check_votes", make)
+
+
+@add(
+    "17, without a read 2: a result without a change needs a read",
+    fast=True,
+    features=("exact",),
+    op_time_ms=20_000,
+)
+def _unchanged_by_a_guess(patches: Patches) -> None:
+    def make(method: Any) -> Any:
+        def mutant(self: ExactQueue, now_us: int) -> None:
+            cluster_us = self._context.clock.time_us(now_us)
+            for item in list(self._starting):
+                if item.is_guess and item.known and change_of(item.change, *item.known, cluster_us) is None:
+                    self._starting.remove(item)
+                    self._ended(item, Unchanged(*visible(*item.known, cluster_us)), now_us)
+            method(self, now_us)
+
+        return mutant
+
+    patches.wrap(ExactQueue, "_start", make)

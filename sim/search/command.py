@@ -16,6 +16,7 @@ from sim.settings import BadSetting
 _RANGES = {
     "deviations": (0, 20, "late messages, overlapping operations and faults in a run"),
     "writers": (1, 2, "clients that write once"),
+    "again": (0, 2, "further operations of the first writer"),
     "reads": (0, 4, "reads, one after the other"),
     "restarts": (0, 3, "restarts of nodes without their stored state"),
     "evictions": (0, 3, "evictions"),

@@ -7,6 +7,8 @@ sim/search/explorer.py, a client can die in the middle of an operation. The sear
 - All decided headers form one line, in which each replaces its predecessor. A header counts as decided if q nodes, the
   Byzantine one included, may have granted it in one ballot.
 - Clients see only entries of this line, and none that is older than an entry that was seen before.
+
+With `again`, the first writer goes on from its own entry without a read. With 2, its last operation changes nothing.
 """
 
 from __future__ import annotations
@@ -20,7 +22,7 @@ from typing import Any, Final
 from quorumcache.core import messages as m
 from quorumcache.core.client.exact.draft import Change, Changer
 from quorumcache.core.client.exact.write import ExactWrite
-from quorumcache.core.client.outcome import Decided, Found, Missed, Outcome
+from quorumcache.core.client.outcome import Decided, Found, Missed, Outcome, Unchanged
 from quorumcache.core.config.model import EXACT
 from quorumcache.core.merkle import root_of
 from quorumcache.core.model import (
@@ -137,8 +139,10 @@ class ExactExplorer(Explorer):
         return self._with_client(state, i, client)
 
     def _queue(self, client: Client, i: int) -> None:
-        if client.writes:
-            client.core.exact(SLOT, _append(i), i)
+        if i == client.left == 0 and self.bounds.again == 2:
+            client.core.exact(SLOT, lambda _header, _salted, _now_us: None, i)
+        elif client.writes:
+            client.core.exact(SLOT, _append(i + 2 * client.left), i)
         else:
             client.core.read(SLOT, i)
 
@@ -188,7 +192,7 @@ class ExactExplorer(Explorer):
         assert isinstance(state, _ExactState)
         if isinstance(outcome, Missed) and client.least and state.restarts == self.bounds.restarts:
             raise Broken("a read found nothing, although an entry was decided before it began")
-        if not isinstance(outcome, Decided | Found):
+        if not isinstance(outcome, Decided | Found | Unchanged) or not outcome.header:
             return state
         line = self._line(state.signed)
         stamp = header_stamp(outcome.header)

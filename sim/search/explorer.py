@@ -62,6 +62,8 @@ class Bounds:
     liar: bool = True
     plans: int = 20
     states_max: int = 200_000
+    #: How many more operations the first writer has. Each may begin before or after those of the other clients.
+    again: int = 0
 
 
 @dataclass(frozen=True)
@@ -132,7 +134,7 @@ def configuration_of(kind: str = "register") -> Configuration:
 
 
 class Client:
-    """A client and its remaining operations. A writer writes once, and the reader reads `left` times."""
+    """A client and its remaining operations. It writes or reads `left` more times."""
 
     def __init__(self, core: Coordinator, writes: bool, left: int) -> None:
         self.core = core
@@ -279,6 +281,7 @@ class Explorer:
                 guess_us=0,
             )
             clients.append(Client(core, writes, 1 if writes else self.bounds.reads))
+        clients[0].left += self.bounds.again
         parts = (*nodes, *clients)
         b = self.bounds
         return State(
@@ -299,7 +302,8 @@ class Explorer:
                     if not client.busy:
                         what = "write" if client.writes else "read"
                         yield f"client {i} begins to {what}", lambda i=i: self._begin(begun, i)
-                    break
+                    if i or client.left > self.bounds.again:
+                        break
         if busy:
             head, rest = state.queue[0], state.queue[1:]
             yield from self._deliveries(replace(state, queue=rest), head, "")
@@ -350,7 +354,7 @@ class Explorer:
 
     def _queue(self, client: Client, i: int) -> None:
         if client.writes:
-            client.core.write(SLOT, PUT, b"value %d" % i, 0, i)
+            client.core.write(SLOT, PUT, b"value %d" % (i + 2 * client.left), 0, i)
         else:
             client.core.read(SLOT, i)
 

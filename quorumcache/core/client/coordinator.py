@@ -19,6 +19,7 @@ from quorumcache.core import messages as m
 from quorumcache.core.client.context import Context
 from quorumcache.core.client.epoch_watcher import EpochWatcher
 from quorumcache.core.client.exact.draft import Changer, Swap
+from quorumcache.core.client.exact.last_entries import LastEntries
 from quorumcache.core.client.exact.queue import ExactQueue
 from quorumcache.core.client.failures import (
     CLOSED,
@@ -84,9 +85,10 @@ class Coordinator(Context):
         self.generations = Generations(self, self._propose_units)
         self._primary = PrimaryRouter(self)
         self.transactions = Transactions(self)
-        self._exact = ExactQueue(self, self._unmark)
+        last_entries = LastEntries(configuration.op_time_us)
+        self._exact = ExactQueue(self, last_entries, self._unmark)
         #: Swaps have their own queue, because other changes of a slot may wait for them.
-        self._swaps = ExactQueue(self, self._unmark)
+        self._swaps = ExactQueue(self, last_entries, self._unmark)
         self.epoch_watcher = EpochWatcher(self, known, verifier.verify, moved_us)
 
     # --- called by the driver ---

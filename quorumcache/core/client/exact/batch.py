@@ -240,22 +240,24 @@ class ExactBatch(Operation):
             self._context.note_lie(self._value_node, WITHHELD_WEIGHT)
 
     def _vote_without_read(self, now_us: int) -> bool:
-        """Skip the read if this client has just decided the previous entry of every slot. Return whether it did.
+        """Skip the read if this client decided the previous entry of every slot. Return whether it did.
 
         The nodes refuse the vote if such an entry is no longer current. A change that returns None causes no vote, so
         it needs the read.
         """
+        if any(item.known is None for item in self._items):
+            return False
         context, drafts, size = self._context, [], 0
         cluster_us = context.clock.time_us(now_us)
         for item in self._items:
-            if item.known is None:
-                return False
+            assert item.known is not None
             change = change_of(item.change, *item.known, cluster_us)
             size += 0 if change is None else len(change.value)
             if change is None or size > m.TOGETHER_BYTES_MAX or len(change.value) > VALUE_BYTES_MAX:
                 return False
             item.replaced = item.known[0]
-            time_us = first_ballot_us(context, header_time(item.replaced), now_us)
+            # A header that follows a guess is not dated back. So it gets a verdict even after many other writes.
+            time_us = first_ballot_us(context, 0 if item.is_guess else header_time(item.replaced), now_us)
             drafts.append(draft(context, item.slot, item.replaced, change, time_us, 0, now_us))
         self._vote(drafts, now_us)
         return True

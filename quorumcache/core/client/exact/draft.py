@@ -96,13 +96,14 @@ class Item:
     """One slot's change, which has to end by `end_us`.
 
     - `asked`: the callers. There are several if `change` is a row.
-    - `known`: the header and salted value that this client has just decided in the slot, or None.
+    - `known`: the header and salted value that this client decided last in the slot, or None.
+    - `is_guess`: whether `known` was decided before the change was queued. Others may have written often since.
     - `proposal`: None until a proposal was sent.
     - `replaced`: the header that the proposal replaces. Empty if the slot is absent.
     - `may_be_locked`: whether a node may have locked the proposal.
     """
 
-    __slots__ = ("asked", "change", "end_us", "known", "may_be_locked", "proposal", "replaced", "slot")
+    __slots__ = ("asked", "change", "end_us", "is_guess", "known", "may_be_locked", "proposal", "replaced", "slot")
 
     def __init__(
         self, slot: bytes, change: Changer, asked: Asked, end_us: int, known: tuple[bytes, bytes] | None = None
@@ -112,6 +113,7 @@ class Item:
         self.asked = asked
         self.end_us = end_us
         self.known = known
+        self.is_guess = False
         self.replaced = b""
         self.proposal: Proposal | None = None
         self.may_be_locked = False

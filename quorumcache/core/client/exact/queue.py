@@ -14,6 +14,7 @@ from quorumcache.core.client.context import Context
 from quorumcache.core.client.exact.batch import ExactBatch
 from quorumcache.core.client.exact.combined import ROW_MAX, Joining, Row
 from quorumcache.core.client.exact.draft import Asked, Changer, Item, Swap
+from quorumcache.core.client.exact.last_entries import LastEntries
 from quorumcache.core.client.exact.write import ExactWrite
 from quorumcache.core.client.failures import of_write
 from quorumcache.core.client.outcome import NO_PERMISSION, UNAVAILABLE, Decided, Failed, Outcome, Unchanged
@@ -37,7 +38,10 @@ class ExactQueue:
     If a slot has a transaction's mark, its changes wait in their order until `unmark(slot, then)` calls `then`.
     """
 
-    def __init__(self, context: Context, unmark: Callable[[bytes, Callable[[Outcome], None]], None]) -> None:
+    def __init__(
+        self, context: Context, last: LastEntries, unmark: Callable[[bytes, Callable[[Outcome], None]], None]
+    ) -> None:
+        self._last = last
         self._unmark = unmark
         self._unmarked: list[bytes] = []
         self._context = context
@@ -110,11 +114,17 @@ class ExactQueue:
                 asked.append((another, its_token))
             if len(asked) > 1:
                 change = Row([each for each, _ in asked])
+            item = Item(slot, change, asked, end_us, known)
+            guess = self._last.take(slot, now_us)
             if type(change) is Swap:
-                known = known or (change.header, b"")  # Its transaction has just read or written that header.
-            self._starting.append(Item(slot, change, asked, end_us, known))
+                item.known = known or (change.header, b"")  # Its transaction has just read or written that header.
+            elif known is None and guess is not None:
+                item.known, item.is_guess = guess, True
+            self._starting.append(item)
             return
         del self._waiting[slot]
+        if known is not None:
+            self._last.put(slot, known, now_us)
 
     def _start(self, now_us: int) -> None:
         """Start the prepared items, in batches by group."""
@@ -144,6 +154,8 @@ class ExactQueue:
         """Run `item` outside a batch."""
         context = self._context
         if is_contended:
+            if item.is_guess:
+                self._last.note_rival(now_us)
             if len(self._apart_us) >= _APART_MAX:
                 del self._apart_us[next(iter(self._apart_us))]
             self._apart_us[item.slot] = now_us + context.configuration.op_time_us // _APART_PART
@@ -161,8 +173,9 @@ class ExactQueue:
 
     def _ended(self, item: Item, outcome: Outcome, now_us: int, known: tuple[bytes, bytes] | None = None) -> None:
         change = item.change
-        if isinstance(change, Row) and isinstance(outcome, Failed) and outcome.kind == NO_PERMISSION:
-            # The row had no effect, perhaps because of a single change. Run each change alone for its own outcome.
+        if (item.is_guess or isinstance(change, Row)) and isinstance(outcome, Failed) and outcome.kind == NO_PERMISSION:
+            # The proposal had no effect. The cause may be a wrong guess, or a single change of the row. So run each
+            # change alone, after a read.
             apart = [(each.change if isinstance(each, Joining) else each, token) for each, token in item.asked]
             self._waiting[item.slot].extendleft((each, token, item.end_us) for each, token in reversed(apart))
             self._next(item.slot, now_us)

@@ -13,7 +13,7 @@ from quorumcache.core.client.full_read import FullRead
 from quorumcache.core.client.outcome import Failed
 from quorumcache.core.client.tally import LOST, WON
 from quorumcache.core.config import Group
-from quorumcache.core.model import Entry, digest_of, header_time, parse_header
+from quorumcache.core.model import Entry, digest_of, header_stamp, header_time, parse_header
 from quorumcache.core.proofs.lineage import NAME_BYTES, lineage_of
 
 #: Verdicts for an unknown outcome. Users see these texts.
@@ -37,6 +37,8 @@ def verdict_of(mine: bytes, before: bytes, settled: bytes, ballot_us: int, gap_u
         return WON
     if before and _name(before) in names:
         return LOST  # The line shows that another header followed `before`.
+    if before and header_stamp(before) < header_stamp(settled) and names[-1][1] <= header_time(mine):
+        return LOST  # Times rise along a line. So this one goes back far enough to name `mine`, had it won.
     if not lineage.is_whole:
         return BEYOND_LINE
     # The line begins with an entry that replaced nothing. If `mine` was decided before that entry, it is older by more

@@ -322,7 +322,10 @@ def test_a_settled_entry_shows_which_header_won() -> None:
     rival = Hand(exact_configuration(), START_US + 1, after=first, value=b"rival").header
     for settled in (second, third, line[32]):
         assert verdict_of(rival, first, settled, 0, gap_us) == LOST
-    assert verdict_of(rival, first, last, 0, gap_us) == BEYOND_LINE
+    assert verdict_of(rival, first, last, 0, gap_us) == LOST  # The line goes back to the rival's time.
+    (beyond,) = chain([34], last)
+    assert verdict_of(rival, first, beyond, 0, gap_us) == BEYOND_LINE
+    assert verdict_of(second, first, beyond, 0, gap_us) == BEYOND_LINE
     fresh = Hand(exact_configuration(), START_US + 5, value=b"rival").header
     assert verdict_of(fresh, b"", third, 0, gap_us) == LOST
 

@@ -1,0 +1,43 @@
+"""Remembers the entries that a client has just decided, so that its next change of a slot can skip the read.
+
+An entry here is only a guess of the current one. Nodes check the guess when they vote. The rules are in
+docs/protocol-exact-batches.md, "Without a read".
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from typing import Final
+
+ENTRIES_MAX: Final = 1024
+SALTED_BYTES_MAX: Final = 4096
+#: A guess is used for op_time / `_FRESH_PART`. If the epoch has ended or nodes have failed in that time, the change
+#: ends as unknown. After a read, it would have continued or failed without effect.
+_FRESH_PART: Final = 64
+
+
+class LastEntries:
+    """The header and salted value that a client decided last in each slot."""
+
+    def __init__(self, op_time_us: int) -> None:
+        self._op_time_us = op_time_us
+        #: Slot -> its entry, and until when that may be used. The oldest comes first.
+        self._entries: OrderedDict[bytes, tuple[tuple[bytes, bytes], int]] = OrderedDict()
+        self._off_until_us = 0
+
+    def put(self, slot: bytes, entry: tuple[bytes, bytes], now_us: int) -> None:
+        """Remember `entry` for `slot`, unless it is large or the client has met a rival."""
+        if len(entry[1]) <= SALTED_BYTES_MAX and now_us >= self._off_until_us:
+            self._entries[slot] = entry, now_us + self._op_time_us // _FRESH_PART
+            if len(self._entries) > ENTRIES_MAX:
+                self._entries.popitem(last=False)
+
+    def take(self, slot: bytes, now_us: int) -> tuple[bytes, bytes] | None:
+        """Forget the entry of `slot`. Return it if it is fresh."""
+        entry, until_us = self._entries.pop(slot, (None, 0))
+        return entry if now_us <= until_us else None
+
+    def note_rival(self, now_us: int) -> None:
+        """Stop guessing for op_time, because another client writes the same keys. A wrong guess breaks up its batch."""
+        self._entries.clear()
+        self._off_until_us = now_us + self._op_time_us
