@@ -317,6 +317,7 @@ def test_a_node_that_gave_wrong_values_is_not_asked_for_values_again(names_it: b
     cluster.lies[1] = lie
     apart = 0
     for _ in range(20):
+        cluster.advance(100_000)  # After this pause, the client reads again.
         for i in range(FEW):
             ask(client, plus(), f"k{i}")
         kinds = set()
