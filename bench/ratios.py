@@ -157,7 +157,8 @@ def main() -> None:
         parser.error(f"unknown: {', '.join(sorted(unknown))}; choose from {', '.join(PARTS)}")
     if options.rounds < 1 or options.seconds <= 0 or min(options.nodes) < 4:
         parser.error("--rounds and --seconds must be above 0, and --nodes at least 4")
-    if not all(map(shutil.which, ("redis-server", "redis-benchmark", "redis-cli"))):
+    needs_redis = set(options.only) != {"nodes"}
+    if needs_redis and not all(map(shutil.which, ("redis-server", "redis-benchmark", "redis-cli"))):
         parser.error("Redis is not installed. On Debian: apt-get install redis-server redis-tools")
     run_loop(compare(options))
 
