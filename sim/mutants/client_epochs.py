@@ -28,7 +28,7 @@ def _fields_left_behind(patches: Patches) -> None:
 
 
 @add(
-    "0016.3: after a client has sent a commit, it proposes nothing else for this write",
+    "9, client rule 3: after a client has sent a commit, it proposes nothing else for this write",
     features_add=(*EPOCHS, "far"),
     features_drop=("types",),
 )

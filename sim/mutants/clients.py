@@ -70,7 +70,7 @@ def _no_write_back(patches: Patches) -> None:
     patches.set(FullRead, "_evaluate", mutant)
 
 
-@add("11, good set: the highest entry of q answers is not enough", features_add=("evict",))
+@add("4, good set: the highest entry of q answers is not enough", features_add=("evict",))
 def _highest_of_q(patches: Patches) -> None:
     def mutant(answers: dict[int, Answer], q: int) -> list[tuple[Entry, set[int]]]:
         entries: dict[bytes, tuple[Entry, set[int]]] = {}
@@ -223,7 +223,7 @@ def _believe_highest_floor(patches: Patches) -> None:
 
 
 @add(
-    "11: a prepare with q answers waits for the others only during the grace time",
+    "4: a prepare with q answers waits for the others only during the grace time",
     byzantine_nodes=1,
     lies=("silent",),
     features_add=("contention",),

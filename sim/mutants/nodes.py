@@ -67,7 +67,7 @@ def _no_floor_on_expiry(patches: Patches) -> None:
     _drop_without_floor(patches, lambda held, evicted: not evicted and header_expires_at(held.header) > 0)
 
 
-@add("11: nodes evict only old entries", fast=True)
+@add("7: nodes evict only old entries", fast=True)
 def _evict_young(patches: Patches) -> None:
     patches.set(Slots, "_may_evict", lambda self, slot, now_us: not self.shard(slot).recovering)
 
@@ -126,7 +126,7 @@ def _restart_floor_now(patches: Patches) -> None:
 
 
 @add(
-    "11: a start without stored state raises the floor to now + 2 max_skew, not 1 max_skew",
+    "7: a start without stored state raises the floor to now + 2 max_skew, not 1 max_skew",
     fast=True,
     scenario="edge_of_the_clock",
 )
@@ -248,7 +248,7 @@ def _commit_below_floor(patches: Patches) -> None:
 
 
 @add(
-    "11: a node that answers EVICTED drops its promises up to the stamp",
+    "3: a node that answers EVICTED drops its promises up to the stamp",
     features_add=("evict", "loss"),
     keys=4,
     shards=1,
@@ -301,7 +301,7 @@ def _commit_ignores_rights(patches: Patches) -> None:
 
 
 @add(
-    "11: a commit checks the writer's rights before it looks for a newer entry",
+    "3: a commit checks the writer's rights before it looks for a newer entry",
     fast=True,
     scenario="revoked_write_back",
 )

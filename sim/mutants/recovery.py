@@ -80,7 +80,7 @@ def _recovering(patches: Patches, rights: str) -> None:
     patches.set(Recovery, "_recover", mutant)
 
 
-@add("11: recovery takes no entries of revoked writers", fast=True, scenario="revoked_meanwhile")
+@add("7: recovery takes no entries of revoked writers", fast=True, scenario="revoked_meanwhile")
 def _recovery_ignores_rights(patches: Patches) -> None:
     _recovering(patches, "ignored")
 
