@@ -16,7 +16,7 @@ import os
 import random
 import ssl
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Final
 
 import aiohttp
@@ -68,12 +68,15 @@ class Link:
         key: SigningKey | None = None,
         compress: bool = False,
         is_wanted: Callable[[int], bool] = lambda _: True,
+        before_replies: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
         """Prepare the link. `start` connects it.
 
         `is_wanted(id)` returns whether somebody still waits for the answer to a request. After an interruption, only
         such requests are sent again. Otherwise a node would treat an abandoned write as a competitor of the client's
         next write.
+
+        `before_replies()` is awaited before each call of `on_replies`.
         """
         self.node = node
         self.problem = "not connected yet"
@@ -92,6 +95,7 @@ class Link:
         self._key = key
         self._compress = compress
         self._is_wanted = is_wanted
+        self._before_replies = before_replies
         self._hurried = asyncio.Event()
         self._pin = NodePin(node) if configuration.tls else None
         self.received_bytes = 0
@@ -331,6 +335,8 @@ class Link:
                     self._under_way_bytes -= len(sent)
             if self._backlog and self._wake is not None and not self._wake.done():
                 self._wake.set_result(None)
+            if self._before_replies is not None:
+                await self._before_replies()
             self._on_replies(self.node.index, replies)
 
     async def _write(self, websocket: aiohttp.ClientWebSocketResponse, channel: Channel) -> None:

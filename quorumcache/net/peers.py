@@ -11,6 +11,7 @@ import aiohttp
 
 from quorumcache.core.config import Configuration
 from quorumcache.core.messages import AnyReply, Request
+from quorumcache.net.background import Background
 from quorumcache.net.link import Link
 from quorumcache.wire import codec
 from quorumcache.wire.keys import SigningKey
@@ -62,6 +63,7 @@ class Peers:
         self._key = key
         self._http: aiohttp.ClientSession | None = None
         self._event = asyncio.Event()
+        self._background = Background()
 
     async def __aenter__(self) -> Self:
         self._http = open_http()
@@ -73,6 +75,7 @@ class Peers:
                 on_replies=self._on_replies,
                 on_change=self._on_change,
                 key=self._key,
+                before_replies=self._background.give_way,
             )
             self.links[node] = link
             link.start()
@@ -114,8 +117,9 @@ class Peers:
             return
 
     def _on_replies(self, node: int, replies: list[AnyReply]) -> None:
-        for reply in replies:
-            self.on_reply(node, reply)
+        with self._background.working():
+            for reply in replies:
+                self.on_reply(node, reply)
         self._event.set()
 
     def _on_change(self, _node: int, _up: bool, _clock_us: int) -> None:
