@@ -111,7 +111,7 @@ async def test_a_large_map_is_read_in_ranges(cluster: LocalCluster, monkeypatch:
     assert len(found) == 999
     assert pages > 5
     assert await large.scan(5000) == (dict(sorted(found.items())), None)
-    with pytest.raises(Misuse, match="no cursor"):
+    with pytest.raises(Misuse, match="not a cursor"):
         await large.scan(cursor="x")
 
 

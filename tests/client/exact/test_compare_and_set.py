@@ -141,7 +141,7 @@ async def test_a_lock_has_one_holder_and_rising_tokens(exact: tuple[LocalCluster
     assert tokens == sorted(set(tokens))
     assert len(tokens) == 10
     async with client.lock("job", 30) as lock:
-        with pytest.raises(Unavailable, match="held by others"):
+        with pytest.raises(Unavailable, match="others held the lock"):
             await other.lock("job", 30, wait=0.1).acquire()
         before = lock.token
         assert await lock.extend() > before

@@ -51,7 +51,7 @@ async def test_a_renewed_lock_lasts_as_long_as_the_work(cluster: LocalCluster, c
     other = (await cluster.client()).namespace("locks")
     async with client.lock("job", 1.5, renew=True) as lock:
         first = lock.token
-        with pytest.raises(Unavailable, match="held by others"):
+        with pytest.raises(Unavailable, match="others held the lock"):
             await other.lock("job", 1.5, wait=2.5).acquire()
         assert lock.token > first
     async with other.lock("job", 1.5, wait=5):
