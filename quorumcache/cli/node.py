@@ -234,6 +234,9 @@ async def _watch(running: RunningNode, end: asyncio.Event, log: logging.Logger) 
             log.info(
                 "%s has recovered: %d entries", name, len(running.node.slots.current), extra={"event": "recovered"}
             )
+            if given_up := status["shards_given_up"]:
+                text = "%s lacks the older entries of %d shards, because too few nodes answered during its recovery"
+                log.warning(text, name, given_up, extra={"event": "shards_given_up"})
         if status["keys_blocked"] and not blocked:
             log.warning(
                 "%s cannot recover some exact keys, because other nodes lost them too: see quorumcache status",

@@ -26,7 +26,8 @@ def wait(
     Example: [bold]systemctl restart quorumcache-node@n0 && quorumcache admin wait --ready[/bold]
     """
     from quorumcache.cli.event_loops import run_loop
-    from quorumcache.ops.readiness import wait_until_ready
+    from quorumcache.ops.readiness import shards_given_up, wait_until_ready
+    from quorumcache.ops.survey import survey
 
     def tell(blockers: dict[str, str]) -> None:
         typer.echo("Waiting: " + "; ".join(f"{name}: {why}" for name, why in blockers.items()), err=True)
@@ -37,4 +38,10 @@ def wait(
         tell(left)
         typer.echo(f"Not ready after {timeout:g} s: stop no node now. quorumcache status shows more.", err=True)
         raise typer.Exit(exit_codes.EXIT_UNAVAILABLE)
+    for name, count in shards_given_up(run_loop(survey(configuration, timeout_s=2.0))).items():
+        typer.echo(
+            f"Warning: {name} could not recover {count} shards, because too few nodes answered. If you restart a node "
+            "without SQLite storage now, older keys of these shards are lost.",
+            err=True,
+        )
     typer.echo("Ready: one node may be stopped.")

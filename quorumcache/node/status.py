@@ -66,6 +66,7 @@ def status_of(lifecycle: Lifecycle, storage: Storage, watch: PeerWatch, started_
         "shards_recovering": sum(s.recovering for s in served),
         "shards_silent": sum(s.number in unsure for s in served),
         "keys_blocked": len(blocked),
+        "shards_given_up": sum(recovery.given_up_count for recovery in lifecycle.recoveries),
         "recovered": sum(recovery.recovered_count for recovery in lifecycle.recoveries),
         "repaired": 0 if repair is None else repair.repaired_count,
         "repair_rounds": 0 if repair is None else repair.rounds_count,

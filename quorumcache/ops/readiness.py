@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from quorumcache.core.config import Configuration
 from quorumcache.ops.health import Problem, judge
-from quorumcache.ops.survey import NodeReport, survey
+from quorumcache.ops.survey import NodeReport, number_of, survey
 
 POLL_S: Final = 0.25
 #: The shortest time between two reports of progress. The words change with each recovered shard.
@@ -36,6 +36,11 @@ def blockers(configuration: Configuration, reports: Sequence[NodeReport]) -> dic
     if health.failures_left > 0:
         return {}
     return {node.name: problem.detail for node in configuration.nodes if (problem := health.gravest(node.name))}
+
+
+def shards_given_up(reports: Sequence[NodeReport]) -> dict[str, int]:
+    """Return the name of each node that started empty and could not recover some shards, with their number."""
+    return {x.node.name: count for x in reports if (count := int(number_of(x.status or {}, "shards_given_up")))}
 
 
 def _clients_of(status: dict[str, Any]) -> int | None:

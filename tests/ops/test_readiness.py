@@ -56,6 +56,12 @@ def test_a_silent_node_hinders_and_an_older_one_need_not_tell_of_its_clients() -
     assert blockers(CONFIGURATION, _reports(sessions={"open": 3})) == {}
 
 
+def test_shards_that_a_node_gave_up_are_named_and_do_not_block() -> None:
+    """Waiting would not bring their entries back."""
+    assert readiness.shards_given_up(_reports(shards_given_up=3)) == {"n3": 3}
+    assert blockers(CONFIGURATION, _reports(shards_given_up=3)) == {}
+
+
 def test_one_node_cannot_hinder_by_claiming_many_clients() -> None:
     """A false number of clients at one node does not block the others."""
     assert blockers(CONFIGURATION, _reports(sessions={"clients": 10**9})) == {}

@@ -27,6 +27,8 @@ SHARDS_AT_ONCE_MAX: Final = 8
 ENTRIES_AT_ONCE: Final = 4096
 #: A report with more entries of one shard does not count, because a lying peer could go on for ever.
 SHARD_ENTRIES_MAX: Final = 1 << 20
+#: A shard that is given up loses its entries, so slow peers get more time. The limit stops a liar that never finishes.
+EXTENSIONS_MAX: Final = 7
 #: Fields that replace each other are compared in pairs. If reports have more than this many times a key's limit of
 #: fields, the key is left for readers to write back.
 REPLACING_MAX: Final = 4
@@ -68,6 +70,7 @@ class Recovery(ReportCollector[_PeerReport, m.ReportReply]):
     """
 
     _page_type = m.ReportReply
+    _extensions_max = EXTENSIONS_MAX
 
     def __init__(
         self,
@@ -109,6 +112,11 @@ class Recovery(ReportCollector[_PeerReport, m.ReportReply]):
         """Return whether all shards of this recovery are active. Another recovery may have activated them."""
         shards = (*self._waiting, *self._again, *(active.shard for active in self._rounds.values()))
         return not any(shard.recovering for shard in shards)
+
+    @property
+    def given_up_count(self) -> int:
+        """The number of shards that became active without their entries. A shard that the node joins never does."""
+        return self.abandoned_count if self._before is None else 0
 
     def wake(self, now_us: int) -> None:
         """Do the work that is due, and set `deadline_us`."""

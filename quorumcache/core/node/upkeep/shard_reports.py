@@ -43,6 +43,7 @@ class Round(Generic[R]):
         self.peers = peers
         self.began_us = began_us
         self.end_us = end_us
+        self.extended_count = 0
         #: Peer -> the id of its open request.
         self.requests: dict[int, int] = {}
 
@@ -58,6 +59,8 @@ class ReportCollector(ABC, Generic[R, P]):
     _page_type: type[P]
     #: Whether a round with fewer than q reports lasts until its end, even if no further report can come.
     _waits_for_quorum = False
+    #: How often a round gets more time while the peers that it needs still answer.
+    _extensions_max = 0
 
     def __init__(self, node: Node, first_id: int, before: Configuration | None, shards_at_once_max: int) -> None:
         self.node = node
@@ -68,6 +71,9 @@ class ReportCollector(ABC, Generic[R, P]):
         self._q = self._asked.q
         self._rounds: dict[int, Round[R]] = {}
         self._requests = PeerRequests(first_id, self._asked)
+        self._round_us = 2 * node.configuration.op_time_us
+        #: Peer -> when its latest page arrived, of any shard.
+        self._heard_us: dict[int, int] = {}
         #: A peer with more unconfirmed bytes gets no further request until other peers catch up. Reports wait in
         #: memory, and a lying peer may have collected certificates for values that no node ever stored.
         self._unconfirmed_bytes_max = node.slots.memory.bytes_max // shards_at_once_max
@@ -75,7 +81,12 @@ class ReportCollector(ABC, Generic[R, P]):
     def wake(self, now_us: int) -> None:
         """End the rounds whose time is over, repeat late requests, and begin further rounds."""
         for active in list(self._rounds.values()):
-            if now_us >= active.end_us:
+            if now_us < active.end_us:
+                continue
+            if active.extended_count < self._extensions_max and self._is_only_slow(active):
+                active.extended_count += 1
+                active.end_us = now_us + self._round_us
+            else:
                 self._end_round(active, now_us)
         for request_id, shard, peer in self._requests.late(now_us):
             self._send(peer, request_id, self._rounds[shard])
@@ -90,6 +101,7 @@ class ReportCollector(ABC, Generic[R, P]):
             return
         active = self._rounds[shard]
         del active.requests[peer]
+        self._heard_us[peer] = now_us
         report = active.peers[peer]
         report.floor_us = max(report.floor_us, reply.floor_us)
         report.complete, report.has_more = not reply.more, reply.more
@@ -108,6 +120,13 @@ class ReportCollector(ABC, Generic[R, P]):
         elif has_quorum:
             active.end_us = min(active.end_us, now_us + self.node.configuration.grace_us)
             self.deadline_us = min(self.deadline_us, active.end_us)
+
+    def _is_only_slow(self, active: Round[R]) -> bool:
+        """Return whether `active` lacks reports, although enough peers have finished or are still sending pages."""
+        since_us = active.end_us - self._round_us
+        complete = {peer for peer, report in active.peers.items() if report.complete}
+        sending = {peer for peer in active.peers if self._heard_us.get(peer, 0) >= since_us}
+        return len(complete) < self._needed(active.shard) <= len(complete | sending)
 
     def _needed(self, shard: Shard) -> int:
         """Return after how many complete reports on `shard` the other peers get only the grace time."""
@@ -137,8 +156,7 @@ class ReportCollector(ABC, Generic[R, P]):
         """
         nodes, members = self._asked.nodes, self._asked.shard_groups[shard.number].members
         peers = {peer: new_report() for peer in members if nodes[peer].key != self.node.key}
-        end_us = now_us + 2 * self.node.configuration.op_time_us
-        active = self._rounds[shard.number] = Round(shard, peers, now_us, end_us)
+        active = self._rounds[shard.number] = Round(shard, peers, now_us, now_us + self._round_us)
         for peer in peers:
             self._ask(peer, active, now_us)
 

@@ -150,6 +150,30 @@ def test_without_enough_reports_it_becomes_active_as_it_is() -> None:
     assert not restart.node.slots.shards[0].recovering
 
 
+@pytest.mark.parametrize(("pages", "expected"), [(6, b"v"), (40, None)], ids=["slow", "without end"])
+def test_peers_that_keep_sending_get_more_time(
+    monkeypatch: pytest.MonkeyPatch, pages: int, expected: bytes | None
+) -> None:
+    """Protocol 7, recovery rule 8: On a busy machine, a report takes longer than 2 `op_time`. The wait has a limit."""
+    monkeypatch.setattr(m, "REPORT_ENTRIES_MAX", 1)
+    restart = Restart(fill=both(*(put(1, 2, 3, key=f"k{i}") for i in range(pages))))
+    next_page_us = 0
+
+    def one_page_in_op_time(peer: int, request: m.Request, reply: m.Reply) -> m.Reply | None:
+        nonlocal next_page_us
+        if peer == 1:
+            if restart.cluster.now_us < next_page_us:
+                return None
+            next_page_us = restart.cluster.now_us + OP_TIME_US
+        return reply
+
+    restart.tamper = one_page_in_op_time
+    restart.run(20 * OP_TIME_US)
+    assert restart.recovery.finished
+    assert restart.value("k0") == expected
+    assert restart.recovery.given_up_count == (expected is None)
+
+
 def test_the_silent_are_asked_again() -> None:
     """Protocol 1: The network may lose messages, so the node asks silent peers again."""
     restart = Restart(fill=put(1, 2, 3))
