@@ -9,7 +9,7 @@ import tomllib
 from pathlib import Path
 from typing import Final
 
-from quorumcache.wire.text_file import NotText, read_text
+from quorumcache.wire.text_file import NotText, lookalike_hint, read_text
 from sim.settings import BadSetting, SimConfig
 
 _HERE: Final = Path(__file__).with_name("scenarios")
@@ -43,7 +43,7 @@ def parse(text: str, where: str, base: SimConfig | None = None) -> SimConfig:
     try:
         fields = tomllib.loads(text)
     except (ValueError, RecursionError) as problem:
-        raise BadSetting(f"{where}: not valid TOML: {problem}") from None
+        raise BadSetting(f"{where}: not valid TOML: {problem}{lookalike_hint(text)}") from None
     if not isinstance(fields.pop("story", None), str):
         raise BadSetting(f"{where}: a scenario needs a story: a short description, as a string")
     try:

@@ -132,7 +132,7 @@ def test_limits_in_the_documents_are_the_codes() -> None:
         f"| open promises | {limits.promises_max:,} a node, {limits.open_max} a writer and slot |",
         f"| faulty nodes | f up to {rules.F_MAX} |",
         f"| nodes in a cluster | {rules.NODES_MAX:,} |",
-        f"| shards | {defaults['shards'].default:,} unless configured, {rules.SHARDS_MAX:,} at most |",
+        f"| shards | [chosen by `init`](placement.md#shards), {rules.SHARDS_MAX:,} at most |",
     ):
         assert row in page, row
     assert model.KEY_BYTES_MAX == model.FIELD_BYTES_MAX

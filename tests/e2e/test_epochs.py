@@ -277,7 +277,7 @@ async def test_a_node_whose_disk_is_full_changes_its_epoch_at_its_next_start(tmp
             changing = asyncio.create_task(cluster.change(amend.successor_of(first, nodes=nodes)))
             await asyncio.wait_for(full.failed.wait(), 20)
             assert isinstance(full.failure, DiskFailed)
-            assert "cannot go along" in str(full.failure)
+            assert "cannot move to it" in str(full.failure)
             await cluster.running.pop(key.public).stop()
             again = await cluster.start(key)
             assert again.resumed

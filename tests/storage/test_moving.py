@@ -395,7 +395,7 @@ def test_a_node_whose_disk_is_full_when_it_goes_over_has_to_stop_and_can_start_a
     for number in range(200):
         draft = Draft(home.node.configuration, "w2", nonce=number).put(f"p{number}", at_us=home.now_us + number)
         home.node.handle(draft.prepare(), home.now_us)
-    with pytest.raises(DiskFailed, match="has begun, and storage cannot go along"):
+    with pytest.raises(DiskFailed, match="has begun, and storage cannot move to it"):
         home.next(_replacing(FIRST))
     crashed = home.killed("b")
     home.storage.close()

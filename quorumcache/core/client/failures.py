@@ -82,6 +82,8 @@ def rejection(tally: Tally[Any]) -> Failed:
 
 def too_few(tally: Tally[Any]) -> str:
     """Return the reason for a request whose time ran out without a quorum."""
+    if len(tally.answers) >= tally.needed:
+        return f"{len(tally.answers)} of {len(tally.members)} nodes answered in time, but no {tally.needed} agreed"
     return f"{len(tally.answers)} of {len(tally.members)} nodes answered in time, {tally.needed} are needed"
 
 

@@ -78,7 +78,7 @@ def carry_with(storage: StoredState) -> Carry:
                 _move(storage, new, list(old.slots.current.values()))
         except DiskFailed as fault:
             epoch = new.configuration.epoch
-            raise DiskFailed(f"epoch {epoch} has begun, and storage cannot go along: {fault}") from None
+            raise DiskFailed(f"epoch {epoch} has begun, and storage cannot move to it: {fault}") from None
         return carried
 
     return carry_over
