@@ -79,7 +79,7 @@ def spin(seconds: float) -> None:
 def attack(signed: SignedConfiguration, seed: bytes, sessions: int, seconds: float) -> None:
     """Write and read full batches without pause, in many sessions with one key."""
 
-    # The low priority keeps the kernel's scheduling of too few processors out of the result.
+    # With a low priority, the attacker itself takes no processor from the victim.
     os.nice(19)
     written = 0
 

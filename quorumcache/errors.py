@@ -93,7 +93,7 @@ class PermissionDenied(QuorumCacheError):
 class CannotOpen(QuorumCacheError):
     """This client's data keys do not decrypt the value. Reading it again does not help.
 
-    The text says which data key is missing, or that the value was encrypted for another place.
+    The text says which data key is missing, or that the value was encrypted for another key or write.
     """
 
 

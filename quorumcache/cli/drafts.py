@@ -51,7 +51,7 @@ def draft_change(file: Path, config: Configuration, after: Configuration, out: P
 
     withdrawals = Withdrawals(file, config)
     while withdrawals.is_withdrawn(after.digest):
-        # This draft was withdrawn, but the change is wanted again. Change the grace time by 1 microsecond: the draft
+        # The same draft was withdrawn earlier. Change the grace time by 1 microsecond: the draft
         # then has another digest, which administrators may sign.
         after = replace(after, grace_us=(after.grace_us + 1) % (after.op_time_us + 1))
     check_successor(after, config)

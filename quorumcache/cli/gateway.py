@@ -53,7 +53,7 @@ def gateway(
         Path | None, typer.Option(help="Listen on this Unix socket. Only you may connect to it.", show_default=False)
     ] = None,
     processes: Annotated[
-        int, typer.Option(min=1, max=64, help="The number of processes that share the connections, one for each core.")
+        int, typer.Option(min=1, max=64, help="The number of processes that share the connections. Each uses one core.")
     ] = 1,
     database: Annotated[
         list[str] | None,

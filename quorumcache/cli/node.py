@@ -226,7 +226,7 @@ async def _watch(running: RunningNode, end: asyncio.Event, log: logging.Logger) 
             async with asyncio.timeout(LOOK_S):
                 await end.wait()
         except TimeoutError:
-            pass  # `end` is not set yet, so look at the node again.
+            pass  # No signal came: check the node again.
         if running.failed.is_set():
             raise DiskFailed(f"{name} cannot go on: {running.failure}") from running.failure
         status = running.status()

@@ -216,7 +216,7 @@ def _print_verdict(found: Examination) -> None:
         problems = [problem for problem in health.problems if problem.node == name]
         for problem in problems:
             console.print(f"[red]{name}:[/red] {escape(printable(problem.detail[:300]))}")
-        # Remedies can contradict each other, and that of the gravest problem comes first in any case.
+        # Show only the remedy of the gravest problem, because remedies can contradict each other.
         console.print(f"  {problems[0].remedy}")
     for note in health.notes:
         console.print(f"{note.node} (not counted as a failure): {note.detail}\n  {note.remedy}")

@@ -108,9 +108,9 @@ class Watch:
         self._closed = False
         self._next_s = 0.0
         self._standings: dict[int, Standing] = {}
-        # `_early` has the reported writes that no read shows yet, each with the deadline for its value. `_later` has a
-        # deadline, and the next positions of the resume token. The token moves to these positions once all deadlines in
-        # `_early` are after that deadline.
+        # `_early` has the reported writes that no read shows yet, each with the deadline for its value. `_later` has
+        # the next positions of the resume token, with a deadline. The token takes them when `_early` has no write that
+        # is due by that deadline.
         self._early: dict[Told, int] = {}
         self._later: tuple[int, dict[int, Standing]] | None = None
         self._is_new_configuration = False

@@ -23,8 +23,8 @@ SLICE_NS: Final = 250_000
 #: A key is heavy when it has used this much more than its allowance, which is one `LIGHT_PART`th of the time.
 BURST_NS: Final = 5_000_000
 LIGHT_PART: Final = 8
-#: The limit of the time that counts against a key. With no further requests, it takes `LIGHT_PART` times as long to
-#: fall to 0.
+#: The limit of the time that counts against a key. An idle key's count falls from this limit to 0 in `LIGHT_PART` times
+#: this time.
 DEBT_NS_MAX: Final = 50_000_000
 #: Heavy keys take rests only if a light key had a request within this time.
 LIGHT_NS: Final = 500_000_000

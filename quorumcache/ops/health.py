@@ -20,7 +20,8 @@ from quorumcache.wire.keys import verify
 
 #: In mode primary, a node lags if forwarded writes have waited for it so long.
 FORWARD_LAG_S_MIN: Final = 1.0
-#: A node is mute if it has failed this many checks of its peers in a row, and slow if each answer takes this long.
+#: A node is mute if it has left this many checks of its peers unanswered in a row, and slow if each answer takes this
+#: long.
 MUTE_CHECKS_MIN: Final = 2
 SLOW_ANSWER_S_MIN: Final = 0.25
 #: A node is also mute if it has not answered this many pings, one a second. After its start, its peers get as many

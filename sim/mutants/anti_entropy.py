@@ -165,7 +165,7 @@ def _values_of_another(patches: Patches) -> None:
     patches.wrap(Values, "warm", make)
 
 
-@add("3, end: a node stores entries from anti-entropy as durably as committed ones", scenario="taken_and_lost")
+@add("3, all requests: a node stores entries from anti-entropy as durably as committed ones", scenario="taken_and_lost")
 def _repair_is_not_journaled(patches: Patches) -> None:
     def make(store: Any) -> Any:
         def mutant(self: AntiEntropy, entry: Any, slot: Any, now_us: int) -> None:

@@ -113,7 +113,7 @@ def _recovery_takes_any(patches: Patches) -> None:
 
 
 @add(
-    "7, end: a store that may lack its last writes does not count as stored state",
+    "7, kinds of start: a store that may lack its last writes does not count as stored state",
     features_add=("wipe",),
     features_drop=("lull",),
 )
@@ -122,7 +122,7 @@ def _torn_log_trusted(patches: Patches) -> None:
 
 
 @add(
-    "3, end: a node stores a promise before it sends the grant",
+    "3, all requests: a node stores a promise before it sends the grant",
     features_add=("crash",),
     schemes=("equivocate",),
     byzantine_writers=2,

@@ -338,7 +338,7 @@ def explore(rules: Rules, states_max: int = 2_000_000) -> Outcome:
 
 
 def walk(rules: Rules, walks: int, seed: int = 0, steps_max: int = 80) -> Outcome:
-    """Take random ways through the states, each of at most `steps_max` steps. They get deeper than `explore`."""
+    """Take random paths through the states, each of at most `steps_max` steps. They get deeper than `explore`."""
     model, draw = Model(rules), random.Random(seed)
     transitions = 0
     for _ in range(walks):
@@ -347,7 +347,7 @@ def walk(rules: Rules, walks: int, seed: int = 0, steps_max: int = 80) -> Outcom
             ways = list(model.successors(state))
             if not ways:
                 break
-            # Prefer the passing of time now and then. Otherwise most ways would end in its first moments.
+            # Sometimes prefer a step in which time passes. Otherwise most paths would end before it does.
             label, state = ways[-1] if ways[-1][0] == "tick" and draw.random() < 0.15 else draw.choice(ways)
             transitions += 1
             way.append(label)

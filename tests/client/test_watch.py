@@ -190,7 +190,7 @@ async def test_nodes_that_hold_no_requests_are_asked_again_and_again(
 ) -> None:
     """Nodes that hold no requests are asked again and again.
 
-    Nodes of earlier versions hold none. Nor does a node that already holds as many as it may.
+    Nodes of protocol version 1 hold none. Nor does a node that already holds as many as it may.
     """
     monkeypatch.setattr(HeldWatches, "hold", lambda *_: False)
     async with await cluster.client() as client, client.watch("user:", interval=0.01) as watch:

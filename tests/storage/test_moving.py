@@ -459,7 +459,7 @@ def test_shards_that_a_node_left_stay_readable_until_forgotten(tmp_path: Path) -
 @example([(SOME[0], 0, "away"), (SOME[1], 1, "nothing"), (SOME[2], 2, "back")])
 @example([(SOME[0], 0, "away"), (SOME[1], 0, "back"), (SOME[2], 0, "away"), (SOME[1], 3, "nothing")])
 def test_a_rejoined_shard_starts_empty(epochs: list[Any]) -> None:
-    """A node that joins a shard again starts with the shard empty (protocol 11), even if old rows are still stored.
+    """A node that joins a shard again starts with the shard empty (protocol 7), even if old rows are still stored.
 
     Batches stay stored as long as any entry refers to them.
     """

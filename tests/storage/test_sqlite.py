@@ -1,4 +1,4 @@
-"""SQLite storage returns everything that was written, or has the node start empty (protocol 3, end; protocol 7)."""
+"""SQLite storage returns everything that was written, or has the node start empty (protocol 3 and 7)."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ frames = st.lists(steps, min_size=1, max_size=6)
 @given(frames)
 @example(SOME)
 def test_written_state_survives_a_kill_and_a_stop(some: list[Any]) -> None:
-    """Protocol 3, end: a node that restarts has every entry and promise that it had written."""
+    """Protocol 3, all requests: a node that restarts has every entry and promise that it had written."""
     with directory() as path:
         kept = Kept(path / "a")
         assert not kept.resumed

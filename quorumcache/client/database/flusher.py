@@ -310,7 +310,7 @@ class Flusher:
             if self._overlay.get(one.queued.key) is one:
                 del self._overlay[one.queued.key]
         if done.dead:
-            # Without the reasons, which may quote the values.
+            # Do not log the reasons, because they may quote the values.
             _log.warning("the database refused %d writes: see WriteBehind.dead_letters()", len(done.dead))
         self.saved += len(done.saved)
         self._on_left(len(left), sum(one.queued.size for one in left))

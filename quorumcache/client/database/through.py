@@ -192,7 +192,7 @@ class ReadThrough:
     # --- internals ---
 
     def _is_missing(self, key: Key) -> bool:
-        """Return whether the database lately had no value for the key."""
+        """Return whether the database had no value for the key within `missing_ttl`."""
         return bool(self._missing) and (
             self._missing.get(key_bytes(key), 0.0) > asyncio.get_running_loop().time() and not self._is_suspect(key)
         )

@@ -79,7 +79,7 @@ class Keys:
             return key
         bound = self._bind((*self._args, *args), {**self._kwargs, **kwargs})
         given = bound.arguments
-        bound.apply_defaults()  # This replaces `bound.arguments`, so `given` stays without defaults.
+        bound.apply_defaults()  # This call replaces `bound.arguments`, so it does not change `given`.
         if self._template is not None:
             return self._template.key_of(bound.arguments)
         plain: list[Any] = []

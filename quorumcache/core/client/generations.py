@@ -266,7 +266,7 @@ class Generations:
     def _without_late_touches(self, slot: bytes, writes: list[FieldWrite], generation: bytes) -> list[FieldWrite]:
         """End the touches that have given up `generation` as misses, and return the other writes.
 
-        So many nodes lost the key that it is nearly gone. Unlike a field, a touch is no reason to wipe it.
+        Too few nodes still have the key to accept the touch. Unlike a field, a touch never wipes the key.
         """
         left = []
         for write in writes:

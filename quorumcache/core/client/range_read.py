@@ -109,7 +109,7 @@ class RangeRead:
                 self._end(reader, Failed(UNAVAILABLE, detail))
             return
         if not self._header or header_stamp(outcome.header) > header_stamp(self._header):
-            self._header = outcome.header  # The key may have a new time to live.
+            self._header = outcome.header  # Keep the latest base: it has the key's time to live.
         self._fields += outcome.fields
         self._count += outcome.count
         self._ended += 1

@@ -237,7 +237,7 @@ def _source(config: Configuration, wanted: Permission) -> str:
 def add_admin(config: Configuration, key: bytes, *, needed: int | None = None) -> Configuration:
     """Add an administrator. `needed` is how many have to sign from then on.
 
-    Without `needed`, that is as many as before, but more than half.
+    Without `needed`, the number stays, unless it has to rise to be more than half.
     """
     return _with_admins(config, (*config.admins, key), needed)
 

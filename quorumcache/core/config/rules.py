@@ -22,7 +22,7 @@ US = 1_000_000
 NODES_MAX = 1000
 F_MAX = 33
 SHARDS_MAX = 65_536
-# Placing shards takes a step per node and shard; this many take a few seconds.
+# Placing shards takes a step per node and shard; this many steps take a few seconds.
 PLACEMENT_STEPS_MAX = 1 << 22
 NAMESPACES_MAX = 1000
 WRITERS_MAX = 10_000

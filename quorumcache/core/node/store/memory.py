@@ -271,8 +271,8 @@ class Memory:
     def fits_promise(self, writer: bytes, cost: int = PROMISE_BYTES_MAX) -> bool:
         """Return whether there is room for one more promise of the writer.
 
-        A writer may use at most as much as is left for all others. The first one can take half of the memory, the next
-        half of the rest, so a flood of one writer's promises does not keep the others out.
+        A writer may use at most half of the memory that the other writers leave. The first one can take half of the
+        memory, the next half of the rest, so a flood of one writer's promises does not keep the others out.
         """
         left = self.promises_bytes_max - self.promises_bytes
         return cost <= left and self._promised_by.get(writer, 0) <= left

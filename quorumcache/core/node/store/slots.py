@@ -338,7 +338,7 @@ class Slots(Promises):
     def state_of(self, shard: Shard) -> int:
         """Return the state of a shard as storage keeps it, a sum of flags.
 
-        1: the shard is recovering. 2: the node does not vote there. 4: it has not voted since it joined.
+        1: the shard is recovering. 2: the node does not vote there. 4: it joined, and still lacks the earlier votes.
         """
         instances, number = self.instances, shard.number
         if instances is None:

@@ -145,7 +145,7 @@ class Executor:
             if job.chain is not None:
                 holds.append(job.chain)
             if moving and not moving.isdisjoint(holds):
-                # The job's line moves, and so does the line behind it. A long line is slow, but no error.
+                # Earlier jobs with these keys still succeed, so this job and those behind it get more time.
                 moving.update(holds)
                 job.deadline_s = now_s + self._timeout_s
             if self._busy.isdisjoint(holds) and reserved.isdisjoint(holds) and _join(groups, job, holds):

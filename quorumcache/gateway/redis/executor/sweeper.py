@@ -39,7 +39,7 @@ from quorumcache.gateway.redis.records import (
 KEPT_S: Final = 1.0
 #: A command gives up if it needs longer to write its pages.
 STAGING_S_MAX: Final = 120.0
-#: The time between two sweeps. A page that two sweeps in a row have listed is too old to be waiting for its commit.
+#: The time between two sweeps. If two sweeps in a row list a page, its commit is no longer on its way.
 PAGE_SWEEP_S: Final = 300.0
 #: The limit of pages, and of values, that a gateway remembers. The sweep finds the others.
 _REMEMBERED_MAX: Final = 100_000

@@ -28,7 +28,7 @@ class Interest(msgspec.Struct, frozen=True):
     channels: _Counts = {}
     patterns: _Counts = {}
     wants_events: bool = False
-    #: Set instead of the names if they are too many.
+    #: True if there are too many names to list. The gateway then gets all messages.
     wants_all: bool = False
 
     def receivers(self, channel: bytes) -> int:
