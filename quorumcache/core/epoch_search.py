@@ -21,7 +21,7 @@ ASK_US: Final = 50_000
 ASK_US_MAX: Final = 2_000_000
 
 
-class Following:
+class EpochSearch:
     """Asks the nodes of `configuration` for the steps to later epochs, until the caller stops.
 
     `outbox` collects pairs of node indices and request, and `wake` is due at `deadline_us`. `new_id()` returns an id

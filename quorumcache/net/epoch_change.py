@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from quorumcache.core import messages as m
 from quorumcache.core.config import Configuration, SignedConfiguration
 from quorumcache.core.config.succession import check_link
-from quorumcache.core.epoch_search import Following
+from quorumcache.core.epoch_search import EpochSearch
 from quorumcache.core.messages.epochs import signed_of
 from quorumcache.core.proofs.seals import Seal, Seals, Step, check_movable
 from quorumcache.errors import ConfigurationError
@@ -145,7 +145,7 @@ async def _check_not_ended(before: Configuration, signed: SignedConfiguration, p
     one, neither would ever get enough seals.
     """
     ids = itertools.count(int.from_bytes(os.urandom(7), "big"))
-    following = Following(before, verify, lambda: next(ids), 0, history=False)
+    following = EpochSearch(before, verify, lambda: next(ids), 0, history=False)
 
     def receive(node: int, reply: m.Reply) -> None:
         following.receive(node, reply)
@@ -177,7 +177,7 @@ async def steps_from(trusted: Configuration, *, timeout_s: float) -> tuple[Step,
     """Do the same as `chain_from`, but return the steps with their seals. Each step has been verified."""
     first_id = int.from_bytes(os.urandom(7), "big")
     ids = itertools.count(first_id)
-    following = Following(trusted, verify, lambda: next(ids), 0, history=False)
+    following = EpochSearch(trusted, verify, lambda: next(ids), 0, history=False)
     async with Peers(trusted, [info.index for info in trusted.nodes], None) as peers:
 
         def receive(node: int, reply: m.Reply) -> None:

@@ -11,7 +11,7 @@ from typing import TypeVar
 
 from quorumcache.core import messages as m
 from quorumcache.core.config import Configuration
-from quorumcache.core.epoch_search import Following
+from quorumcache.core.epoch_search import EpochSearch
 from quorumcache.core.proofs.certificate import Verifier
 from quorumcache.errors import PermissionDenied
 from quorumcache.net.peers import Peers
@@ -75,7 +75,7 @@ class Sessions:
 
     async def verifier(self) -> Verifier:
         """Return a verifier for this epoch and the earlier ones, whose configurations it gets from the nodes."""
-        search = Following(self.configuration, verify, self.new_id, 0, history=True)
+        search = EpochSearch(self.configuration, verify, self.new_id, 0, history=True)
         if self.configuration.previous:
             search.wake(0)
         while search.outbox:  # This ends, because a node is only asked again if the history has grown.

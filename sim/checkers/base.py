@@ -156,7 +156,7 @@ class Checker:
         self.view.fail(self.name, text)
 
 
-def told(op: Op) -> str:
+def describe(op: Op) -> str:
     """Return a short description of an operation, for messages."""
     ended = "still open" if op.end_us is None else f"to {op.end_us % 10**9 / 1000:.3f}"
     where = f"{op.slot[-8:]!r}"

@@ -9,7 +9,7 @@ from __future__ import annotations
 from quorumcache.core import messages as m
 from quorumcache.core.model import DELETE, KIND_AT, header_slot
 from quorumcache.core.types.base import is_base_slot
-from sim.checkers.base import Checker, View, told
+from sim.checkers.base import Checker, View, describe
 from sim.world.nodes import NodeProcess
 from sim.world.record import OK, Op
 
@@ -46,4 +46,4 @@ class Confirmed(Checker):
         takers = self.takers.get(raw, set())
         if len(takers) < configuration.q - liars:
             what = "deletion" if raw[KIND_AT] == DELETE else "value"
-            self.fail(f"{told(op)}: its {what} was taken by nodes {sorted(takers)} only")
+            self.fail(f"{describe(op)}: its {what} was taken by nodes {sorted(takers)} only")

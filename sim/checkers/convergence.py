@@ -5,7 +5,7 @@ In the final phase operations do not overlap: a client writes a slot, then other
 
 from __future__ import annotations
 
-from sim.checkers.base import Checker, View, told
+from sim.checkers.base import Checker, View, describe
 from sim.world.record import OK, Op
 
 
@@ -30,4 +30,4 @@ class Convergence(Checker):
         if last is None or last.outcome != OK:
             return
         if op.outcome != OK or op.stamp != last.stamp or op.value != last.value:
-            self.fail(f"{told(op)} did not return what was written last, after the healing: {told(last)}")
+            self.fail(f"{describe(op)} did not return what was written last, after the healing: {describe(last)}")

@@ -8,7 +8,7 @@ the stamp's time, and no promise up to the stamp is open. Reads are fresh only b
 from __future__ import annotations
 
 from quorumcache.core.model import stamp_time
-from sim.checkers.base import Checker, View, told
+from sim.checkers.base import Checker, View, describe
 from sim.world.nodes import NodeProcess
 from sim.world.record import OK, Op
 
@@ -57,4 +57,4 @@ class Durability(Checker):
         nodes = [node for node in map(self.view.node_at, members) if not node.is_byzantine]
         standing = [node.number for node in nodes if stands_for(node, op.slot, op.stamp)]
         if len(standing) <= configuration.n - configuration.q:
-            self.fail(f"only nodes {standing} still stand for the entry that {told(op)} completed")
+            self.fail(f"only nodes {standing} still stand for the entry that {describe(op)} completed")

@@ -27,7 +27,7 @@ from quorumcache.core.model import (
     stamp_time,
 )
 from quorumcache.core.proofs.lineage import lineage_of
-from sim.checkers.base import Checker, View, told
+from sim.checkers.base import Checker, View, describe
 from sim.world.nodes import NodeProcess
 from sim.world.record import FAILED, MISS, OK, Op
 
@@ -170,7 +170,7 @@ class Exactness(Checker):
         if op.outcome == OK:
             header = op.fields[0][0]
             if digest_of(header) not in state.known:
-                self.fail(f"{told(op)}: its result was never decided")
+                self.fail(f"{describe(op)}: its result was never decided")
                 return
             decided = state.known[digest_of(header)]
             if not decided.is_told:
@@ -182,7 +182,7 @@ class Exactness(Checker):
                 before = op.known.get("told", b"")
                 after = lineage_of(parse_header(header).metadata).after
                 if before and after != digest_of(before):
-                    self.fail(f"{told(op)} replaced another entry than its client had read")
+                    self.fail(f"{describe(op)} replaced another entry than its client had read")
         elif op.outcome == MISS and op.kind != "read":
             self._check_order(op, state)
 
@@ -191,7 +191,7 @@ class Exactness(Checker):
         at = bisect.bisect_left(state.ended_us, op.start_us)
         earlier = state.highest[at - 1] if at else b""
         if op.stamp and (op.stamp < earlier or (op.stamp == earlier and op.kind != "read" and not op.detail)):
-            self.fail(f"{told(op)} is older than what was there before it began")
+            self.fail(f"{describe(op)} is older than what was there before it began")
         if not op.stamp:
             return
         highest = max(op.stamp, state.highest[-1] if state.highest else b"")
@@ -211,6 +211,6 @@ class Exactness(Checker):
                 continue
             decided_here = mine.get(op.known["value"], [])
             if len(decided_here) > 1:
-                self.fail(f"{told(op)} was decided twice")
+                self.fail(f"{describe(op)} was decided twice")
             elif decided_here and (op.outcome == FAILED or (op.outcome == OK and op.detail)):
-                self.fail(f"{told(op)} reported that it changed nothing, but its write was decided")
+                self.fail(f"{describe(op)} reported that it changed nothing, but its write was decided")

@@ -16,7 +16,7 @@ from __future__ import annotations
 from quorumcache.core import messages as m
 from quorumcache.core.model import STAMP_AT, header_expires_at, header_slot, stamp_time
 from quorumcache.core.types.base import base_slot_of, generation_of, is_base_slot, rank_of
-from sim.checkers.base import Checker, View, told
+from sim.checkers.base import Checker, View, describe
 from sim.world.nodes import NodeProcess
 from sim.world.record import MISS, OK, Op
 
@@ -49,25 +49,27 @@ class ConvergedKeys(Checker):
             # The liveness checker decides whether nodes may be full.
             is_full = "the node is full" in op.detail
             if op.kind == "touch" and op.outcome != OK and not is_full and not self._is_let_go(op):
-                self.fail(f"{told(op)} did not give the key a new time to live, after the healing")
+                self.fail(f"{describe(op)} did not give the key a new time to live, after the healing")
             return
         last = self.last.get(op.base)
         if last is None or last.outcome != OK:
             return
         if not self.there[op.base]:
             if op.outcome != MISS:
-                self.fail(f"{told(op)} found a key that was deleted, after the healing: {told(last)}")
+                self.fail(f"{describe(op)} found a key that was deleted, after the healing: {describe(last)}")
             return
         if op.outcome == MISS and self._is_let_go(op):
             return
         if op.outcome == OK and op.generation > last.generation and self._is_begun_by_adversary(op):
             return
         if op.outcome != OK or op.generation != last.generation:
-            self.fail(f"{told(op)} did not find the key as it was written last, after the healing: {told(last)}")
+            self.fail(
+                f"{describe(op)} did not find the key as it was written last, after the healing: {describe(last)}"
+            )
         elif is_base_slot(op.slot) or op.slot == last.slot:
             found = {header_slot(raw): raw[STAMP_AT] for raw, _ in op.fields}
             if found.get(last.slot) != last.stamp:
-                self.fail(f"{told(op)} lacks what was written last, after the healing: {told(last)}")
+                self.fail(f"{describe(op)} lacks what was written last, after the healing: {describe(last)}")
 
     def committed(self, node: NodeProcess, request: m.Commit, reply: m.CommitReply) -> None:
         """Record when a node had no room."""

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from quorumcache.core.model import DELETE, STAMP_AT, header_slot, stamp_time
 from quorumcache.core.types.base import base_slot_of, generation_of, is_base_slot, rank_of
-from sim.checkers.base import Checker, View, told
+from sim.checkers.base import Checker, View, describe
 from sim.checkers.field_freshness import KeyState, is_covered, note
 from sim.world.nodes import NodeProcess
 from sim.world.record import OK, Op
@@ -97,12 +97,12 @@ class DurableKeys(Checker):
         rank = max(state.rank, state.generation + state.generation)
         standing = [node.number for node in nodes if stands_for_rank(node, base, rank)]
         if len(standing) < least and state.by is not None:
-            self.fail(f"only nodes {standing} still stand for the base that {told(state.by)} completed")
+            self.fail(f"only nodes {standing} still stand for the base that {describe(state.by)} completed")
             return
         for field, (raw, op) in state.fields.items():
             if slot is not None and field != slot:
                 continue
             standing = [node.number for node in nodes if stands_for_field(node, raw)]
             if len(standing) < least:
-                self.fail(f"only nodes {standing} still stand for the field that {told(op)} completed")
+                self.fail(f"only nodes {standing} still stand for the field that {describe(op)} completed")
                 return

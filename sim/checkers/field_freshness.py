@@ -19,7 +19,7 @@ from typing import Final
 from quorumcache.core.model import KIND_AT, STAMP_AT, header_slot
 from quorumcache.core.types.base import generation_of, is_base_slot, rank_of
 from quorumcache.core.types.siblings import covers, seen_of
-from sim.checkers.base import Checker, View, told
+from sim.checkers.base import Checker, View, describe
 from sim.world.field_client import named
 from sim.world.record import MISS, OK, Op
 
@@ -117,19 +117,19 @@ class FreshKeys(Checker):
         elif op.outcome == MISS and op.proven:
             generation, _, _, by, _ = op.known[self.name]
             if generation and by is not None:
-                self.fail(f"{told(op)} missed a key that nothing had ended: {told(by)}")
+                self.fail(f"{describe(op)} missed a key that nothing had ended: {describe(by)}")
         elsewhere = op.outcome == OK and bool(op.generation) and op.generation != state.generation
         if elsewhere and state.by is not None and self.view.must_be_whole(op):
-            self.fail(f"{told(op)} is of another generation of a key that nothing had ended: {told(state.by)}")
+            self.fail(f"{describe(op)} is of another generation of a key that nothing had ended: {describe(state.by)}")
         note(state, op)
 
     def _check_read(self, op: Op) -> None:
         generation, rank, is_deleted, by, fields = op.known[self.name]
-        who = "" if by is None else f": {told(by)}"
+        who = "" if by is None else f": {describe(by)}"
         if op.generation < generation or (op.generation == generation and is_deleted):
-            self.fail(f"{told(op)} found a generation that was over before it began{who}")
+            self.fail(f"{describe(op)} found a generation that was over before it began{who}")
         elif rank_of(op.base_header) < rank:
-            self.fail(f"{told(op)} found an older base than was complete before it began{who}")
+            self.fail(f"{describe(op)} found an older base than was complete before it began{who}")
         elif op.generation == generation:
             shown = {header_slot(raw): raw for raw, _ in op.fields}
             for slot, (raw, other) in fields.items():
@@ -139,21 +139,23 @@ class FreshKeys(Checker):
                 if op.type == "siblings" and is_covered(raw, list(shown.values())):
                     continue
                 what = "lacks" if here is None else "has an older entry of"
-                self.fail(f"{told(op)} {what} field {named(slot)}, complete before it began: {told(other)}")
+                self.fail(f"{describe(op)} {what} field {named(slot)}, complete before it began: {describe(other)}")
                 return
 
     def _check_write(self, op: Op) -> None:
         generation, rank, is_deleted, by, fields = op.known[self.name]
-        who = "" if by is None else f": {told(by)}"
+        who = "" if by is None else f": {describe(by)}"
         if not op.generation:
-            self.fail(f"{told(op)} ended with a stamp that its client never asked for")
+            self.fail(f"{describe(op)} ended with a stamp that its client never asked for")
         elif is_base_slot(op.slot):
             raw = op.fields[0][0]
             if rank_of(raw) <= rank and not op.overtaken:
-                self.fail(f"{told(op)} took a rank no higher than what was complete before it began{who}")
+                self.fail(f"{describe(op)} took a rank no higher than what was complete before it began{who}")
         elif op.generation < generation or (op.generation == generation and is_deleted):
-            self.fail(f"{told(op)} was written under a generation that was over before it began{who}")
+            self.fail(f"{describe(op)} was written under a generation that was over before it began{who}")
         elif op.generation == generation and op.slot in fields and not op.overtaken:
             before = fields[op.slot][0]
             if op.stamp <= before[STAMP_AT]:
-                self.fail(f"{told(op)} took a stamp no higher than what was complete: {told(fields[op.slot][1])}")
+                self.fail(
+                    f"{describe(op)} took a stamp no higher than what was complete: {describe(fields[op.slot][1])}"
+                )

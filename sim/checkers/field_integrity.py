@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from quorumcache.core.model import VALUE_HASH_AT, header_expires_at, header_slot, header_writer, value_hash_of
 from quorumcache.core.types.base import base_slot_of, generation_of
-from sim.checkers.base import Checker, View, told
+from sim.checkers.base import Checker, View, describe
 from sim.world.field_client import named
 from sim.world.record import FAILED, OK, Op
 
@@ -36,7 +36,7 @@ class WholeKeys(Checker):
                 self.failed[op.id] = op
                 for (number, _), (_, reader) in self.seen.items():
                     if number == op.id:
-                        self.fail(f"{told(op)} failed for certain, but {told(reader)} found what it wrote")
+                        self.fail(f"{describe(op)} failed for certain, but {describe(reader)} found what it wrote")
                         return
             return
         if op.outcome != OK:
@@ -44,18 +44,18 @@ class WholeKeys(Checker):
         late_us = 2 * self.view.max_skew_us + self.view.op_time_us
         expires_at_us = header_expires_at(op.base_header)
         if expires_at_us and expires_at_us + late_us < op.start_us:
-            self.fail(f"{told(op)} found a key that had expired at {expires_at_us}")
+            self.fail(f"{describe(op)} found a key that had expired at {expires_at_us}")
         slots = [header_slot(raw) for raw, _ in op.fields]
         if header_slot(op.base_header) != op.base or len(set(slots)) != len(slots):
-            self.fail(f"{told(op)} found another key's base, or a field twice")
+            self.fail(f"{describe(op)} found another key's base, or a field twice")
         for raw, salted in [(op.base_header, None), *op.fields]:
             slot = header_slot(raw)
             if base_slot_of(slot) != op.base or (salted is not None and slot == op.base):
-                self.fail(f"{told(op)} found a field of another key: {named(slot)}")
+                self.fail(f"{describe(op)} found a field of another key: {named(slot)}")
             elif generation_of(raw) != op.generation:
-                self.fail(f"{told(op)} found field {named(slot)} of another generation")
+                self.fail(f"{describe(op)} found field {named(slot)} of another generation")
             elif salted is not None and value_hash_of(salted) != raw[VALUE_HASH_AT]:
-                self.fail(f"{told(op)} found field {named(slot)} with another value than was signed")
+                self.fail(f"{describe(op)} found field {named(slot)} with another value than was signed")
             else:
                 self._check_author(op, raw)
 
@@ -63,15 +63,17 @@ class WholeKeys(Checker):
         writer = header_writer(raw)
         since_us = self.view.revoked.get(writer)
         if since_us is not None and op.start_us > since_us:
-            self.fail(f"{told(op)} found an entry of a writer that was revoked at {since_us % 10**9 / 1000:.3f} ms")
+            self.fail(f"{describe(op)} found an entry of a writer that was revoked at {since_us % 10**9 / 1000:.3f} ms")
         authors = self.view.authentic.get(raw)
         if authors is None:
             if raw not in self.view.evil_headers:
-                self.fail(f"{told(op)} found a header of {named(header_slot(raw))} that its writer never signed")
+                self.fail(f"{describe(op)} found a header of {named(header_slot(raw))} that its writer never signed")
             return
         for author in authors[-1:]:
             before, reader = self.seen.setdefault((author.id, generation_of(raw)), (raw, op))
             if author.id in self.failed:
-                self.fail(f"{told(op)} found the value of a write that failed for certain: {told(author)}")
+                self.fail(f"{describe(op)} found the value of a write that failed for certain: {describe(author)}")
             elif before != raw:
-                self.fail(f"{told(op)} found a write that took effect twice: {told(author)}; {told(reader)}")
+                self.fail(
+                    f"{describe(op)} found a write that took effect twice: {describe(author)}; {describe(reader)}"
+                )

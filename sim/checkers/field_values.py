@@ -17,7 +17,7 @@ from quorumcache.core.types import FIELD_TYPES
 from quorumcache.core.types.base import generation_of, is_base_slot
 from quorumcache.core.types.counter import totals_of
 from quorumcache.core.types.siblings import Siblings, covers, seen_of
-from sim.checkers.base import Checker, View, told
+from sim.checkers.base import Checker, View, describe
 from sim.world.nodes import NodeProcess
 from sim.world.record import OK, Op
 
@@ -76,7 +76,7 @@ class Counters(Checker):
         for i, what in enumerate(("added", "taken away")):
             if not low[i] <= sums[i] <= high[i]:
                 self.fail(
-                    f"{told(op)} found {sums[i]} {what} by correct writers: {low[i]} were acknowledged under its "
+                    f"{describe(op)} found {sums[i]} {what} by correct writers: {low[i]} were acknowledged under its "
                     f"generation before it began, {high[i]} attempted"
                 )
                 return
@@ -85,7 +85,7 @@ class Counters(Checker):
             for slot, (least, reader) in before.items():
                 here = totals.get(slot, (0, 0))
                 if here[0] < least[0] or here[1] < least[1]:
-                    self.fail(f"{told(op)} found a writer's totals {here}, after {least} in {told(reader)}")
+                    self.fail(f"{describe(op)} found a writer's totals {here}, after {least} in {describe(reader)}")
                     return
         kept = self.shown.setdefault(place, {})
         for slot, here in totals.items():
@@ -136,13 +136,15 @@ class ShownSiblings(Checker):
                 continue
             replaced = any(covers(vector, raw) for by, vector in vectors.items() if by in complete)
             if replaced and shown.get(raw) in values:
-                self.fail(f"{told(op)} shows a sibling again that was replaced before it began: {told(other)}")
+                self.fail(f"{describe(op)} shows a sibling again that was replaced before it began: {describe(other)}")
                 return
             if raw not in shown and not any(covers(vectors[by], raw) for by in shown):
-                self.fail(f"{told(op)} lacks a sibling that nothing shown has seen: {told(other)}")
+                self.fail(f"{describe(op)} lacks a sibling that nothing shown has seen: {describe(other)}")
                 return
             if raw in shown and shown[raw] not in values and not any(covers(vectors[by], raw) for by in shown):
-                self.fail(f"{told(op)} does not show a sibling that it has, and that nothing has seen: {told(other)}")
+                self.fail(
+                    f"{describe(op)} does not show a sibling that it has, and that nothing has seen: {describe(other)}"
+                )
                 return
 
 

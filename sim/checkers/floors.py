@@ -7,7 +7,7 @@ whenever an operation ends.
 
 from __future__ import annotations
 
-from sim.checkers.base import Checker, View, told
+from sim.checkers.base import Checker, View, describe
 from sim.world.nodes import NodeProcess
 from sim.world.record import Op
 
@@ -45,8 +45,8 @@ class Floors(Checker):
         if floor_us > most_us and not self.view.revoked:
             self.fail(
                 f"node {process.number} dropped what was younger than 2 max_skew: its floor is at "
-                f"{(floor_us - clock_us) / 1000:+.3f} ms of its clock, after {told(op)}"
+                f"{(floor_us - clock_us) / 1000:+.3f} ms of its clock, after {describe(op)}"
             )
         gone = slots.evicted_count + slots.reaped_count - self._gone.get(process.number, 0)
         if gone and all(shard.recovering for shard in slots.shards):
-            self.fail(f"node {process.number} evicted or reaped while all its shards recover, {told(op)}")
+            self.fail(f"node {process.number} evicted or reaped while all its shards recover, {describe(op)}")

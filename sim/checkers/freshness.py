@@ -6,7 +6,7 @@ records the highest completed stamp of its slot when it starts, and is checked w
 
 from __future__ import annotations
 
-from sim.checkers.base import Checker, View, told
+from sim.checkers.base import Checker, View, describe
 from sim.world.record import OK, Op
 
 
@@ -34,7 +34,7 @@ class Freshness(Checker):
         if not op.overtaken and (stamp < bound or (stamp == bound and bound and op.kind != "read")):
             found = self._who(op, bound)
             kind = "returned what is older than" if op.kind == "read" else "took a stamp no higher than"
-            self.fail(f"{told(op)} {kind} what was complete before it began: {found}")
+            self.fail(f"{describe(op)} {kind} what was complete before it began: {found}")
         complete = self.complete.get(op.slot)
         if complete is None or stamp > complete[0]:
             self.complete[op.slot] = (stamp, op)
@@ -42,5 +42,5 @@ class Freshness(Checker):
     def _who(self, op: Op, bound: bytes) -> str:
         for other in self.view.ops:
             if other.slot == op.slot and other.stamp == bound and other.end_us is not None:
-                return told(other)
+                return describe(other)
         return f"stamp {bound[:8].hex()}"

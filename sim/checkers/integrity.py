@@ -6,7 +6,7 @@ It also checks that nobody reads an expired value, or the value of a write that 
 from __future__ import annotations
 
 from quorumcache.core.model import STAMP_AT
-from sim.checkers.base import Checker, View, told
+from sim.checkers.base import Checker, View, describe
 from sim.world.record import FAILED, OK, Op
 
 
@@ -44,28 +44,28 @@ class Integrity(Checker):
         """Check the value of a read, or check that nobody read the value of a failed write."""
         if op.kind != "read":
             if op.outcome == FAILED and op.value and op.value in self.read:
-                self.fail(f"{told(op)} failed for certain, but {told(self.read[op.value])} returned its value")
+                self.fail(f"{describe(op)} failed for certain, but {describe(self.read[op.value])} returned its value")
             return
         if op.outcome != OK:
             return
         write = self.written.get(op.value)
         if write is not None:
             if write.slot != op.slot:
-                self.fail(f"{told(op)} returned a value of another slot: {told(write)}")
+                self.fail(f"{describe(op)} returned a value of another slot: {describe(write)}")
             elif write.writer != op.writer:
-                self.fail(f"{told(op)} returned a value under another writer's name: {told(write)}")
+                self.fail(f"{describe(op)} returned a value under another writer's name: {describe(write)}")
             elif write.outcome == FAILED:
-                self.fail(f"{told(op)} returned the value of a write that failed for certain: {told(write)}")
+                self.fail(f"{describe(op)} returned the value of a write that failed for certain: {describe(write)}")
             elif write.outcome == OK and not write.overtaken and write.stamp != op.stamp:
-                self.fail(f"{told(op)} returned a value under another stamp than its write got: {told(write)}")
+                self.fail(f"{describe(op)} returned a value under another stamp than its write got: {describe(write)}")
             elif self.read.setdefault(op.value, op).stamp != op.stamp:
-                self.fail(f"{told(op)} returned a value that took effect twice: {told(self.read[op.value])}")
+                self.fail(f"{describe(op)} returned a value that took effect twice: {describe(self.read[op.value])}")
         elif self._is_forgotten(op.value):
             return
         elif op.writer not in self.view.evil_writers:
-            self.fail(f"{told(op)} returned a value that its writer never wrote")
+            self.fail(f"{describe(op)} returned a value that its writer never wrote")
         elif not any(h[STAMP_AT] == op.stamp for h in self.view.evil_headers):
-            self.fail(f"{told(op)} returned a header that its writer never signed")
+            self.fail(f"{describe(op)} returned a header that its writer never signed")
         late_us = 2 * self.view.max_skew_us + self.view.op_time_us
         if op.expires_at_us and op.expires_at_us + late_us < op.start_us:
-            self.fail(f"{told(op)} returned a value that had expired at {op.expires_at_us}")
+            self.fail(f"{describe(op)} returned a value that had expired at {op.expires_at_us}")

@@ -23,7 +23,7 @@ from collections.abc import Sequence
 from itertools import pairwise
 from typing import Final, NamedTuple
 
-from sim.checkers.base import Checker, View, told
+from sim.checkers.base import Checker, View, describe
 from sim.world.record import FAILED, MISS, OK, PENDING, UNKNOWN, Op
 
 NEVER: Final = 1 << 62
@@ -226,4 +226,6 @@ class Linearizability(Checker):
             else:
                 low = middle + 1
         last = next((op for op in ops if ends and op.end_us == ends[high]), None)
-        return f"no order explains slot {slot[-8:]!r}" + (f" once {told(last)} has ended" if last is not None else "")
+        return f"no order explains slot {slot[-8:]!r}" + (
+            f" once {describe(last)} has ended" if last is not None else ""
+        )

@@ -9,7 +9,7 @@ from __future__ import annotations
 from quorumcache.core import messages as m
 from quorumcache.core.node.store.memory import batch_cost
 from quorumcache.core.types.base import base_slot_of
-from sim.checkers.base import Checker, told
+from sim.checkers.base import Checker, describe
 from sim.world.nodes import NodeProcess
 from sim.world.record import FAILED, PENDING, UNKNOWN, Op
 
@@ -45,12 +45,12 @@ class Liveness(Checker):
         limit_us = begun * self.view.op_time_us * (1 if op.kind == "read" else 2)
         took_us = op.end_us - op.start_us
         if took_us > limit_us + limit_us // 1000 + _SLACK_US:
-            self.fail(f"{told(op)} took {took_us / 1000:.1f} ms; {limit_us / 1000:.1f} ms are allowed")
+            self.fail(f"{describe(op)} took {took_us / 1000:.1f} ms; {limit_us / 1000:.1f} ms are allowed")
         if self.view.reachable and self._is_inexcusable(op):
-            self.fail(f"{told(op)} failed although all correct nodes could be reached")
+            self.fail(f"{describe(op)} failed although all correct nodes could be reached")
         is_over = op.phase in ("final", "race") and op.outcome in (FAILED, UNKNOWN) and not self.view.hampered
         if is_over and not self._is_crowded(op) and not self._is_half_forgotten(op):
-            self.fail(f"{told(op)} failed although the network had healed")
+            self.fail(f"{describe(op)} failed although the network had healed")
 
     def _is_inexcusable(self, op: Op) -> bool:
         """Return whether the operation failed because answers were missing, and not for lack of rights or room."""
@@ -111,7 +111,7 @@ class Liveness(Checker):
         for op in self.view.ops:
             latest_us = self._latest_us() - 2 * self.view.op_time_us * self.view.moves_since(op.client, op.start_us)
             if op.outcome == PENDING and op.end_us is None and not op.detail and op.start_us < latest_us:
-                self.fail(f"{told(op)} never ended")
+                self.fail(f"{describe(op)} never ended")
                 return
 
     def _latest_us(self) -> int:

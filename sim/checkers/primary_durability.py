@@ -10,7 +10,7 @@ revoked.
 from __future__ import annotations
 
 from quorumcache.core.model import DELETE, header_slot
-from sim.checkers.base import Checker, View, told
+from sim.checkers.base import Checker, View, describe
 from sim.world.nodes import NodeProcess
 from sim.world.record import OK, Op
 
@@ -53,7 +53,7 @@ class PrimaryDurability(Checker):
         ack = max(info.ack for info in configuration.namespaces)
         if not self._is_mortal(op.slot):
             if len(holders) + gone + liars < ack:
-                self.fail(f"{told(op)} was acknowledged for {ack} nodes, but {len(holders)} correct nodes hold it")
+                self.fail(f"{describe(op)} was acknowledged for {ack} nodes, but {len(holders)} correct nodes hold it")
             self._kept.append((op, [(node.number, node.lost_count) for node in holders]))
 
     def healed(self) -> None:
@@ -66,7 +66,7 @@ class PrimaryDurability(Checker):
             for index, lost_count in holders:
                 node = self.view.nodes[index]
                 if node.lost_count == lost_count and not holds(node, op):
-                    self.fail(f"{told(op)} was acknowledged, but is gone from node {index}, which lost nothing")
+                    self.fail(f"{describe(op)} was acknowledged, but is gone from node {index}, which lost nothing")
                     return
 
     def _is_mortal(self, slot: bytes) -> bool:

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from quorumcache.core import messages as m
 from quorumcache.core.model import DELETE, KIND_AT, header_expires_at, header_slot, header_stamp
-from sim.checkers.base import Checker, View, told
+from sim.checkers.base import Checker, View, describe
 from sim.world.nodes import NodeProcess
 from sim.world.record import OK, Op
 
@@ -46,7 +46,7 @@ class Forwarded(Checker):
     def ended(self, op: Op) -> None:
         """Check that some node has to forward an acknowledged write."""
         if op.kind != "read" and op.outcome == OK and (op.slot, op.stamp) not in self._promised:
-            self.fail(f"{told(op)} was acknowledged, and nobody was asked to pass it on")
+            self.fail(f"{describe(op)} was acknowledged, and nobody was asked to pass it on")
 
     def healed(self) -> None:
         """Check that all correct nodes have the forwarded writes, or higher ones."""

@@ -12,7 +12,7 @@ conditions hold:
 from __future__ import annotations
 
 from quorumcache.core.model import DELETE, header_slot
-from sim.checkers.base import Checker, View, told
+from sim.checkers.base import Checker, View, describe
 from sim.world.record import MISS, OK, Op
 
 
@@ -44,9 +44,9 @@ class PrimaryFreshness(Checker):
         if not op.bound or not self._must_be_fresh(op):
             return
         if op.outcome == OK and op.stamp < op.bound and not self._may_come_back(op):
-            self.fail(f"{told(op)} returned what is older than what was acknowledged: stamp {op.bound[:8].hex()}")
+            self.fail(f"{describe(op)} returned what is older than what was acknowledged: stamp {op.bound[:8].hex()}")
         if op.outcome == MISS and not self._is_mortal(op.slot):
-            self.fail(f"{told(op)} found nothing, though a write was acknowledged: stamp {op.bound[:8].hex()}")
+            self.fail(f"{describe(op)} found nothing, though a write was acknowledged: stamp {op.bound[:8].hex()}")
 
     def _must_be_fresh(self, op: Op) -> bool:
         """Return whether the conditions hold under which a read must be fresh."""

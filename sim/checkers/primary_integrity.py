@@ -14,7 +14,7 @@ from collections.abc import Iterator
 
 from quorumcache.core.model import DELETE, KIND_AT, STAMP_AT, header_slot, header_writer
 from quorumcache.core.node.store.held import Held
-from sim.checkers.base import Checker, View, told
+from sim.checkers.base import Checker, View, describe
 from sim.world.nodes import NodeProcess
 from sim.world.record import FAILED, OK, Op
 
@@ -62,7 +62,7 @@ class PrimaryIntegrity(Checker):
         """Check the value of a read, or check that nobody read the value of a failed write."""
         if op.kind != "read":
             if op.outcome == FAILED and op.value in self.read and op.writer not in self.view.barred:
-                self.fail(f"{told(op)} failed for certain, but {told(self.read[op.value])} returned its value")
+                self.fail(f"{describe(op)} failed for certain, but {describe(self.read[op.value])} returned its value")
             return
         if op.outcome != OK:
             return
@@ -70,14 +70,16 @@ class PrimaryIntegrity(Checker):
         if write is None:
             header = op.stamp, op.slot
             if op.writer not in self.view.evil_writers:
-                self.fail(f"{told(op)} returned a value that its writer never wrote")
+                self.fail(f"{describe(op)} returned a value that its writer never wrote")
             elif not any((h[STAMP_AT], header_slot(h)) == header for h in self.view.evil_headers):
-                self.fail(f"{told(op)} returned a header that its writer never signed")
+                self.fail(f"{describe(op)} returned a header that its writer never signed")
             return
         self.read.setdefault(op.value, op)
         if write.slot != op.slot or write.writer != op.writer:
-            self.fail(f"{told(op)} returned a value of another slot, or under another writer's name: {told(write)}")
+            self.fail(
+                f"{describe(op)} returned a value of another slot, or under another writer's name: {describe(write)}"
+            )
         elif write.outcome == FAILED and write.writer not in self.view.barred:
-            self.fail(f"{told(op)} returned the value of a write that failed for certain: {told(write)}")
+            self.fail(f"{describe(op)} returned the value of a write that failed for certain: {describe(write)}")
         elif op.expires_at_us and op.expires_at_us + 2 * self.view.max_skew_us + self.view.op_time_us < op.start_us:
-            self.fail(f"{told(op)} returned a value that had expired at {op.expires_at_us}")
+            self.fail(f"{describe(op)} returned a value that had expired at {op.expires_at_us}")

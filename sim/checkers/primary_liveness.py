@@ -5,7 +5,7 @@ Up to f Byzantine nodes must not prevent that, because clients pass over nodes t
 
 from __future__ import annotations
 
-from sim.checkers.base import Checker, told
+from sim.checkers.base import Checker, describe
 from sim.world.record import FAILED, UNKNOWN, Op
 
 _SLACK_US = 2_000
@@ -25,11 +25,11 @@ class PrimaryLiveness(Checker):
         limit_us = begun * self.view.op_time_us * (1 if op.kind == "read" else 2)
         took_us = op.end_us - op.start_us
         if took_us > limit_us + limit_us // 1000 + _SLACK_US:
-            self.fail(f"{told(op)} took {took_us / 1000:.1f} ms; {limit_us / 1000:.1f} ms are allowed")
+            self.fail(f"{describe(op)} took {took_us / 1000:.1f} ms; {limit_us / 1000:.1f} ms are allowed")
         if op.outcome not in (FAILED, UNKNOWN) or "denied" in op.detail:
             return
         if op.phase == "final" and "evict" not in self.view.features:
-            self.fail(f"{told(op)} failed although the network had healed")
+            self.fail(f"{describe(op)} failed although the network had healed")
         elif self.view.reachable and "far" not in self.view.features:
             # (A distant client may fail here, because each attempt can meet a later write of a closer client.)
-            self.fail(f"{told(op)} failed although all correct nodes could be reached")
+            self.fail(f"{describe(op)} failed although all correct nodes could be reached")

@@ -8,7 +8,7 @@ writer's entries.
 from __future__ import annotations
 
 from quorumcache.core.model import header_writer
-from sim.checkers.base import Checker, View, told
+from sim.checkers.base import Checker, View, describe
 from sim.world.exact_client import EXACT
 from sim.world.record import OK, Op
 
@@ -34,10 +34,12 @@ class Revocation(Checker):
         # A compare-and-set that changed nothing returns another writer's entry, like a read.
         is_read = op.kind == "read" or (op.type == EXACT and op.detail == "unchanged")
         if is_read and op.outcome == OK and since_us is not None and op.start_us > since_us:
-            self.fail(f"{told(op)} returned a value of a writer that was revoked at {since_us % 10**9 / 1000:.3f} ms")
+            self.fail(
+                f"{describe(op)} returned a value of a writer that was revoked at {since_us % 10**9 / 1000:.3f} ms"
+            )
         retired_us = self.view.retired.get(op.writer)
         if not is_read and op.outcome == OK and retired_us is not None and op.start_us > retired_us:
-            self.fail(f"{told(op)} succeeded, of a writer that was barred at {retired_us % 10**9 / 1000:.3f} ms")
+            self.fail(f"{describe(op)} succeeded, of a writer that was barred at {retired_us % 10**9 / 1000:.3f} ms")
 
     def finished(self) -> None:
         """Check all slots again."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from itertools import pairwise
 
-from sim.checkers.base import Checker, View, told
+from sim.checkers.base import Checker, View, describe
 from sim.world.record import MISS, OK, Op
 
 
@@ -26,14 +26,14 @@ class Lasting(Checker):
         if not self.view.lossless:
             return
         if op.kind == "write" and op.outcome == OK:
-            self._written.setdefault(op.slot, told(op))
+            self._written.setdefault(op.slot, describe(op))
         elif op.kind == "delete":
             self._written.pop(op.slot, None)
         elif op.kind == "read" and op.outcome == MISS and op.phase == "final" and op.slot in self._written:
             revoked = self.view.revoked
             if revoked and any(each.slot == op.slot and each.writer in revoked for each in self.view.ops):
                 return  # The revoked writer's entry was dropped, and the entry that it had replaced is gone too.
-            self.fail(f"{told(op)} finds nothing, though it was written: {self._written[op.slot]}")
+            self.fail(f"{describe(op)} finds nothing, though it was written: {self._written[op.slot]}")
 
 
 class LastingKeys(Checker):
@@ -55,11 +55,11 @@ class LastingKeys(Checker):
         view = self.view
         if not view.lossless or op.outcome != OK or not op.generation or {"loss", "lateness"} & set(view.features):
             return
-        generation, first = self._begun.setdefault(op.base, (op.generation, told(op)))
+        generation, first = self._begun.setdefault(op.base, (op.generation, describe(op)))
         if op.generation == generation or view.revoked or self._are_many_new(op.base):
             return
         if not any(x.base == op.base and (x.expires_at_us or (x.kind, x.slot) == ("delete", x.base)) for x in view.ops):
-            self.fail(f"{told(op)} is of another generation than {first}, although nobody ended that generation")
+            self.fail(f"{describe(op)} is of another generation than {first}, although nobody ended that generation")
 
     def _are_many_new(self, slot: bytes) -> bool:
         groups = [{config.nodes[i].key for i in config.group_of(slot).members} for config in self.view.chain]

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from quorumcache.core import messages as m
 from quorumcache.core.model import STAMP_AT, TIME_AT, digest_of, header_slot
-from sim.checkers.base import Checker, View, told
+from sim.checkers.base import Checker, View, describe
 from sim.world.nodes import NodeProcess
 from sim.world.record import OK, Op
 
@@ -50,4 +50,4 @@ class OneValuePerStamp(Checker):
             if len(self.values) > self.remembered_max:
                 del self.values[next(iter(self.values))]
             if before != op.value:
-                self.fail(f"{told(op)} returned another value than the {before!r} read before under its stamp")
+                self.fail(f"{describe(op)} returned another value than the {before!r} read before under its stamp")

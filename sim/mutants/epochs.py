@@ -8,7 +8,7 @@ from typing import Any, Final
 from quorumcache.core import messages as m
 from quorumcache.core.config.succession import check_link
 from quorumcache.core.node import membership
-from quorumcache.core.node.ended_epoch import Ended
+from quorumcache.core.node.ended_epoch import EndedEpoch
 from quorumcache.core.node.lifecycle import Lifecycle
 from quorumcache.core.node.membership import Membership
 from quorumcache.core.node.store.instances import Instances
@@ -54,17 +54,17 @@ CALM: Final[dict[str, Any]] = {
 @add("9: a sealed node is silent", fast=True, features_add=EPOCHS)
 def _no_seal(patches: Patches) -> None:
     def mutant(self: Membership) -> None:
-        self.ended = Ended(self.node, self._ending)
+        self.ended = EndedEpoch(self.node, self._ending)
 
     patches.set(Membership, "_end", mutant)
 
 
 @add("9: a node gives no answers in an epoch that has ended", fast=True, features_add=EPOCHS)
 def _old_configuration_accepted(patches: Patches) -> None:
-    def mutant(self: Ended, request: m.Request, now_us: int, client: bytes | None = None) -> m.Reply:
+    def mutant(self: EndedEpoch, request: m.Request, now_us: int, client: bytes | None = None) -> m.Reply:
         return self.node.handle(request, now_us)
 
-    patches.set(Ended, "handle", mutant)
+    patches.set(EndedEpoch, "handle", mutant)
 
 
 @add("9: an epoch begins when 2f+1 nodes of every group have sealed, not 2f", fast=True, scenario="two_halves")

@@ -93,7 +93,7 @@ class ClientProcess:
             known=self.known,
         )
         if isinstance(self.network, Port) and self.core.epoch_watcher.lacks_history:
-            self.core.epoch_watcher.look(self.stopwatch.read_us())
+            self.core.epoch_watcher.ask_for_next_epoch(self.stopwatch.read_us())
             self._flush_soon()
         self.keyed = None
         self.exact = ExactClient(self.core) if self.configuration.exact_prefixes else None

@@ -405,7 +405,7 @@ class NodeProcess:
     def _poll_epochs(self, _first: object, _second: object) -> None:
         self.world.at(self.world.now_us + _EPOCH_POLL_US, self._poll_epochs)
         if self.membership is not None:
-            self.membership.look(self.clock.read_us())
+            self.membership.ask_for_next_epoch(self.clock.read_us())
 
     def before_move(self, before: Configuration, step: Step) -> None:
         """Tell the observer that the epoch after `before` has begun. The node's state has not moved yet."""

@@ -10,12 +10,12 @@ from quorumcache.core import messages as m
 from quorumcache.core.client.coordinator import Coordinator
 from quorumcache.core.client.outcome import Found
 from quorumcache.core.config import Configuration, NodeInfo, SignedConfiguration, amend
-from quorumcache.core.node.ended_epoch import Ended
+from quorumcache.core.node.ended_epoch import EndedEpoch
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.upkeep.epoch_state import carry, stays_in
 from quorumcache.core.node.upkeep.recovery import Recovery
 from quorumcache.core.proofs.certificate import Verifier
-from quorumcache.core.proofs.seals import Ending
+from quorumcache.core.proofs.seals import EpochSealer
 from quorumcache.wire.keys import SigningKey, verify
 from tests.support.cluster import Client, Cluster, configuration_of, key_of
 
@@ -75,8 +75,8 @@ class Move:
         self.old = Cluster(configuration=before)
         self.before = before
         self.after = after
-        self.endings: dict[int, Ending] = {}
-        self.sealed: dict[int, Ended] = {}
+        self.endings: dict[int, EpochSealer] = {}
+        self.sealed: dict[int, EndedEpoch] = {}
         admin = key_of("admin")
         signature = admin.sign(SignedConfiguration(after).signed_message)
         self.signed = SignedConfiguration(after, ((admin.public, signature),))
@@ -84,9 +84,9 @@ class Move:
 
     def seal(self, index: int) -> None:
         node = self.old.nodes[index]
-        ending = self.endings[index] = Ending(self.before, node.key, node.sign, verify, lambda _successor: None)
+        ending = self.endings[index] = EpochSealer(self.before, node.key, node.sign, verify, lambda _successor: None)
         ending.seal(self.signed)
-        self.sealed[index] = Ended(node, ending)
+        self.sealed[index] = EndedEpoch(node, ending)
         self.old.nodes[index] = self.sealed[index]  # type: ignore[assignment]
 
     def activate(self, index: int) -> None:
@@ -105,7 +105,7 @@ class Move:
         else:
             ended = self.sealed[was.index]
             joined = carry(ended.node.slots, node.slots, info.key, now_us, node.verifier.chain).joined
-            ended.went_on(now_us)
+            ended.note_next_epoch(now_us)
         self.new.nodes[index] = node
         self.new.down.discard(index)
         if joined:

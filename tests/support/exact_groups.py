@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from quorumcache.core.config import Configuration
-from quorumcache.core.config.succession import counting
+from quorumcache.core.config.succession import valid_configurations
 from quorumcache.core.node.membership import Membership
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.upkeep.epoch_state import carry
@@ -31,7 +31,7 @@ class Joining:
         self.world, self.before = world, known[-1]
         info = after.node_by_key(JOINER.public)
         assert info is not None
-        verifier = Verifier(verify, counting(after, known))
+        verifier = Verifier(verify, valid_configurations(after, known))
         self.node = Node(after, info.index, JOINER.sign, verifier, started_us=None)
         empty = Node(self.before, 0, JOINER.sign, verifier, started_us=None)
         carry(empty.slots, self.node.slots, JOINER.public, world.now_us, verifier.chain)

@@ -10,7 +10,7 @@ from quorumcache.core.client.coordinator import Coordinator
 from quorumcache.core.client.epoch_change import move_to_epoch
 from quorumcache.core.client.outcome import Found, Missed, Outcome, Written
 from quorumcache.core.config import Configuration, SignedConfiguration, amend
-from quorumcache.core.config.succession import counting
+from quorumcache.core.config.succession import valid_configurations
 from quorumcache.core.messages.epochs import signed_of
 from quorumcache.core.model import DELETE, PUT
 from quorumcache.core.node.membership import Membership
@@ -82,7 +82,7 @@ class World:
                 configuration = step.successor.configuration
         place = configuration.node_by_key(key)
         assert place is not None
-        verifier = Verifier(verify, counting(configuration, known))
+        verifier = Verifier(verify, valid_configurations(configuration, known))
         node = Node(configuration, place.index, secret.sign, verifier, started_us=started_us)
         remembered = record.sealed.get(configuration.digest)
         self.nodes[key] = Membership(

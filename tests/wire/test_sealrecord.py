@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from quorumcache.core.config import Configuration, SignedConfiguration, amend, to_toml
-from quorumcache.core.proofs.seals import Ending, Seal, Step, seal_string
+from quorumcache.core.proofs.seals import EpochSealer, Seal, Step, seal_string
 from quorumcache.errors import ConfigurationError
 from quorumcache.wire import disk
 from quorumcache.wire.founding import begin_records, found_cluster, node_key_path
@@ -121,11 +121,11 @@ def test_one_successor_is_remembered_of_each_configuration(tmp_path: Path) -> No
 def test_a_node_finds_its_epoch_again_whatever_file_it_is_started_with(tmp_path: Path) -> None:
     """Decision 0016, 5: after a crash, the record shows which epochs the node has sealed and activated."""
     kept = record(tmp_path)
-    ending = Ending(FIRST, NODE.public, NODE.sign, verify, lambda successor: kept.remember(FIRST, successor))
+    ending = EpochSealer(FIRST, NODE.public, NODE.sign, verify, lambda successor: kept.remember(FIRST, successor))
     seal = ending.seal(SECOND)
     again = record(tmp_path, begun=False)
     assert again.steps_from(FIRST) == ()
-    ending = Ending(FIRST, NODE.public, NODE.sign, verify, pytest.fail, remembered=again.remembered(FIRST))
+    ending = EpochSealer(FIRST, NODE.public, NODE.sign, verify, pytest.fail, remembered=again.remembered(FIRST))
     assert ending.seal(SECOND) == seal
     whole = step(FIRST, SECOND)
     assert ending.take(whole.seals) == 2
@@ -142,7 +142,7 @@ def test_a_node_finds_its_epoch_again_whatever_file_it_is_started_with(tmp_path:
 def test_a_seal_that_cannot_be_remembered_is_not_made(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """If the record cannot be written, the node does not seal the epoch."""
     kept = record(tmp_path)
-    ending = Ending(FIRST, NODE.public, NODE.sign, verify, lambda successor: kept.remember(FIRST, successor))
+    ending = EpochSealer(FIRST, NODE.public, NODE.sign, verify, lambda successor: kept.remember(FIRST, successor))
 
     def full(_directory: Path) -> None:
         raise OSError(28, "No space left on device")

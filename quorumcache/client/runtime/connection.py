@@ -196,7 +196,7 @@ class Connection:
                 elif engine.up_count:
                     # The missing nodes may have left in a later epoch, which any connected node can prove. Do not ask
                     # at once: a false answer ends the liar's session, and the quorum may need that node.
-                    engine.look()
+                    engine.ask_for_next_epoch()
             if present_s >= min(until_s, end_s):
                 break
             engine.changed.clear()
@@ -216,7 +216,7 @@ class Connection:
         """Fetch the earlier configurations, which are needed to verify the entries of their epochs."""
         engine = self.engine
         end_s = engine.loop.time() + max(self._wait_s_max, 1.0)
-        engine.look()
+        engine.ask_for_next_epoch()
         while engine.core.epoch_watcher.lacks_history:
             if engine.loop.time() >= end_s:
                 raise Unavailable(

@@ -267,9 +267,9 @@ class Engine:
             await self._http.close()
             self._http = None
 
-    def look(self, *, rounds: int | None = None) -> None:
+    def ask_for_next_epoch(self, *, rounds: int | None = None) -> None:
         """Ask the nodes whether there is a later epoch: until all have answered, or `rounds` times."""
-        self.core.epoch_watcher.look(now_us(), rounds=rounds)
+        self.core.epoch_watcher.ask_for_next_epoch(now_us(), rounds=rounds)
         self._after_step()
 
     # --- operations ---
@@ -353,7 +353,7 @@ class Engine:
                 self._peer_log.lost(link.node, link.problem)
         if self.loop.time() >= self._look_at_s:
             self._look_at_s = self.loop.time() + LOOK_AGAIN_S
-            self.look(rounds=LOOK_ROUNDS)
+            self.ask_for_next_epoch(rounds=LOOK_ROUNDS)
         if self._witness is not None:
             self._witness.tick(self.core, self.links.values(), now_us())
             self._after_step()

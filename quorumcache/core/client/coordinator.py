@@ -43,7 +43,7 @@ from quorumcache.core.client.write import WriteBatch
 from quorumcache.core.client.write_queue import Token
 from quorumcache.core.config import Configuration, Group
 from quorumcache.core.config.rights import READ
-from quorumcache.core.config.succession import counting
+from quorumcache.core.config.succession import valid_configurations
 from quorumcache.core.model import BATCH_COUNT_MAX, Sign, header_is_mark, header_slot, slot_parts
 from quorumcache.core.proofs.certificate import Verifier
 from quorumcache.core.types.base import base_slot_of, is_base_slot
@@ -345,7 +345,7 @@ class Coordinator(Context):
         """Return a coordinator of the same client for a later epoch. It takes over only the transactions."""
         new = Coordinator(
             configuration,
-            self.verifier.under(counting(configuration, known)),
+            self.verifier.under(valid_configurations(configuration, known)),
             writer=self.writer,
             sign=self.sign,
             nonce=self.random_u64(),  # The new clock does not know which times were proposed.

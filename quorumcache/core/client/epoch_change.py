@@ -64,7 +64,7 @@ def move_to_epoch(old: Coordinator, chain: Sequence[Configuration], now_us: int)
         else:
             new.enqueue(_untried_copy(write))
     if new.epoch_watcher.lacks_history:
-        new.epoch_watcher.look(now_us)  # `old` had asked for its own epoch only.
+        new.epoch_watcher.ask_for_next_epoch(now_us)  # `old` had asked for its own epoch only.
     return new
 
 

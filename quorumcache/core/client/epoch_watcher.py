@@ -8,8 +8,8 @@ from typing import Final
 from quorumcache.core import messages as m
 from quorumcache.core.client.context import Context
 from quorumcache.core.config import Configuration
-from quorumcache.core.config.succession import counting, lacks_history
-from quorumcache.core.epoch_search import Following
+from quorumcache.core.config.succession import lacks_history, valid_configurations
+from quorumcache.core.epoch_search import EpochSearch
 from quorumcache.core.model import Verify
 from quorumcache.core.proofs.seals import Step
 
@@ -20,8 +20,8 @@ REST_US: Final = 500_000
 class EpochWatcher:
     """Watches whether the cluster is still in the epoch of `context`.
 
-    `known` holds the earlier configurations, the oldest first. `look` also asks for missing ones whose certificates
-    count. When the cluster has moved on, `chain` is set, and the driver calls `move_to_epoch`.
+    `known` holds the earlier configurations, the oldest first. `ask_for_next_epoch` also asks for missing ones whose
+    certificates count. When the cluster has moved on, `chain` is set, and the driver calls `move_to_epoch`.
     """
 
     def __init__(self, context: Context, known: Sequence[Configuration], verify: Verify, moved_us: int) -> None:
@@ -31,7 +31,7 @@ class EpochWatcher:
         self.steps: tuple[Step, ...] = ()
         self._context = context
         self._verify = verify
-        self._looking: Following | None = None
+        self._looking: EpochSearch | None = None
         self._rounds: int | None = None
         self._rest_until_us = 0
         self._moved_us = moved_us
@@ -48,7 +48,7 @@ class EpochWatcher:
         """Return the time at which `wake` is due, or None."""
         return None if self._looking is None else self._looking.deadline_us
 
-    def look(self, now_us: int, *, rounds: int | None = None) -> None:
+    def ask_for_next_epoch(self, now_us: int, *, rounds: int | None = None) -> None:
         """Ask the nodes for later epochs, and for earlier ones if those are missing.
 
         Repeats until all nodes have answered. Give `rounds` to limit the repetitions if no node hinted at a new epoch.
@@ -57,7 +57,7 @@ class EpochWatcher:
             self._rounds = rounds
         if self._looking is None:
             context = self._context
-            self._looking = Following(
+            self._looking = EpochSearch(
                 context.configuration, self._verify, context.unrouted_id, now_us, history=self.lacks_history
             )
             self.wake(now_us)
@@ -94,7 +94,7 @@ class EpochWatcher:
             return
         if len(looking.before) > len(self.known) and self.lacks_history:
             self.known = looking.before[::-1]
-            self._context.verifier.learn(counting(self._context.configuration, self.known))
+            self._context.verifier.learn(valid_configurations(self._context.configuration, self.known))
         if looking.chain:
             self.chain, self.steps = looking.chain, looking.steps
 
@@ -108,7 +108,7 @@ class EpochWatcher:
             if now_us >= self._rest_until_us:
                 # One rejection is reason enough to ask, because the other correct nodes may have answered before they
                 # sealed.
-                self.look(now_us)
+                self.ask_for_next_epoch(now_us)
             if node in self._sealed or len(self._sealed) < self._context.configuration.f:
                 # Up to f rejections may be lies. They cannot fail an operation, and it need not wait for those nodes.
                 self._sealed.add(node)

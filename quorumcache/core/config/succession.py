@@ -180,7 +180,7 @@ def all_nodes_rejoin(successor: Configuration, before: Configuration) -> bool:
     return successor.f < before.f or successor.shards != before.shards
 
 
-def counting(after: Configuration, before: Sequence[Configuration]) -> list[Configuration]:
+def valid_configurations(after: Configuration, before: Sequence[Configuration]) -> list[Configuration]:
     """Return the configurations whose certificates count in an epoch: its own and the earlier ones from
     `oldest_epoch`."""
     return [after, *(x for x in before if after.oldest_epoch <= x.epoch < after.epoch)]

@@ -6,7 +6,7 @@ import itertools
 
 from quorumcache.core import messages as m
 from quorumcache.core.config import Configuration
-from quorumcache.core.epoch_search import Following
+from quorumcache.core.epoch_search import EpochSearch
 from quorumcache.core.model import Verify
 from quorumcache.core.node.jobs import Outbox
 from quorumcache.core.node.key_record import KeyRecord, chain_from, note_missed_step
@@ -26,7 +26,7 @@ class Applicant:
         self._record = record
         self._verify = verify
         self._ids = itertools.count(first_id)
-        self._search: Following | None = None
+        self._search: EpochSearch | None = None
 
     @property
     def is_member(self) -> bool:
@@ -42,7 +42,7 @@ class Applicant:
         """Return the requests that are due. Raises ConfigurationError if the record cannot be written."""
         if self._search is None:
             self._record.know(self.configuration)
-            self._search = Following(self.configuration, self._verify, self._ids.__next__, now_us, history=True)
+            self._search = EpochSearch(self.configuration, self._verify, self._ids.__next__, now_us, history=True)
         search = self._search
         if search.steps:
             self._take_steps(search)
@@ -52,7 +52,7 @@ class Applicant:
         outbox, search.outbox = search.outbox, []
         return outbox
 
-    def _take_steps(self, search: Following) -> None:
+    def _take_steps(self, search: EpochSearch) -> None:
         self._search = None
         for earlier in search.before:
             self._record.know(earlier)

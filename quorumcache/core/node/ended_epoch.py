@@ -10,31 +10,31 @@ from typing import Final
 
 from quorumcache.core import messages as m
 from quorumcache.core.node.node import Node
-from quorumcache.core.proofs.seals import Ending
+from quorumcache.core.proofs.seals import EpochSealer
 
 #: A node keeps the data of shards that it left for this time after the last report.
 LEFT_KEPT_US: Final = 3_600_000_000
 _FOR_JOINERS: Final = "reports of an epoch that has ended are for the nodes of the next"
 
 
-class Ended:
+class EndedEpoch:
     """Keeps the state of `node` after `ending` has sealed its epoch.
 
     Joining nodes need this state until they have recovered, also if this node leaves the cluster. Its slots no longer
     change. Raises ValueError if the epoch is not sealed.
     """
 
-    def __init__(self, node: Node, ending: Ending) -> None:
+    def __init__(self, node: Node, ending: EpochSealer) -> None:
         if ending.successor is None:
             raise ValueError("the epoch goes on: nothing has sealed it")
         self.node = node
         self.ending = ending
         self._successor = ending.successor.configuration
-        #: When to forget the shards that the node left. None until `went_on` is called.
+        #: When to forget the shards that the node left. None until `note_next_epoch` is called.
         self._kept_to_us: int | None = None
         self._is_forgotten = False
 
-    def went_on(self, now_us: int) -> None:
+    def note_next_epoch(self, now_us: int) -> None:
         """Note that the next epoch's node has taken over the entries that stay."""
         self._kept_to_us = now_us + LEFT_KEPT_US
 

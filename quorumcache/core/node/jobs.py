@@ -134,7 +134,7 @@ class EpochJob(Job):
 
     @property
     def finished(self) -> bool:
-        return not self._membership.is_talking
+        return not self._membership.has_requests
 
     def peers(self) -> list[int]:
         return [info.index for info in self.configuration.nodes if info.key != self._membership.node.key]

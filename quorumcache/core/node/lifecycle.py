@@ -17,7 +17,7 @@ from collections.abc import Callable
 
 from quorumcache.core import messages as m
 from quorumcache.core.config import Configuration
-from quorumcache.core.config.succession import counting
+from quorumcache.core.config.succession import valid_configurations
 from quorumcache.core.model import Sign, Verify
 from quorumcache.core.node.applicant import left_cluster_error
 from quorumcache.core.node.ballot_signer import BallotSigner
@@ -93,7 +93,7 @@ class Lifecycle:
         self._is_first_start = is_unused and configuration.previous is None
         known, steps = record.past(configuration)
         self.membership = Membership(
-            self._make_node(configuration, Verifier(verify, counting(configuration, known)), now_us),
+            self._make_node(configuration, Verifier(verify, valid_configurations(configuration, known)), now_us),
             sign,
             verify,
             record,
@@ -127,7 +127,7 @@ class Lifecycle:
         write_changes(self._state, node)
         membership.start_with(node)
         self._begin_epoch(joining, now_us)
-        membership.look(now_us)
+        membership.ask_for_next_epoch(now_us)
         self._update_jobs(now_us)
 
     def _start_empty(self, now_us: int) -> tuple[Node, Joining]:
@@ -201,7 +201,7 @@ class Lifecycle:
         if self.membership.moved:
             self._follow_moves(now_us)
             return []
-        self.membership.hear(reply, now_us)
+        self.membership.note_reply(reply, now_us)
         return self.wake(job, now_us) if job.wakes_after_reply else _take_outbox(job)
 
     @property
@@ -250,7 +250,7 @@ class Lifecycle:
 
     def _update_jobs(self, now_us: int) -> None:
         self.jobs = [job for job in self.jobs if not job.finished]
-        if self.membership.is_talking and not any(isinstance(job, EpochJob) for job in self.jobs):
+        if self.membership.has_requests and not any(isinstance(job, EpochJob) for job in self.jobs):
             self.jobs.append(EpochJob(self.membership, now_us))
 
     def _get_stuck(self, fault: DiskFailed) -> None:

@@ -16,8 +16,8 @@ import msgspec
 
 from quorumcache.core import messages as m
 from quorumcache.core.config import Configuration, SignedConfiguration
-from quorumcache.core.config.succession import counting, lacks_history
-from quorumcache.core.epoch_search import Following
+from quorumcache.core.config.succession import lacks_history, valid_configurations
+from quorumcache.core.epoch_search import EpochSearch
 from quorumcache.core.messages.epochs import (
     Shown,
     digest_of_document,
@@ -27,13 +27,13 @@ from quorumcache.core.messages.epochs import (
     signed_of,
 )
 from quorumcache.core.model import Sign, Verify
-from quorumcache.core.node.ended_epoch import Ended
+from quorumcache.core.node.ended_epoch import EndedEpoch
 from quorumcache.core.node.key_record import KeyRecord
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.pieces import PIECE_COUNT, SplitRequest, cut
 from quorumcache.core.node.upkeep.epoch_state import Carried, carry, stays_in
 from quorumcache.core.proofs.certificate import Verifier
-from quorumcache.core.proofs.seals import Ending, Seal, Step
+from quorumcache.core.proofs.seals import EpochSealer, Seal, Step
 from quorumcache.errors import ConfigurationError
 
 #: A node that sealed sends the successor and the seals to the others. It repeats that after this time, which doubles
@@ -92,7 +92,7 @@ class Membership:
         self.configuration = node.configuration
         self.known = list(known)
         self.steps = list(steps)
-        self.ended: Ended | None = None
+        self.ended: EndedEpoch | None = None
         self.has_left = False
         self.moved: list[Moved] = []
         self.outbox: list[tuple[tuple[int, ...], m.Request]] = []
@@ -107,9 +107,9 @@ class Membership:
         self._tell_us = TELL_US
         self._tell_at_us = 0
         self._looks = 0
-        self._looking: Following | None = None
+        self._looking: EpochSearch | None = None
         self._digest = self.configuration.digest
-        self._serving: Node | Ended = node
+        self._serving: Node | EndedEpoch = node
         #: Digest of each configuration that has a successor -> the index of that change in `steps`.
         self._places = {step.successor.configuration.previous or b"": place for place, step in enumerate(self.steps)}
         self._ending = self._ending_of(self.configuration, remembered)
@@ -255,9 +255,9 @@ class Membership:
 
     # --- ending and beginning ---
 
-    def _ending_of(self, configuration: Configuration, remembered: SignedConfiguration | None = None) -> Ending:
+    def _ending_of(self, configuration: Configuration, remembered: SignedConfiguration | None = None) -> EpochSealer:
         remember = partial(self._record.remember, configuration)
-        return Ending(configuration, self.node.key, self._sign, self._verify, remember, remembered=remembered)
+        return EpochSealer(configuration, self.node.key, self._sign, self._verify, remember, remembered=remembered)
 
     def seal(self, signed: SignedConfiguration, now_us: int) -> None:
         """End the epoch with this successor. Raises ConfigurationError, and changes nothing, if that is not allowed."""
@@ -269,7 +269,7 @@ class Membership:
             self.deadline_us = now_us
 
     def _end(self) -> None:
-        self.ended = self._serving = Ended(self.node, self._ending)
+        self.ended = self._serving = EndedEpoch(self.node, self._ending)
 
     def _take(self, seals: Sequence[Seal], now_us: int) -> None:
         if self.has_left or not self._ending.is_sealed:
@@ -307,21 +307,21 @@ class Membership:
             return
         self.known.append(before)
         old = self.node
-        verifier = Verifier(self._verify, counting(after, self.known))
+        verifier = Verifier(self._verify, valid_configurations(after, self.known))
         self.node = self._serving = self._make_node(after, verifier)
         self.node.evidence, self.node.accused = old.evidence, old.accused  # A proof convicts in every epoch.
         carried = self._carry(old, self.node, now_us)
         if self.ended is not None:
-            self.ended.went_on(now_us)
+            self.ended.note_next_epoch(now_us)
         self.configuration, self._digest = after, after.digest
         self._ending = self._ending_of(after)
         self.moved.append(Moved(before, step, carried))
         if self._lacks_history:
-            self.look(now_us)
+            self.ask_for_next_epoch(now_us)
 
     # --- requests to other nodes ---
 
-    def look(self, now_us: int) -> None:
+    def ask_for_next_epoch(self, now_us: int) -> None:
         """Ask the other nodes whether an epoch has begun that this node missed."""
         if self.has_left or self._ending.is_sealed:
             return
@@ -333,15 +333,15 @@ class Membership:
     def _lacks_history(self) -> bool:
         return lacks_history(self.configuration, self.known)
 
-    def _following(self, now_us: int) -> Following:
-        return Following(self.configuration, self._verify, self._new_id, now_us, history=self._lacks_history)
+    def _following(self, now_us: int) -> EpochSearch:
+        return EpochSearch(self.configuration, self._verify, self._new_id, now_us, history=self._lacks_history)
 
     def _new_id(self) -> int:
         self._next_id = (self._next_id + 1) & ((1 << 63) - 1)
         return self._next_id
 
     @property
-    def is_talking(self) -> bool:
+    def has_requests(self) -> bool:
         """Return whether the node has something to ask or tell the others."""
         return self.is_sealed or self._looking is not None
 
@@ -395,7 +395,7 @@ class Membership:
             return
         if len(looking.before) > len(self.known):
             self.known = looking.before[::-1]
-            self.node.verifier.learn(counting(self.configuration, self.known))
+            self.node.verifier.learn(valid_configurations(self.configuration, self.known))
             for earlier in self.known:
                 self._record.know(earlier)
         if looking.steps:
@@ -405,10 +405,10 @@ class Membership:
             self.seal(signed, now_us)
             self._take(seals, now_us)
 
-    def hear(self, reply: m.Reply, now_us: int) -> None:
+    def note_reply(self, reply: m.Reply, now_us: int) -> None:
         """Ask for the next epoch if another node's reply says that this epoch has ended."""
         if isinstance(reply, m.Reject) and reply.code == m.SEALED:
-            self.look(now_us)
+            self.ask_for_next_epoch(now_us)
 
 
 _ABOUT_EPOCHS: Final = frozenset((m.Follow, m.SealEpoch))

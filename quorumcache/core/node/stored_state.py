@@ -14,14 +14,14 @@ from typing import Protocol
 import msgspec
 
 from quorumcache.core.config import Configuration
-from quorumcache.core.config.succession import all_nodes_rejoin, counting
+from quorumcache.core.config.succession import all_nodes_rejoin, valid_configurations
 from quorumcache.core.model import Verify
 from quorumcache.core.node.membership import Carry, MakeNode, carry_in_memory
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.store.held import Held
 from quorumcache.core.node.store.journal import Journal
 from quorumcache.core.node.store.slots import Slots
-from quorumcache.core.node.upkeep.epoch_state import Carried, Joining, joined_over, still_joining
+from quorumcache.core.node.upkeep.epoch_state import Carried, Joining, still_joining, unrecovered_joins
 from quorumcache.core.proofs.certificate import Verifier
 from quorumcache.errors import DiskFailed
 
@@ -103,7 +103,7 @@ def resume(
     """
 
     def node_of(place: int) -> Node:
-        return make_node(chain[place], Verifier(verify, counting(chain[place], chain[:place])))
+        return make_node(chain[place], Verifier(verify, valid_configurations(chain[place], chain[:place])))
 
     found: list[tuple[int, Node]] = []
 
@@ -126,12 +126,12 @@ def resume(
     if not found:
         write_changes(storage, node)
         node.slots.journal = None
-        return Resumed(node, None, joined_over(chain, node.slots.behind, key, has_joined))
+        return Resumed(node, None, unrecovered_joins(chain, node.slots.behind, key, has_joined))
     place, node = found[0]
     if node.slots.types:
         # The barriers of single keys are not stored. This barrier covers all keys instead.
         node.slots.key_barrier_us = now_us + 2 * node.configuration.max_skew_us
-    joining = joined_over(chain[: place + 1], node.slots.behind, key, has_joined)
+    joining = unrecovered_joins(chain[: place + 1], node.slots.behind, key, has_joined)
     for after in range(place + 1, len(chain)):
         before, node = node, node_of(after)
         carried = carry_in_memory(before, node, now_us)

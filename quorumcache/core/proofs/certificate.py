@@ -222,7 +222,7 @@ class Verifier:
         """
         nodes = [vote.node for vote in votes]
         fits = False
-        for each, group in self.serving(slot):
+        for each, group in self.epochs_for_votes(slot):
             if nodes != sorted(set(nodes)) or len(nodes) < each.q or not set(nodes) <= set(group.members):
                 continue
             fits = True
@@ -244,13 +244,15 @@ class Verifier:
         from the epoch before the oldest in `serving`. The verifier knows only the digest of that epoch, which is enough
         if the group was the same.
         """
-        heads = [(each.digest, group.id) for each, group in self.serving(slot, under)]
+        heads = [(each.digest, group.id) for each, group in self.epochs_for_votes(slot, under)]
         first = self._standing[b"" if under is None else under.digest][-1]
         if first.previous is not None:
             heads.append((first.previous, heads[-1][1]))
         return any(self.is_ballot_signed(writer, intent_string(*head, root), signature) for head in heads)
 
-    def serving(self, slot: bytes, under: Configuration | None = None) -> Iterator[tuple[Configuration, Group]]:
+    def epochs_for_votes(
+        self, slot: bytes, under: Configuration | None = None
+    ) -> Iterator[tuple[Configuration, Group]]:
         """Yield the epochs whose votes and intents of compare-and-set are valid in the epoch `under` (protocol 17).
 
         `under` defaults to the latest epoch. At most EPOCHS_BACK epochs are yielded, the newest first, each with the

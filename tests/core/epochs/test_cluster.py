@@ -13,11 +13,11 @@ import pytest
 
 from quorumcache.core.client.outcome import Found, Missed, Written
 from quorumcache.core.config import SignedConfiguration, amend
-from quorumcache.core.node.ended_epoch import Ended
+from quorumcache.core.node.ended_epoch import EndedEpoch
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.upkeep.epoch_state import carry
 from quorumcache.core.proofs.certificate import Verifier
-from quorumcache.core.proofs.seals import Ending
+from quorumcache.core.proofs.seals import EpochSealer
 from quorumcache.wire.keys import verify
 from tests.support.batches import SECOND_US, Draft, passed_on
 from tests.support.cluster import Cluster, configuration_of, key_of, slot
@@ -99,13 +99,13 @@ def _read_in_both(seals: int) -> list[bytes | None]:
     signed = SignedConfiguration(after, ((admin.public, admin.sign(SignedConfiguration(after).signed_message)),))
     for index in range(seals):
         node = old.nodes[index]
-        ending = Ending(before, node.key, node.sign, verify, lambda _successor: None)
+        ending = EpochSealer(before, node.key, node.sign, verify, lambda _successor: None)
         ending.seal(signed)
         if index:  # Node 0 lies: it still answers in the first epoch.
-            old.nodes[index] = Ended(node, ending)  # type: ignore[assignment]
+            old.nodes[index] = EndedEpoch(node, ending)  # type: ignore[assignment]
     for index in range(seals):
         was = old.nodes[index]
-        slots = was.node.slots if isinstance(was, Ended) else was.slots
+        slots = was.node.slots if isinstance(was, EndedEpoch) else was.slots
         key = key_of(f"node {index}")
         node = Node(after, index, key.sign, Verifier(verify, [after, before]), started_us=None)
         carry(slots, node.slots, key.public, new.now_us, node.verifier.chain)

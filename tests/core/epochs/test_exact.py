@@ -276,7 +276,7 @@ def test_counting_under_change(seed: int) -> None:
                 break
             world.advance(100_000)
             for node in world.nodes.values():
-                node.look(world.now_us)
+                node.ask_for_next_epoch(world.now_us)
         for person, token in tokens:
             outcome = person.outcomes[token]
             if isinstance(outcome, Decided):

@@ -12,7 +12,7 @@ from quorumcache.core.client.epoch_change import move_to_epoch
 from quorumcache.core.config import Configuration, amend
 from quorumcache.core.config.succession import changes
 from quorumcache.core.messages import epochs as epochmessages
-from quorumcache.core.node.upkeep.epoch_state import joined_over, still_joining, to_ask
+from quorumcache.core.node.upkeep.epoch_state import still_joining, to_ask, unrecovered_joins
 from quorumcache.core.node.upkeep.recovery import Recovery
 from tests.support.cluster import configuration_of
 from tests.support.epoch_change import FIRST, with_nodes
@@ -35,7 +35,7 @@ def begin_anew(world: World, configuration: Configuration) -> bytes:
     key = configuration.nodes[-1].key
     world.records[key] = Memory()
     world.start(key, configuration, started_us=world.now_us)
-    world.nodes[key].look(world.now_us)
+    world.nodes[key].ask_for_next_epoch(world.now_us)
     return key
 
 
@@ -83,7 +83,7 @@ def test_more_history_than_one_reply_carries_is_learnt(monkeypatch: pytest.Monke
     others = {info.key for info in last.nodes[:3]}
     late = Person(world, None, last)
     world.is_lost = lambda source, target: late.key == source and target in others
-    late.core.epoch_watcher.look(world.now_us)
+    late.core.epoch_watcher.ask_for_next_epoch(world.now_us)
     world.advance(1_000_000)
     assert not late.core.epoch_watcher.lacks_history
     world.is_lost = lambda _source, _target: False
@@ -105,7 +105,7 @@ def test_a_node_that_moves_two_epochs_still_joins_the_shards_of_the_first() -> N
     world.advance(200_000)
     world.is_lost = lambda _source, _target: False
     node = world.nodes[away]
-    node.look(world.now_us)
+    node.ask_for_next_epoch(world.now_us)
     world.advance(200_000)
     carried = [move.carried for move in node.moved if move.carried is not None]
     assert node.configuration.epoch == 3
@@ -115,11 +115,11 @@ def test_a_node_that_moves_two_epochs_still_joins_the_shards_of_the_first() -> N
     assert still_joining(moves, slots) == [(FIRST, carried[0].joined)]
     # After a restart, these shards still count as joined, unless the record notes their recovery.
     chain = [FIRST, second, node.configuration]
-    assert joined_over(chain, slots.recovering, away, lambda _before: False) == [(FIRST, carried[0].joined)]
-    assert joined_over(chain, slots.recovering, away, lambda before: before == FIRST) == []
+    assert unrecovered_joins(chain, slots.recovering, away, lambda _before: False) == [(FIRST, carried[0].joined)]
+    assert unrecovered_joins(chain, slots.recovering, away, lambda before: before == FIRST) == []
     # If all nodes were stopped to begin again, nobody is left to ask.
     anew = amend.successor_of(node.configuration, shards=2 * FIRST.shards)
-    assert joined_over([*chain, anew], slots.recovering, away, lambda _before: False) == []
+    assert unrecovered_joins([*chain, anew], slots.recovering, away, lambda _before: False) == []
     assert to_ask([(FIRST, carried[0].joined)], second) == [(FIRST, carried[0].joined), (second, carried[0].joined)]
     assert to_ask([(FIRST, carried[0].joined)], FIRST) == [(FIRST, carried[0].joined)]
     one, *rest = carried[0].joined
@@ -158,7 +158,7 @@ def test_a_client_keeps_asking_for_history_after_it_moves() -> None:
     second = harmless(FIRST)
     late = Person(world, "w1", second)
     assert late.core.epoch_watcher.lacks_history
-    late.core.epoch_watcher.look(world.now_us)
+    late.core.epoch_watcher.ask_for_next_epoch(world.now_us)
     core = move_to_epoch(late.core, [harmless(second)], world.now_us)
     assert core.epoch_watcher.lacks_history
     assert core.epoch_watcher.deadline_us is not None

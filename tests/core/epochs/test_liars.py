@@ -66,7 +66,7 @@ def test_an_epoch_that_has_begun_is_no_successor_of_itself() -> None:
 
     liar.handle = lie  # type: ignore[method-assign]
     for info in world.first.nodes[1:]:
-        world.nodes[info.key].look(world.now_us)
+        world.nodes[info.key].ask_for_next_epoch(world.now_us)
     world.advance(500_000)  # This raises if a node accepts it as its successor.
     assert world.epochs() == [2] * 4
     assert not any(node.is_sealed for node in world.nodes.values())

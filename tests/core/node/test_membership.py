@@ -13,7 +13,7 @@ import pytest
 from quorumcache.core import messages as m
 from quorumcache.core.client.outcome import Failed, Found, Written
 from quorumcache.core.config import SignedConfiguration, amend
-from quorumcache.core.epoch_search import Following
+from quorumcache.core.epoch_search import EpochSearch
 from quorumcache.core.messages.epochs import Signed, shown, signed_of
 from quorumcache.core.model import PUT
 from quorumcache.core.proofs.seals import Step
@@ -149,7 +149,7 @@ def test_a_node_that_was_away_catches_up_when_it_looks() -> None:
     world.advance(500_000)
     assert world.nodes[away].configuration.epoch == 1
     world.is_lost = lambda _source, _target: False
-    world.nodes[away].look(world.now_us)
+    world.nodes[away].ask_for_next_epoch(world.now_us)
     world.advance(300_000)
     assert world.nodes[away].configuration.epoch == 2
 
@@ -193,7 +193,7 @@ def test_nodes_that_join_leave_and_are_replaced() -> None:
     assert reply.code == m.SEALED
     # A joining node asks the nodes of an epoch that it knows, until it finds the successor that names its key.
     ids = iter(range(1, 1000))
-    following = Following(FIRST, verify, lambda: next(ids), world.now_us, history=False)
+    following = EpochSearch(FIRST, verify, lambda: next(ids), world.now_us, history=False)
     following.wake(world.now_us)
     for indices, request in following.outbox:
         for index in indices:
@@ -288,7 +288,7 @@ def test_a_client_that_begins_late_learns_what_was_before() -> None:
     assert world.epochs() == [3] * 4
     late = Person(world, None, third)
     assert late.core.epoch_watcher.lacks_history
-    late.core.epoch_watcher.look(world.now_us)
+    late.core.epoch_watcher.ask_for_next_epoch(world.now_us)
     world.pump()
     assert not late.core.epoch_watcher.lacks_history
     token = late.begin_read("k", full=True)
@@ -337,6 +337,6 @@ def test_epoch_after_epoch_under_load(seed: int) -> None:
         for key in KEYS:
             assert reader.get(key) == known.get(key)
             for node in world.nodes.values():
-                node.look(world.now_us)
+                node.ask_for_next_epoch(world.now_us)
     world.advance(3_000_000)
     assert world.epochs() == [5] * 4

@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from quorumcache.core.config import Configuration, SignedConfiguration, amend, from_document
-from quorumcache.core.proofs.seals import Ending, Seal, Seals, Step, check_step, follow, seal_string
+from quorumcache.core.proofs.seals import EpochSealer, Seal, Seals, Step, check_step, follow, seal_string
 from quorumcache.errors import ConfigurationError
 from tests.support.documents import document, key
 from tests.support.signatures import mac, signed, verify
@@ -41,9 +41,9 @@ class Life:
         self.signed_count = 0
         self.ending = self.start()
 
-    def start(self) -> Ending:
+    def start(self) -> EpochSealer:
         remembered = self.remembered[0] if self.remembered else None
-        self.ending = Ending(FIRST, self.key, self._sign, verify, self._remember, remembered=remembered)
+        self.ending = EpochSealer(FIRST, self.key, self._sign, verify, self._remember, remembered=remembered)
         return self.ending
 
     def _sign(self, message: bytes) -> bytes:

@@ -84,7 +84,7 @@ def still_joining(joining: Joining, now: Slots) -> Joining:
     return [(before, tuple(sorted(numbers))) for before, numbers in found.values()]
 
 
-def joined_over(
+def unrecovered_joins(
     chain: Sequence[Configuration],
     recovering: Collection[int],
     key: bytes,
@@ -121,7 +121,7 @@ def join_without_state(chain: Sequence[Configuration], slots: Slots, key: bytes,
     If the node has served a shard, it may have lost an entry or a vote that the earlier members never saw. It then
     recovers the shard like any other loss. `notes` records this, because the node's next start may find stored state.
     """
-    joining = joined_over(chain, slots.behind, key, notes.has_joined)
+    joining = unrecovered_joins(chain, slots.behind, key, notes.has_joined)
     served = max((each.epoch for each in chain if notes.has_served(each)), default=0)
     for before, _ in joining:
         if before.epoch < served:

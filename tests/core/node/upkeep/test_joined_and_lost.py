@@ -18,9 +18,9 @@ from quorumcache.core.node.upkeep.epoch_state import (
     Joining,
     carry,
     join_without_state,
-    joined_over,
     still_joining,
     to_ask,
+    unrecovered_joins,
 )
 from quorumcache.core.node.upkeep.recovery import Recovery
 from quorumcache.core.proofs.certificate import Verifier
@@ -177,7 +177,7 @@ def test_a_lost_shard_does_not_count_as_joined_at_the_next_start() -> None:
     for served in (AFTER, chain[-1]):
         notes = Notes(served)
         assert join_without_state(chain, node.slots, JOINER.public, notes) == []
-        assert joined_over(chain, node.slots.behind, JOINER.public, notes.has_joined) == []
+        assert unrecovered_joins(chain, node.slots.behind, JOINER.public, notes.has_joined) == []
     for served in ((), (BEFORE,)):  # A note about BEFORE does not count, because the node was another member then.
         notes = Notes(*served)
         assert join_without_state(chain, node.slots, JOINER.public, notes) == [(BEFORE, (0,))]

@@ -9,12 +9,12 @@ import pytest
 
 from quorumcache.core import messages as m
 from quorumcache.core.config import Configuration, NodeInfo, SignedConfiguration, amend
-from quorumcache.core.node.ended_epoch import Ended
+from quorumcache.core.node.ended_epoch import EndedEpoch
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.upkeep.epoch_state import carry
 from quorumcache.core.node.upkeep.recovery import Recovery
 from quorumcache.core.proofs.certificate import Verifier
-from quorumcache.core.proofs.seals import Ending
+from quorumcache.core.proofs.seals import EpochSealer
 from quorumcache.wire.keys import verify
 from tests.support.batches import SECOND_US, Draft, passed_on
 from tests.support.cluster import START_US, Cluster, configuration_of, key_of, slot
@@ -34,10 +34,10 @@ def signed(config: Configuration) -> SignedConfiguration:
     return SignedConfiguration(config, ((admin.public, admin.sign(SignedConfiguration(config).signed_message)),))
 
 
-def ended(node: Node, after: Configuration) -> Ended:
-    ending = Ending(node.configuration, node.key, node.sign, verify, lambda _successor: None)
+def ended(node: Node, after: Configuration) -> EndedEpoch:
+    ending = EpochSealer(node.configuration, node.key, node.sign, verify, lambda _successor: None)
     ending.seal(signed(after))
-    return Ended(node, ending)
+    return EndedEpoch(node, ending)
 
 
 def joiner(after: Configuration, before: Configuration, number: int = 0) -> tuple[Node, tuple[int, ...]]:
@@ -247,7 +247,7 @@ def test_a_node_that_sealed_answers_reports_alone_and_to_those_who_join() -> Non
 def test_only_an_epoch_that_was_sealed_has_ended() -> None:
     node = Cluster(configuration=FIRST).nodes[0]
     with pytest.raises(ValueError, match="goes on"):
-        Ended(node, Ending(FIRST, node.key, node.sign, verify, lambda _successor: None))
+        EndedEpoch(node, EpochSealer(FIRST, node.key, node.sign, verify, lambda _successor: None))
 
 
 def test_a_node_keeps_shards_that_it_left_while_peers_ask_for_them() -> None:
@@ -259,10 +259,10 @@ def test_a_node_keeps_shards_that_it_left_while_peers_ask_for_them() -> None:
     entry = Draft(FIRST).put("k", b"v1").entry()
     cluster.nodes[0].handle(passed_on(entry, FIRST), START_US)
     leaves, leaves_all = (ended(cluster.nodes[i], replaced(FIRST, (1, 2, 3), 1)) for i in (0, 0))
-    leaves.went_on(START_US)
+    leaves.note_next_epoch(START_US)
     client = key_of("joiner 0").public
 
-    def reported(by: Ended, after_s: int) -> bool:
+    def reported(by: EndedEpoch, after_s: int) -> bool:
         request = m.Report(1, FIRST.digest, 0, b"")
         reply = by.handle(request, START_US + after_s * SECOND_US, client)
         assert isinstance(reply, m.ReportReply | m.Reject)
