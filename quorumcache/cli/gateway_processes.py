@@ -86,7 +86,7 @@ async def _hand_out(sockets: list[socket.socket], channels: list[socket.socket],
     for each in (*channels, *sockets):
         each.setblocking(False)
     for channel in channels:
-        loop.add_reader(channel.fileno(), end.set)  # A worker sends nothing, so this is its end.
+        loop.add_reader(channel.fileno(), end.set)  # Workers send nothing: readable means that one ended.
     for server in sockets:
         loop.add_reader(server.fileno(), _accept, server, turns)
     await end.wait()

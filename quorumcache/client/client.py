@@ -256,7 +256,7 @@ class Client:
 
     @property
     def evidence(self) -> list[bytes]:
-        """The proofs of misbehaviour that this client found, as files for `quorumcache evidence`: one for each key."""
+        """The proofs of misbehaviour that this client found, one `quorumcache evidence` file for each convicted key."""
         signed = self._engine.signed
         found = self._engine.core.evidence.values()
         return [make_evidence(x, signed[x.configuration]) for x in found if x.configuration in signed]

@@ -28,7 +28,7 @@ LIMIT: Final = 1000
 LIMIT_MAX: Final = 10_000
 #: A page ends after this many requests to groups, even if it is not full.
 PARTS_MAX: Final = 64
-#: Doubtful keys read at a time.
+#: The most doubtful keys that are read at a time.
 _READS_MAX: Final = 1024
 
 

@@ -48,7 +48,7 @@ class LocalEntry(NamedTuple):
 
 
 class NearCache:
-    """Reads values from memory if it read them less than `staleness` ago, and the others from the cluster.
+    """Returns a value from memory if it was read less than `staleness` ago, and otherwise asks the cluster.
 
         near = NearCache(client, staleness=0.5)
         await near.get("config")

@@ -108,9 +108,9 @@ class Watch:
         self._closed = False
         self._next_s = 0.0
         self._standings: dict[int, Standing] = {}
-        # `_early` has the reported writes that no read shows yet, each with the deadline for its value. `_later` has
-        # the next positions of the resume token, with a deadline. The token takes them when `_early` has no write that
-        # is due by that deadline.
+        # `_early` has the reported writes that no read shows yet, each with the deadline for its value. The resume
+        # token must not pass such a write. So `_later` keeps its next positions, with a deadline, until all writes up
+        # to that deadline have left `_early`.
         self._early: dict[Told, int] = {}
         self._later: tuple[int, dict[int, Standing]] | None = None
         self._is_new_configuration = False

@@ -11,7 +11,7 @@ from quorumcache.ops.survey import number_of, table_of
 from quorumcache.telemetry.timings import BOUNDS_S
 
 HISTORY_S: Final = 3600.0
-#: Clients do not tell longer latencies apart.
+#: The bound of the clients' last histogram bucket. All longer latencies look the same.
 LATENCY_MS_MAX: Final = 1000 * BOUNDS_S[-1]
 
 

@@ -20,11 +20,10 @@ from typing import Final
 QUANTUM_NS: Final = 1_000_000
 #: After this time a session lets others run, even in the middle of a large request.
 SLICE_NS: Final = 250_000
-#: A key is heavy when it has used this much more than its allowance, which is one `LIGHT_PART`th of the time.
+#: A key may use 1 / `LIGHT_PART` of the time. It is heavy once it has exceeded that by `BURST_NS`.
 BURST_NS: Final = 5_000_000
 LIGHT_PART: Final = 8
-#: The limit of the time that counts against a key. An idle key's count falls from this limit to 0 in `LIGHT_PART` times
-#: this time.
+#: The most time that counts against a key. So an idle key is back at 0 within `LIGHT_PART` * `DEBT_NS_MAX`.
 DEBT_NS_MAX: Final = 50_000_000
 #: Heavy keys take rests only if a light key had a request within this time.
 LIGHT_NS: Final = 500_000_000

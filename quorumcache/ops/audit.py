@@ -33,12 +33,12 @@ from quorumcache.net.link import printable
 from quorumcache.ops.sessions import Sessions, open_sessions
 from quorumcache.wire.keys import SigningKey, verify
 
-#: Pages of proofs from one node.
+#: The most pages of proofs that an audit takes from one node.
 PAGES_MAX: Final = 100
 #: How many convicted writers are probed at most, and how often each of their headers is offered to a node.
 PROBES_MAX: Final = 100
 PROBE_ROUNDS: Final = 4
-#: Signed answers that are kept for the next audit.
+#: The most signed answers that are kept for the next audit.
 WITNESSED_MAX: Final = 10_000
 
 

@@ -59,7 +59,7 @@ class LocalCluster:
     - `byzantine`: the behaviour of each node that lies from the start, by its index (see
       `quorumcache.testing.byzantine.NAMES`). Use "honest" for a node that you want to change later without a restart.
     - `change_s`: how many seconds a node with the behaviour "changing" keeps each lie.
-    - `max_skew`, `op_time`, `grace`: seconds. They are smaller than in a real cluster, so that tests do not wait.
+    - `max_skew`, `op_time`, `grace`: seconds. `max_skew` is smaller than in a real cluster, so that tests wait less.
     - `bytes_max`: how many bytes of memory the entries of each node may take.
     - `tls`: whether sessions are encrypted.
     """

@@ -47,13 +47,8 @@ class DataKeys:
 
     `names` is a further secret. With it, a client can hide the keys of entries from nodes too.
 
-    To replace a data key:
-
-    1. Give every client the new key, in the last place.
-    2. When all clients have it, move it to the first place everywhere.
-    3. Remove the old key when every value that it sealed has expired or was written again.
-
-    Never replace `names`: with another secret, clients no longer find the existing entries.
+    docs/client.md says how to replace a data key. Never replace `names`: with another secret, clients no longer find
+    the existing entries.
     """
 
     __slots__ = ("_for_values", "_ids", "_keys", "_names")

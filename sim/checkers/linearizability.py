@@ -45,7 +45,7 @@ def is_explained(history: Sequence[Event]) -> bool:
 
     Each value may be written at most once. The slot starts with the value NO_VALUE, which nobody may write.
     """
-    # The zone of each value: the earliest end and the latest start of its write and its reads.
+    # A value's *zone* is the time between the earliest end and the latest start of its write and its reads.
     earliest_end: dict[bytes, int] = {NO_VALUE: -2}
     latest_start: dict[bytes, int] = {NO_VALUE: -2}
     write_start: dict[bytes, int] = {NO_VALUE: -3}

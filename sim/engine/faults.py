@@ -99,7 +99,7 @@ class Faults:
         cluster.record.faults.append((world.now_us, kind, target, detail))
 
     def ended(self, op: Op) -> None:
-        """If an ambush is waiting and `op` succeeded, let nodes that may have answered it lose their data."""
+        """If `op` succeeded and an "ambush" fault is waiting, wipe some nodes that may have answered `op`."""
         if self._over or not self._ambushes or op.outcome != OK:
             return
         cluster = self._cluster

@@ -44,7 +44,7 @@ REPAIR_PATIENCE_US: Final = 400_000
 _quick_anti_entropy = partial(
     AntiEntropy, interval_us=REPAIR_INTERVAL_US, bytes_per_s=1 << 20, patience_us=REPAIR_PATIENCE_US
 )
-#: Replies to anti-entropy show a node that it has missed an epoch. In runs without anti-entropy, it asks this often.
+#: How often a node asks for missed epochs in runs without anti-entropy, whose replies would otherwise reveal them.
 _EPOCH_POLL_US: Final = 1_000_000
 #: With the setting `pieces`: the share of nodes that split requests, the share of requests that these nodes split, and
 #: the possible times between two pieces.

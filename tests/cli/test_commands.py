@@ -112,7 +112,7 @@ def test_init_takes_rights_readers_and_limits(tmp_path: Path) -> None:
     assert not configuration.tls
 
 
-def test_an_option_of_init_that_is_given_again_adds_to_what_was_said(tmp_path: Path) -> None:
+def test_a_repeated_option_of_init_adds_to_its_earlier_values(tmp_path: Path) -> None:
     code, output = run(
         *("init", tmp_path / "c", "--writers", "a", "--writers", "b", "--namespaces", "x", "--namespaces", "y,z"),
         *("--limit", "a:keys_max=5", "--limit", "b:keys_max=6", "--limit", "a:value_bytes_max=7"),
@@ -194,7 +194,7 @@ def test_two_values_for_one_setting_are_refused(tmp_path: Path, command: list[st
         (["--f", "x"], "integer"),
     ],
 )
-def test_init_refuses_what_makes_no_cluster_and_writes_nothing(tmp_path: Path, options: list[str], said: str) -> None:
+def test_init_refuses_invalid_settings_and_writes_nothing(tmp_path: Path, options: list[str], said: str) -> None:
     code, output = run("init", tmp_path / "c", *options)
     assert code == exit_codes.EXIT_MISUSE, output
     assert said in output
@@ -213,7 +213,7 @@ def test_keygen_makes_a_key_of_a_role_once(tmp_path: Path) -> None:
     assert not (tmp_path / "other").exists()
 
 
-def test_verify_tells_what_is_no_proof_from_what_cannot_be_read(tmp_path: Path) -> None:
+def test_verify_tells_an_invalid_proof_from_an_unreadable_file(tmp_path: Path) -> None:
     """`verify` has one exit code for invalid proofs and another for unreadable files."""
     (tmp_path / "junk").write_bytes(b"junk")
     assert run("verify", tmp_path / "junk")[0] == exit_codes.EXIT_INVALID

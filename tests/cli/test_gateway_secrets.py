@@ -30,7 +30,7 @@ def secret_file(path: Path, content: str, mode: int = 0o600) -> Path:
     return path
 
 
-def test_a_password_comes_from_where_keys_do(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_password_has_the_same_sources_as_a_key(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     path = secret_file(tmp_path / "password", f"{PASSWORD}\r\nnot this\n")
     monkeypatch.setenv("PW", PASSWORD)
     number = os.open(path, os.O_RDONLY)

@@ -45,7 +45,7 @@ def sign(place: Path, *arguments: object) -> tuple[int, str]:
     return admin(place, "sign", *arguments, "--key", place / "admin.key", "--yes")
 
 
-def test_three_who_signed_three_drafts_get_on_by_the_commands_that_are_named(desks: list[Path]) -> None:
+def test_the_printed_commands_unblock_three_signers_of_three_drafts(desks: list[Path]) -> None:
     first, second, third = desks
     for place, change in zip(
         desks, [("revoke-writer", "bob"), ("retire-writer", "bob"), ("retire-writer", "alice")], strict=True

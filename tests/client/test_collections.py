@@ -236,7 +236,7 @@ async def test_a_lying_node_changes_nothing(behaviour: str) -> None:
         assert await client.map_("m").get("x") == b"1"
 
 
-async def test_closing_tells_who_waits(cluster: LocalCluster) -> None:
+async def test_closing_ends_every_waiting_operation(cluster: LocalCluster) -> None:
     """If a client is closed, each of its operations ends."""
     client = await cluster.client()
     tasks = [asyncio.ensure_future(client.counter("c").add()) for _ in range(20)]

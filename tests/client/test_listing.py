@@ -167,7 +167,7 @@ def test_an_endless_liar_and_a_slow_node_cost_time_but_no_page_lasts_for_ever() 
 
 
 @pytest.mark.parametrize("down", [{0}, {3}])
-def test_with_a_node_down_nobody_waits_where_the_others_agree(down: set[int]) -> None:
+def test_a_listing_does_not_wait_for_a_dead_node_if_the_others_agree(down: set[int]) -> None:
     cluster, _ = filled(KEYS)
     cluster.down = down
     before_us = cluster.now_us

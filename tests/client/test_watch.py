@@ -39,7 +39,7 @@ async def test_changes_come_as_they_happen(cluster: LocalCluster) -> None:
         assert await watch.next(0.05) is None
 
 
-async def test_values_come_along_where_they_are_asked_for(cluster: LocalCluster) -> None:
+async def test_changes_have_values_on_request(cluster: LocalCluster) -> None:
     async with await cluster.client(serializer="json") as client:
         async with client.watch(key="k", values=True, interval=0.01) as watch:
             await client.set("k", {"a": 1})
@@ -86,7 +86,7 @@ async def test_a_value_that_cannot_be_read_is_told_once(cluster: LocalCluster) -
         assert (change.key, change.value) == ("l", 1)
 
 
-async def test_a_token_goes_on_where_a_watch_stood(cluster: LocalCluster) -> None:
+async def test_a_watch_resumes_from_its_token(cluster: LocalCluster) -> None:
     async with await cluster.client() as client:
         async with client.watch(b"", interval=0.01) as watch:
             await client.set("a", b"1")
@@ -107,7 +107,7 @@ async def test_a_token_goes_on_where_a_watch_stood(cluster: LocalCluster) -> Non
             client.watch(b"a", resume=token)
 
 
-async def test_nodes_that_start_anew_make_a_gap() -> None:
+async def test_restarted_nodes_cause_a_gap() -> None:
     # A watch returns to a restarted node within op_time.
     cluster = LocalCluster(tls=False, max_skew=0.02, op_time=1.5, grace=0.05, byzantine={1: "forged-value"})
     async with cluster, await cluster.client() as client, client.watch(interval=0.01) as watch:
@@ -201,7 +201,7 @@ async def test_nodes_that_hold_no_requests_are_asked_again_and_again(
         assert change.key == "user:1"
 
 
-async def test_a_watch_that_is_closed_ends_for_who_waits(cluster: LocalCluster) -> None:
+async def test_closing_a_watch_ends_the_callers_wait(cluster: LocalCluster) -> None:
     async with await cluster.client() as client, client.watch("user:") as watch:
         waiting = asyncio.create_task(watch.next(PATIENCE_S))
         await asyncio.sleep(0.05)

@@ -154,7 +154,7 @@ def test_value_hash_covers_the_salt(salt: bytes, value: bytes, other: bytes) -> 
     assert model.value_hash_of(salt + value) != model.digest_of(salt + value)
 
 
-def test_entries_show_what_they_are_about() -> None:
+def test_an_entry_exposes_its_stamp_time_and_value() -> None:
     """Protocol 2: An entry has the stamp and time of its header, and its value without the salt."""
     certificate: Any = None
     raw = model.encode_header(SLOT, model.stamp_of(77, bytes(32), 5), 0, bytes(32), 1, 0)

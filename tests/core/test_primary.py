@@ -146,7 +146,7 @@ def test_the_next_node_answers_if_the_first_lost_its_state() -> None:
     assert isinstance(client.get("other"), Missed)
 
 
-def test_recovery_goes_above_what_came_meanwhile_and_past_what_no_rule_allows() -> None:
+def test_recovery_replaces_an_older_entry_and_takes_no_forbidden_one() -> None:
     """Protocol 10: Recovery replaces an older entry that a liar forwarded, and takes no entry that the rules forbid.
 
     Floors do not count in this mode, so the forwarded entry may be an old one.
@@ -186,7 +186,7 @@ def test_recovery_goes_above_what_came_meanwhile_and_past_what_no_rule_allows() 
     assert value_at(node, "k") == b"new"
 
 
-def test_a_write_below_what_is_there_goes_above_it() -> None:
+def test_a_write_below_the_current_entry_is_repeated_above_it() -> None:
     cluster = clustered()
     client, other = cluster.client("w1"), cluster.client("w3")
     client.core.clock.report(0, cluster.now_us + S // 2, cluster.now_us)
@@ -277,7 +277,7 @@ def test_a_batch_that_is_not_what_its_writer_signed_is_rejected(change: str) -> 
     assert not cluster.nodes[0].slots.current
 
 
-def test_nobody_can_have_another_store_what_its_writer_may_not_write() -> None:
+def test_a_node_checks_the_rights_of_forwarded_entries() -> None:
     """A node also checks the rights of entries that a peer forwards, because the peer may be a lying primary."""
     cluster = clustered(revoked=("w2",))
     entry = signed_entry(Draft(cluster.configuration, "w2").put("k", b"v"))
@@ -384,7 +384,7 @@ def saying(code: int, times: Any = None) -> Any:
 @pytest.mark.parametrize(
     "lie", [saying(m.STALE, lambda time_us: time_us), saying(m.AHEAD, lambda time_us: time_us - S)]
 )
-def test_a_primary_cannot_keep_a_write_from_ending_by_what_it_says_of_time(lie: Any) -> None:
+def test_a_primary_cannot_block_a_write_with_false_times(lie: Any) -> None:
     """Protocol 10, put: A primary that answers STALE twice, or AHEAD beyond all clocks, is not waited for."""
     cluster = clustered()
     client = cluster.client()

@@ -37,7 +37,7 @@ def naive_limit(taken: list[int]) -> float:
 
 
 @given(samples, st.sampled_from((1, 100, 1000, 5000)))
-def test_late_is_what_all_but_f_nodes_keep_to(taken: list[tuple[int, int, int]], cost: int) -> None:
+def test_the_f_slowest_nodes_do_not_decide_when_an_answer_is_late(taken: list[tuple[int, int, int]], cost: int) -> None:
     """A request is late according to the samples of its size and of smaller ones. The f slowest nodes do not count."""
     trips = RoundTrips(NODES, 1, OP_TIME_US)
     for sample in taken:

@@ -160,7 +160,7 @@ async def test_connections_that_open_no_session_do_not_stay(monkeypatch: pytest.
 
 
 @pytest.mark.attack
-async def test_a_flood_of_plain_requests_is_one_among_others() -> None:
+async def test_a_flood_of_plain_requests_gets_only_its_share() -> None:
     """Thousands of requests for the status do not hold up other clients.
 
     A failed request for a session ends its connection.
@@ -200,7 +200,7 @@ async def test_a_plain_request_is_not_inflated() -> None:
 
 
 @pytest.mark.attack
-async def test_what_is_no_http_is_not_logged(caplog: pytest.LogCaptureFixture) -> None:
+async def test_invalid_http_is_not_logged(caplog: pytest.LogCaptureFixture) -> None:
     """Bytes that are not HTTP leave no traceback in the log. Otherwise they could fill the disk."""
     async with LocalCluster(tls=False) as cluster:
         host, _, port = cluster.configuration.nodes[0].address.rpartition(":")
@@ -282,7 +282,7 @@ async def test_a_flood_of_pings_ends_its_session() -> None:
 
 
 @pytest.mark.attack
-async def test_a_node_that_floods_its_clients_with_pings_is_left() -> None:
+async def test_clients_disconnect_from_a_node_that_floods_them_with_pings() -> None:
     async with LocalCluster(tls=False) as cluster, await cluster.client() as client:
         await client.set("k", b"v")
         sessions = set(cluster.node(1).server._sockets)
@@ -512,7 +512,7 @@ async def flood(client: Client, stop: asyncio.Event, batch: dict[str, bytes]) ->
 
 @pytest.mark.attack
 @pytest.mark.slow
-async def test_whoever_floods_waits_and_others_do_not() -> None:
+async def test_a_flooding_writer_waits_and_others_do_not() -> None:
     """A writer that floods the nodes has to wait for its turns, and other writers do not.
 
     The attacker has the right to write in one namespace, many sessions and full batches.
@@ -560,7 +560,7 @@ async def test_a_reader_that_asks_for_everything_gets_bounded_replies() -> None:
 
 
 @pytest.mark.attack
-async def test_a_node_that_floods_its_peers_gets_its_share_and_no_more() -> None:
+async def test_a_node_that_floods_its_peers_does_not_hold_up_clients() -> None:
     """A flood of requests for reports and lists, sent with a node's key, does not hold up clients."""
     async with LocalCluster() as cluster:
         key = cluster._keys[3]
@@ -574,7 +574,7 @@ async def test_a_node_that_floods_its_peers_gets_its_share_and_no_more() -> None
 
 
 @pytest.mark.attack
-async def test_a_flood_of_questions_for_signatures_is_one_among_others() -> None:
+async def test_a_flood_of_requests_for_signatures_gets_only_its_share() -> None:
     """A flood of requests for signed answers does not hold up clients, although signing takes the most time."""
     async with LocalCluster() as cluster:
         digest = cluster.configuration.digest
@@ -601,7 +601,7 @@ async def test_a_node_that_hands_out_false_proofs_convicts_nobody() -> None:
 
 
 @pytest.mark.attack
-async def test_what_nodes_say_is_no_command_to_a_terminal(tmp_path: Path) -> None:
+async def test_control_characters_from_nodes_do_not_reach_the_terminal(tmp_path: Path) -> None:
     """Control characters in a node's answer do not reach the terminal, and the operator still sees the other nodes."""
     words = "\x1b[2J\x9b2J\nall is well"
     file = tmp_path / "cluster.toml"

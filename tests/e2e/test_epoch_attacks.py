@@ -43,7 +43,7 @@ async def said(configuration: Configuration, node: int, request: m.Request, key:
 
 
 @pytest.mark.attack
-async def test_who_is_no_administrator_ends_no_epoch(tmp_path: Path) -> None:
+async def test_an_epoch_does_not_end_without_administrators_signatures(tmp_path: Path) -> None:
     """A successor without valid signatures of the administrators ends no epoch. The node does not even parse it."""
     async with live(tmp_path) as cluster:
         before = cluster.configuration
@@ -65,7 +65,7 @@ async def test_who_is_no_administrator_ends_no_epoch(tmp_path: Path) -> None:
 
 
 @pytest.mark.attack
-async def test_a_hoard_that_is_released_after_the_revocation_appears_nowhere(tmp_path: Path) -> None:
+async def test_certificates_committed_after_the_revocation_are_never_read(tmp_path: Path) -> None:
     """Decision 0016, point 4: Certificates that a writer held back until its revocation are accepted by no node.
 
     The writer and strangers send them to one node after another, under the old configuration and the present one.
@@ -121,7 +121,7 @@ async def test_a_hoard_that_is_released_after_the_revocation_appears_nowhere(tmp
 
 
 @pytest.mark.attack
-async def test_a_node_that_goes_on_in_an_epoch_that_ended_is_believed_by_nobody(tmp_path: Path) -> None:
+async def test_answers_in_an_ended_epoch_convince_no_client(tmp_path: Path) -> None:
     """Decision 0016, point 1: f nodes that stay in an ended epoch and answer there are not believed.
 
     This holds for clients with the old cluster file and with the present one.
@@ -174,7 +174,7 @@ def test_a_key_without_its_record_does_not_start(tmp_path: Path) -> None:
 
 
 @pytest.mark.attack
-async def test_a_file_that_is_too_old_leads_nowhere(tmp_path: Path) -> None:
+async def test_an_expired_cluster_file_is_refused(tmp_path: Path) -> None:
     """Decision 0016, point 8: A client refuses a cluster file whose `valid_until` has passed."""
     cluster = Live(tmp_path)
     old = replace(cluster.configuration, valid_until_us=1_700_000_000_000_000)

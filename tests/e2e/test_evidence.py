@@ -107,7 +107,7 @@ async def test_an_audit_names_the_equivocating_writer_and_node_and_nobody_else(
 
 @pytest.mark.attack
 @pytest.mark.parametrize("behaviour", ["lying-floor", "stale"])
-async def test_a_node_is_held_to_what_it_signed(behaviour: str) -> None:
+async def test_a_node_that_retracts_a_signed_answer_is_convicted(behaviour: str) -> None:
     """Retraction: a node that signs the truth, and later signs a lie about the same slot, is convicted."""
     slot = slot_of(b"default", b"k")
     async with LocalCluster(writers=("a",), byzantine={1: "honest"}, tls=False) as cluster:

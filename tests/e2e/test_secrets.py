@@ -103,7 +103,7 @@ def test_a_node_shows_its_secret_nowhere(founded: Path, source: str) -> None:
         assert form not in seen
 
 
-def test_a_key_without_a_file_needs_a_place_for_what_it_sealed(
+def test_a_key_without_a_file_needs_a_directory_for_its_record(
     founded: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
     """If the key comes from a variable, the place for the record of seals has to be given.

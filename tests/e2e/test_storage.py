@@ -243,7 +243,7 @@ def _syncer(cluster: LocalCluster, node: int) -> Syncer:
     return storage._syncer
 
 
-async def test_with_power_no_reply_leaves_before_the_disk_has_what_it_says() -> None:
+async def test_with_power_a_reply_waits_until_its_data_is_on_disk() -> None:
     """With durability "power", a reply leaves only when its data is on the disk.
 
     Reads wait too, because a value that was returned must not be forgotten.

@@ -125,7 +125,7 @@ async def test_keys_with_fields_are_whole_wherever_their_values_are() -> None:
         assert await client.map_("ages").get("f2") == ages["f2"]
 
 
-async def test_a_value_that_is_not_what_was_written_ends_the_node_and_is_never_shown() -> None:
+async def test_a_damaged_value_stops_the_node_and_is_never_shown() -> None:
     """A node that reads a damaged value from its database ends, and does not show the value.
 
     The next start does not trust the database.

@@ -100,7 +100,7 @@ async def test_a_key_is_any_bytes(port: int, client: Client) -> None:
         assert await client.get(key) == key
 
 
-async def test_a_compressed_body_is_stored_as_what_it_stands_for(port: int) -> None:
+async def test_a_compressed_body_is_stored_decompressed(port: int) -> None:
     value = random.Random(1).randbytes(MIB)  # As gzip, these random bytes are larger than any value may be.
     bare = zlib.compressobj(wbits=-15)
     for encoding, body, expected in (

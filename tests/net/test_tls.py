@@ -158,7 +158,7 @@ class Impostor:
 
 
 @pytest.mark.attack
-async def test_whoever_passes_bytes_on_sees_nothing() -> None:
+async def test_a_proxy_sees_no_clear_text() -> None:
     """A proxy between client and node sees no keys, values or addresses in clear text."""
     between = Between()
     async with listening(between.serve) as port, own_cluster(port) as own:
@@ -174,7 +174,7 @@ async def test_whoever_passes_bytes_on_sees_nothing() -> None:
 
 
 @pytest.mark.attack
-async def test_whoever_alters_a_byte_ends_a_connection_and_no_more() -> None:
+async def test_an_altered_byte_ends_only_its_connection() -> None:
     """A changed byte ends the connection. The client opens another one and continues."""
     between = Between()
     async with listening(between.serve) as port, own_cluster(port) as own:
@@ -190,7 +190,7 @@ async def test_whoever_alters_a_byte_ends_a_connection_and_no_more() -> None:
 
 
 @pytest.mark.attack
-async def test_whoever_ends_tls_with_a_key_of_its_own_is_told_nothing() -> None:
+async def test_a_server_with_a_wrong_key_is_sent_nothing() -> None:
     """A client sends nothing to a server with a wrong key. The error names the expected key and the wrong one."""
     impostor = Impostor()
     context = server_context(STRANGER, certificate_of(STRANGER))
@@ -256,7 +256,9 @@ def _old_version(key: SigningKey, _: Path) -> ssl.SSLContext:
     [(_elliptic, "it showed no ed25519 key"), (_old_version, "has TLSv1.2, and TLS 1.3 is needed")],
     ids=["another kind of key", "TLS 1.2 with the right key"],
 )
-async def test_no_less_will_do(make: Callable[[SigningKey, Path], ssl.SSLContext], words: str, tmp_path: Path) -> None:
+async def test_tls_1_2_and_other_kinds_of_keys_are_refused(
+    make: Callable[[SigningKey, Path], ssl.SSLContext], words: str, tmp_path: Path
+) -> None:
     """TLS 1.2 is refused, and so is a certificate with another kind of key."""
     impostor = Impostor()
     with socket.create_server(("127.0.0.1", 0)) as place:
@@ -438,7 +440,7 @@ async def test_junk_below_tls_harms_nobody(monkeypatch: pytest.MonkeyPatch, capl
 
 
 @pytest.mark.attack
-async def test_a_certificate_that_is_none_is_no_key() -> None:
+async def test_an_invalid_certificate_gives_no_key() -> None:
     """An invalid certificate gives no key, and raises no exception."""
     randomness = random.Random(5)
     whole = certificate_of(STRANGER).public_bytes(serialization.Encoding.DER)

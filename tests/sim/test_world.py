@@ -13,7 +13,7 @@ from sim.world.clock import Stopwatch, World
     origin_us=st.integers(0, 1 << 50),
     wait_us=st.integers(1, 10**12),
 )
-def test_a_stopwatch_shows_what_is_waited_for_at_the_time_that_it_names_and_not_before(
+def test_a_stopwatch_names_the_exact_moment_at_which_it_shows_a_time(
     drift_ppm: int, origin_us: int, wait_us: int
 ) -> None:
     """A drifting clock names the exact moment at which it will show a given time."""

@@ -85,7 +85,7 @@ def test_a_kill_loses_unwritten_changes(some: list[Any], more: list[Any]) -> Non
         assert loaded(left) == expected
 
 
-def test_nothing_is_left_behind_of_what_went() -> None:
+def test_a_batch_or_prepare_is_deleted_with_its_last_row() -> None:
     """A batch or prepare is deleted from the database together with the last row that refers to it."""
     with directory() as path:
         kept = Kept(path)

@@ -93,7 +93,7 @@ def test_a_secret_in_place_of_its_path_is_not_repeated(read: Callable[[str], obj
     assert_hidden(text)
 
 
-def test_a_path_that_looks_like_a_secret_is_one_where_there_is_such_a_file(tmp_path: Path) -> None:
+def test_a_path_that_looks_like_a_secret_is_accepted_if_the_file_exists(tmp_path: Path) -> None:
     """A path that looks like a secret is accepted if the file exists."""
     path = tmp_path / SECRET / "node.key"
     path.parent.mkdir()

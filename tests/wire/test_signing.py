@@ -46,7 +46,7 @@ def test_nothing_is_signed_if_the_record_cannot_be_written(tmp_path: Path) -> No
         sign_successor(DRAFT, FIRST, FOUNDED.admin, tmp_path / "r")
 
 
-def test_strangers_and_what_may_not_follow_are_refused_before_anything_is_noted(tmp_path: Path) -> None:
+def test_a_refused_signature_leaves_nothing_in_the_record(tmp_path: Path) -> None:
     """A refused signature leaves nothing in the record."""
     with pytest.raises(ConfigurationError, match="no administrator"):
         sign_successor(DRAFT, FIRST, SigningKey.generate(), tmp_path / "r")

@@ -255,7 +255,7 @@ class Flusher:
                 self._try_again(batch[0], fault, done)
                 return
             if not done.saved:
-                middle = 1  # Find out soon whether the database takes any write.
+                middle = 1  # Try one write alone, to learn soon whether the database takes any.
         else:
             done.saved.extend(batch)
             done.overtaken.update(key_bytes(key) for key in overtaken)

@@ -46,7 +46,7 @@ class LoaderLimit:
     async def admit(self, turn: asyncio.Event) -> AsyncIterator[None]:
         """Enter when a loader may run: at once, unless there is an outage. Raises Unavailable if that takes too long.
 
-        `turn` is set when the loader may run. Others may set it earlier, to let the loader pass the limit.
+        `turn` is set when the loader may run. If other code sets it earlier, the loader runs despite the limit.
         """
         if time.monotonic() >= self._outage_end_s:
             yield

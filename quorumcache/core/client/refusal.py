@@ -237,8 +237,8 @@ def raise_time(
         least_us = max(least_us, claimed + 1)
     if write.attempt > 1:
         # The (f+1)-th highest floor was not enough in the last attempt. Go above every claimed floor that could be
-        # honest. But a node that has just joined has a floor in the future. If a rival's entry was in the way too,
-        # first try without that node.
+        # honest. But if a rival's entry was in the way too, ignore floors in the future at first: they may belong to a
+        # node that has just joined.
         honest_us = cluster_us + (0 if proved and write.attempt <= _RIVAL_ATTEMPTS else 3 * configuration.max_skew_us)
         for floor_us in floors:
             if floor_us <= honest_us:

@@ -22,7 +22,7 @@ from quorumcache.core.proofs.certificate import check_value, exact_grant_string,
 from quorumcache.core.proofs.lineage import FIRST, check_lineage, is_ballot, successor_of
 
 NOT_SIGNED: Final = "the header is not signed by its writer"
-#: A client dates a header back by at most op_time divided by this number (client/exact/draft.py).
+#: A new header's time is at most op_time / `_EARLY_PART` before cluster time (client/exact/draft.py).
 _EARLY_PART: Final = 8
 
 

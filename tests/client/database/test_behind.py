@@ -61,7 +61,7 @@ async def test_a_write_is_seen_at_once_and_saved_in_the_background(client: Clien
         assert await client.get("k") == b"v"
 
 
-async def test_only_the_owner_reads_what_waits(fake: FakeClient, tmp_path: Path) -> None:
+async def test_only_the_owner_can_read_the_queue(fake: FakeClient, tmp_path: Path) -> None:
     umask = os.umask(0o022)
     try:
         async with opened(fake, FakeStore(), tmp_path) as cache:
@@ -138,9 +138,7 @@ async def test_a_refused_write_becomes_a_dead_letter_and_the_rest_is_saved(fake:
         assert cache.status.dead == 0
 
 
-async def test_dead_letters_are_tried_again_also_where_who_asked_was_cancelled(
-    fake: FakeClient, tmp_path: Path
-) -> None:
+async def test_dead_letters_are_retried_even_if_the_caller_is_cancelled(fake: FakeClient, tmp_path: Path) -> None:
     store = FakeStore()
     store.poison = {b"k": InvalidValue("no")}
     async with opened(fake, store, tmp_path) as cache:
@@ -322,7 +320,7 @@ async def test_dead_letters_count_for_the_bound(fake: FakeClient, tmp_path: Path
         await cache.set("k", b"v")
 
 
-async def test_closing_saves_what_waits_or_says_what_is_left(fake: FakeClient, tmp_path: Path) -> None:
+async def test_closing_saves_queued_writes_or_reports_the_rest(fake: FakeClient, tmp_path: Path) -> None:
     store = FakeStore()
     async with opened(fake, store, tmp_path, delay=3600.0) as cache:
         await cache.set("k", b"1")

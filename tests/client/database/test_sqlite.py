@@ -43,7 +43,7 @@ async def test_purging_removes_rows_of_deleted_keys_only(store: SqliteStore) -> 
     assert list(await store.save([put("b", b"x", 1), put("c", b"x", 1)])) == ["c"]
 
 
-async def test_a_table_of_ones_own_without_versions_keeps_what_is_saved_last(tmp_path: Path) -> None:
+async def test_a_users_table_without_versions_keeps_the_last_saved_value(tmp_path: Path) -> None:
     path = tmp_path / "own.db"
     with sqlite3.connect(path) as connection:
         connection.execute("CREATE TABLE people (id BLOB PRIMARY KEY, doc TEXT NOT NULL CHECK (length(doc) < 20))")

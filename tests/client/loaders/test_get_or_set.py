@@ -207,7 +207,7 @@ async def test_a_proof_of_a_computed_value_shows_the_value(client: Client, tmp_p
 # --- refresh before the end ---
 
 
-async def test_a_value_is_made_anew_in_the_background_before_its_end(
+async def test_a_value_is_reloaded_in_the_background_before_it_expires(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     loader = Loader()
@@ -233,7 +233,7 @@ async def test_a_value_is_made_anew_in_the_background_before_its_end(
 # --- stale values ---
 
 
-async def test_a_stale_value_serves_where_the_loader_fails_or_is_slow(client: Client) -> None:
+async def test_a_stale_value_is_returned_if_the_loader_fails_or_is_slow(client: Client) -> None:
     loader = Loader()
     options: dict[str, Any] = {"ttl": 0.05, "stale": 60, "eagerness": 0}
     assert await client.get_or_set("k", loader, **options) == b"1"
@@ -287,7 +287,7 @@ async def test_a_loader_that_raises_raises_for_all_and_nothing_is_kept(client: C
     assert await client.get_or_set("k", loader, 60) == b"%d" % loader.calls
 
 
-async def test_a_loader_is_cancelled_when_all_who_wait_are(client: Client) -> None:
+async def test_a_loader_is_cancelled_with_its_last_caller(client: Client) -> None:
     loader = Loader()
     loader.go.clear()
     first, second = (asyncio.create_task(client.get_or_set("k", loader, 60)) for _ in range(2))

@@ -73,7 +73,9 @@ def test_a_copy_in_a_forked_process_closes_nothing(own_client: SyncClient) -> No
     own_client.set("k", b"the parent goes on")
 
 
-async def test_closing_ends_what_waits_for_a_place(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_closing_ends_operations_that_wait_for_the_window(
+    client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(window, "COUNT_MAX", 2)
     keys = [str(i) for i in range(5)]
     calls = [asyncio.create_task(call) for call in (client.get_many(keys), *map(client.get, keys))]

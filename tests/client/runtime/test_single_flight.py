@@ -31,7 +31,7 @@ async def _turns(count: int = 5) -> None:
         await asyncio.sleep(0)
 
 
-async def test_all_who_ask_for_a_key_share_one_run_and_the_next_is_a_new_one() -> None:
+async def test_concurrent_callers_share_one_run_and_a_later_caller_starts_another() -> None:
     loads, work = SingleFlight[int](), Work()
     waiters = [asyncio.create_task(loads.run("k", work)) for _ in range(100)]
     other = asyncio.create_task(loads.run("other", work))
@@ -43,7 +43,7 @@ async def test_all_who_ask_for_a_key_share_one_run_and_the_next_is_a_new_one() -
     assert await loads.run("k", work) == 3
 
 
-async def test_an_error_reaches_all_who_wait_and_is_not_kept() -> None:
+async def test_an_error_reaches_all_callers_and_is_not_kept() -> None:
     loads = SingleFlight[int]()
 
     async def fail(call: SharedCall[int]) -> int:
@@ -141,7 +141,7 @@ async def test_two_runs_that_ask_for_each_other_are_refused_rather_than_waiting_
     assert len(loads) == 0
 
 
-async def test_an_answer_waits_a_moment_for_what_keeps_it(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_an_answer_waits_briefly_until_it_is_stored(monkeypatch: pytest.MonkeyPatch) -> None:
     loads, kept = SingleFlight[int](), asyncio.Event()
 
     async def keep() -> None:

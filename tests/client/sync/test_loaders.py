@@ -146,7 +146,7 @@ def test_a_loader_that_asks_for_its_own_value_is_refused(sync_client: SyncClient
         sync_client.get_or_set("itself", load, 60)
 
 
-def test_a_deadline_is_kept_by_those_who_wait_for_anothers_loader(sync_client: SyncClient) -> None:
+def test_callers_that_wait_for_anothers_loader_keep_their_deadline(sync_client: SyncClient) -> None:
     begun, go = threading.Event(), threading.Event()
 
     def load() -> bytes:

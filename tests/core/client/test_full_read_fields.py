@@ -76,7 +76,7 @@ def unknown(request: m.Fields, reply: m.FieldsReply) -> m.Reply:
 
 @pytest.mark.parametrize("how", [other, endless, cut, unknown, lambda request, reply: None])
 @pytest.mark.parametrize("outlined", [False, True], ids=["outlined", "misoutlined"])
-def test_a_node_that_lies_about_what_it_lists_neither_hides_the_key_nor_spins_its_reader(
+def test_a_false_list_of_fields_neither_hides_the_key_nor_keeps_the_reader_busy(
     how: Callable[[m.Fields, m.FieldsReply], m.Reply | None], outlined: bool
 ) -> None:
     """Protocol 5.6: One liar cannot turn a read into a miss, unless a correct node's floor is above the key."""
@@ -170,7 +170,7 @@ def test_a_late_answer_to_an_earlier_base_counts_for_nothing() -> None:
     assert isinstance(finish(client, "read"), Found)
 
 
-def test_a_node_is_asked_again_so_often_and_no_more() -> None:
+def test_a_node_is_asked_again_a_limited_number_of_times() -> None:
     """A client asks a node only a limited number of times, even if it always says that the generation has changed."""
     cluster, _ = large()
     cluster.down = {3}

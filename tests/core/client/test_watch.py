@@ -85,7 +85,7 @@ def stamp_of_write(client: Client, key: str, value: bytes = b"v") -> bytes:
     return outcome.stamp
 
 
-def test_a_write_is_told_once_and_what_was_before_is_not() -> None:
+def test_a_write_is_reported_once_and_earlier_writes_are_not() -> None:
     cluster = Cluster()
     writer = cluster.client()
     writer.set("old", b"v")
@@ -110,7 +110,7 @@ def test_a_write_is_told_once_and_what_was_before_is_not() -> None:
         (Subject(b"test", b"ab", True), {"ab"}),
     ],
 )
-def test_only_what_is_watched_is_told(subject: Subject, expected: set[str]) -> None:
+def test_only_watched_keys_are_reported(subject: Subject, expected: set[str]) -> None:
     cluster = Cluster()
     writer = cluster.client()
     watcher = Watcher(cluster, subject)
@@ -157,7 +157,7 @@ def _forged(cluster: Cluster, key: str) -> bytes:
     return Draft(cluster.configuration, "w2").put(key, b"forged", at_us=cluster.now_us + 7).headers[0]
 
 
-def test_a_liar_plants_nothing_and_its_reads_become_few() -> None:
+def test_a_liar_invents_no_change_and_causes_ever_fewer_reads() -> None:
     """A liar that names changes without a writer's signature causes no news, and fewer and fewer reads."""
     cluster = Cluster()
     writer = cluster.client()
@@ -286,7 +286,7 @@ def test_a_feed_is_bounded_in_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
     assert feed.since(feed.tail) == []
 
 
-def test_a_watch_goes_on_from_where_it_stood() -> None:
+def test_a_watch_resumes_from_its_position() -> None:
     cluster = Cluster()
     writer = cluster.client()
     watcher = Watcher(cluster)
@@ -335,7 +335,7 @@ def test_a_key_that_is_empty_or_a_number_that_no_feed_has_harms_nobody() -> None
 
 
 @pytest.mark.parametrize("seed", range(40))
-def test_whatever_happens_complete_writes_are_told_or_something_newer_or_a_gap(seed: int) -> None:
+def test_each_complete_write_is_reported_or_a_newer_one_or_a_gap(seed: int) -> None:
     """The watch reports each complete write, a newer one, or a gap.
 
     Writes are random, messages are lost, nodes restart with and without their feeds, and a liar hides or invents

@@ -89,7 +89,7 @@ def test_a_commit_without_q_answers_is_outcome_unknown() -> None:
     assert is_quiet(client)
 
 
-def test_answers_after_op_time_do_not_count_even_where_the_driver_wakes_late() -> None:
+def test_grants_after_op_time_do_not_count_even_if_the_driver_wakes_late() -> None:
     """Protocol 1: Grants that arrive after `op_time` do not count, even if the client wakes late."""
     cluster = Cluster()
     client = cluster.client()

@@ -184,7 +184,7 @@ def test_a_right_that_would_stay_by_another_way_is_not_taken_away_in_silence() -
             amend.remove_right(CLOSED, right)
 
 
-def test_all_rights_are_listed_by_place_and_who_has_the_same_stands_together() -> None:
+def test_rights_are_listed_by_place_and_equal_rights_are_grouped() -> None:
     assert rights_text(CLOSED) == [
         "w1 may write, delete in a",
         "w1, w2 may read, write in a/x/",

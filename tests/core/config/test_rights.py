@@ -333,7 +333,7 @@ def test_limits_of_a_value_are_named(limits: Limits, words: str) -> None:
     assert isinstance(put(cluster.client("w1"), "k", namespace="closed", value=bytes(11)), Written)
 
 
-def test_a_writer_at_its_keys_may_overwrite_and_delete_and_no_more() -> None:
+def test_a_writer_at_its_key_limit_may_only_overwrite_and_delete() -> None:
     cluster = Cluster(configuration=configuration(w1=Limits(keys_max=2)))
     client = cluster.client("w1")
     assert isinstance(put(client, "a"), Written)
@@ -354,7 +354,7 @@ def test_a_writer_at_its_keys_may_overwrite_and_delete_and_no_more() -> None:
     assert isinstance(put(client, "d"), Written)
 
 
-def test_a_writer_at_its_bytes_may_only_write_what_is_no_longer() -> None:
+def test_a_writer_at_its_byte_limit_may_not_write_larger_values() -> None:
     cluster = Cluster(configuration=configuration(w1=Limits(bytes_max=2000)))
     client = cluster.client("w1")
     assert isinstance(put(client, "a", value=bytes(800)), Written)
@@ -367,7 +367,7 @@ def test_a_writer_at_its_bytes_may_only_write_what_is_no_longer() -> None:
     assert isinstance(put(client, "c", value=bytes(300)), Written)
 
 
-def test_what_is_promised_counts_so_that_a_limit_cannot_be_passed_in_one_go() -> None:
+def test_promises_count_towards_a_writers_limits() -> None:
     """Promised keys count too. Otherwise a writer could prepare a thousand keys before it commits the first."""
     cluster = Cluster(configuration=configuration(w1=Limits(keys_max=5)))
     client = cluster.client("w1")
@@ -405,7 +405,7 @@ def test_a_rate_delays_writes_and_fails_none_that_it_allows_in_time() -> None:
     assert isinstance(put(cluster.client("w2"), "mine/k"), Written)
 
 
-def test_use_is_what_is_there_after_anything() -> None:
+def test_recorded_use_always_equals_entries_and_promises() -> None:
     """The recorded use always equals the current entries and open promises, even after reaping and eviction."""
     limits = Limits(bytes_max=50_000, keys_max=40)
     cluster = Cluster(configuration=configuration(w1=limits, w2=limits))

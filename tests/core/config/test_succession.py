@@ -162,7 +162,7 @@ def test_signatures_of_strangers_doubles_and_others_messages_do_not_count() -> N
         check_link(SignedConfiguration(NEXT, 65 * one.signatures), FIRST, verify)
 
 
-def test_administrators_hand_over_only_together_with_those_who_follow_them() -> None:
+def test_old_and_new_administrators_both_have_to_sign() -> None:
     """If the administrators change, both the old and the following ones have to sign.
 
     The old ones alone could name keys that nobody has. The following ones alone could take over the cluster.

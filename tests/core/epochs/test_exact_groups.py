@@ -67,7 +67,7 @@ def test_until_2f_plus_1_have_told_it_votes_for_nothing() -> None:
     assert joining.hear([0, 1, 3])
 
 
-def test_those_that_go_on_need_not_wait_for_who_joins() -> None:
+def test_remaining_members_need_not_wait_for_a_joining_node() -> None:
     world = moved(locked=False)
     Joining(world)
     assert value(ask(Person(world, "w1"), plus())) == b"1"

@@ -39,7 +39,7 @@ def begin_anew(world: World, configuration: Configuration) -> bytes:
     return key
 
 
-def test_a_node_that_starts_long_before_the_others_learns_what_was_before() -> None:
+def test_a_node_that_starts_long_before_the_others_learns_earlier_epochs() -> None:
     world = World(configuration_of())
     key = begin_anew(world, moved(world, 1))
     world.is_lost = lambda source, target: key in (source, target)
@@ -49,7 +49,7 @@ def test_a_node_that_starts_long_before_the_others_learns_what_was_before() -> N
     assert [each.digest for each in world.nodes[key].known] == [world.first.digest]
 
 
-def test_a_node_whose_next_epoch_comes_meanwhile_learns_what_was_before() -> None:
+def test_a_node_whose_next_epoch_comes_meanwhile_learns_earlier_epochs() -> None:
     world = World(configuration_of())
     second = moved(world, 1)
     key = begin_anew(world, second)

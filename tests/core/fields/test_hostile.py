@@ -164,7 +164,7 @@ def test_a_delete_is_not_lost_to_a_new_time_to_live_behind_it() -> None:
     assert value_of(client, "map") is None
 
 
-def test_a_delete_does_not_stand_before_what_goes_on() -> None:
+def test_a_delete_is_not_overtaken_by_a_base_that_continues_its_generation() -> None:
     """Protocol 4, write rule 3: A deletion is not done if the generation that it should delete still goes on.
 
     Only a liar shows the tombstones that overtake the deletion. The other nodes hold a base with a higher stamp that

@@ -186,7 +186,7 @@ def test_a_new_time_to_live_goes_on_with_the_generation() -> None:
     assert generation(client, "set") > before
 
 
-def test_a_touch_of_what_is_not_there_is_a_miss() -> None:
+def test_a_touch_of_a_missing_key_is_a_miss() -> None:
     cluster = cluster_of()
     client = cluster.client()
     client.core.write(base_slot("set"), PUT, b"", cluster.now_us + 10 * S, "touch")
@@ -313,7 +313,7 @@ def test_a_liar_who_names_a_generation_cannot_keep_a_key_from_being_written(lie:
     assert value_of(cluster.client("w2"), "set") == {b"b"}
 
 
-def test_a_new_time_to_live_for_what_too_many_lost_is_a_miss() -> None:
+def test_a_new_time_to_live_that_no_quorum_accepts_is_a_miss() -> None:
     """A new time to live that no quorum accepts is a miss. Unlike a field, it does not end the generation.
 
     One node evicted the key. A liar shows it, but grants nothing. The other two nodes still have it, so it can be read.

@@ -429,7 +429,7 @@ def test_reports_that_lie_do_not_count() -> None:
     assert not recover(cluster, recovery)
 
 
-def test_who_tells_what_nobody_else_does_is_heard_no_further() -> None:
+def test_a_peer_with_many_unconfirmed_reports_is_cut_off() -> None:
     """A peer that reports much that no other peer reports is cut off, because reports wait in memory.
 
     A liar can collect many lock certificates, because nodes do not keep the values that they vote for.

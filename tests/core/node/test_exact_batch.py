@@ -64,7 +64,7 @@ def rejected(cluster: Cluster, request: m.Request, why: str) -> bool:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_each_is_told_what_it_would_be_alone(seed: int) -> None:
+def test_a_batch_gets_the_same_answers_as_single_requests(seed: int) -> None:
     """A node treats a request for many headers like one request for each: codes, signatures and state are the same."""
     draw, together, apart = random.Random(seed), cluster_of(), cluster_of()
     for i in range(FEW):  # Some slots have an entry, some a lock, and some a promise to a later ballot.

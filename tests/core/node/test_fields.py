@@ -117,7 +117,7 @@ def test_a_covered_sibling_waits_for_storage() -> None:
 # --- changes that storage could not write ---
 
 
-def test_a_barrier_outlives_what_storage_could_not_write() -> None:
+def test_a_barrier_survives_a_failed_write_to_storage() -> None:
     """If storage fails after a key was dropped, the key is put back and still knows what was promised in it."""
     node = alone()
     generation = stamp(NOW - 1000)

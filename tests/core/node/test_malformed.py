@@ -191,7 +191,7 @@ def test_commit_takes_no_shortcut_for_a_promise_of_another_writer_or_group() -> 
 
 
 @pytest.mark.parametrize("bad", [b"", b"\x00", b"\xff", b"\x04test", b"\x04test\x00\x00\x00\x00", slot("a") + b"x"])
-def test_read_of_what_is_no_slot_never_raises(bad: bytes) -> None:
+def test_a_read_of_a_malformed_slot_never_raises(bad: bytes) -> None:
     node = node_of()
     reply = node.handle(m.Read(1, node.configuration.digest, [bad], 0, 1), START_US)
     assert isinstance(reply, m.ReadReply)

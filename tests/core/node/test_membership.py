@@ -275,7 +275,7 @@ def test_liars_lead_no_client_astray() -> None:
     assert writer.core.configuration.epoch == 1
 
 
-def test_a_client_that_begins_late_learns_what_was_before() -> None:
+def test_a_client_that_begins_late_learns_earlier_epochs() -> None:
     """A client that begins with the latest configuration asks for the earlier ones, whose certificates still count."""
     world = World(configuration_of())
     Person(world).set("k", b"v")

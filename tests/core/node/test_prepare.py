@@ -111,7 +111,7 @@ def test_reject_a_slot_of_another_group() -> None:
     assert "serve" in Alone(configuration, index=outside).rejected(alone.draft().put(keys[0]).prepare()).detail
 
 
-def test_reject_what_no_node_answers() -> None:
+def test_an_unknown_request_is_rejected() -> None:
     """A request that no node understands is rejected, and no exception leaves the node."""
     alone = Alone()
     assert alone.rejected(m.Request(1, alone.configuration.digest)).code == m.BAD_FORM
@@ -373,7 +373,7 @@ def test_precedence_of_all() -> None:
 
 
 @pytest.mark.parametrize("second", [5, 6, 7])
-def test_precedence_rule_3_before_what_came_later(second: int) -> None:
+def test_rule_3_comes_before_rules_5_to_7(second: int) -> None:
     """Protocol 3, prepare: Rule 3 comes before rules 5, 6 and 7, so a repeated prepare is always granted again."""
     alone = Alone(limits=NodeLimits(promises_max=1))
     draft = alone.draft().put()

@@ -182,7 +182,7 @@ def test_evidence_of_two_headers_under_one_stamp_convicts_their_writer() -> None
         msgspec.structs.replace(signed([TWO], 0), group=b""),
     ],
 )
-def test_anything_less_convicts_nobody(second: SignedHeader) -> None:
+def test_incomplete_evidence_convicts_nobody(second: SignedHeader) -> None:
     """Incomplete evidence convicts nobody. It raises only Malformed, because proofs may come from strangers."""
     proof = Equivocation(CONFIGURATION.digest, signed([ONE], 0), second)
     with pytest.raises(Malformed):

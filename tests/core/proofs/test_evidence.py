@@ -50,7 +50,7 @@ W1 = ("writer", key_of("w1").public)
 # --- who notices ---
 
 
-def test_a_node_does_not_grant_what_is_current_where_it_may_have_promised_another() -> None:
+def test_a_node_grants_the_current_header_again_only_if_it_granted_it_before() -> None:
     """Protocol 3, prepare rule 2: A node grants the current header again only if it granted that header before.
 
     Otherwise an equivocating writer could make a correct node sign a proof against itself. The node promises D'. Then

@@ -140,7 +140,7 @@ async def test_a_transaction_has_a_bound(raw: Any) -> None:
 
 
 @pytest.mark.parametrize("protocol", [2, 3])
-async def test_messages_reach_those_who_listen(gateway: RedisGateway, protocol: int) -> None:
+async def test_messages_reach_subscribers(gateway: RedisGateway, protocol: int) -> None:
     async with Redis(port=gateway.port, protocol=protocol) as r, r.pubsub() as listening:
         await listening.subscribe("news")
         await listening.psubscribe("n*")
@@ -165,7 +165,7 @@ async def test_messages_reach_those_who_listen(gateway: RedisGateway, protocol: 
     assert (gateway.channels.channels, gateway.channels.patterns) == ({}, {})
 
 
-async def test_changes_of_keys_reach_those_who_listen(gateway: RedisGateway, client: Client) -> None:
+async def test_keyspace_events_reach_subscribers(gateway: RedisGateway, client: Client) -> None:
     """Keyspace notifications also report writes of other clients.
 
     The gateway stops watching after the last subscriber has left.
@@ -215,7 +215,7 @@ async def test_a_listener_in_resp2_does_nothing_else(raw: Any) -> None:
     assert (await connection.line(too_many)).startswith(b"-ERR a connection may subscribe to at most")
 
 
-async def test_a_listener_who_does_not_read_is_let_go(client: Client) -> None:
+async def test_a_subscriber_that_does_not_read_is_disconnected(client: Client) -> None:
     """A subscriber that does not read its messages is disconnected."""
     async with serving(client, output_bytes_max=1 << 20) as gateway, Redis(port=gateway.port) as r:
         deaf = await Raw.open(gateway.port)
@@ -394,7 +394,7 @@ async def test_replies_that_nobody_reads_have_a_bound_together(client: Client, m
             each.writer.transport.abort()
 
 
-async def test_idle_connections_and_slow_readers_are_closed_where_asked_for(client: Client) -> None:
+async def test_idle_connections_and_slow_readers_are_closed_if_configured(client: Client) -> None:
     async with serving(client, idle_s=0.2, output_s_max=0.2) as gateway, Redis(port=gateway.port) as r:
         await r.set("big", bytes(1 << 20))
         slow = await Raw.open(gateway.port)

@@ -33,7 +33,7 @@ def test_no_message_that_comes_late_breaks_the_line(hasty: bool) -> None:
     assert result.states > 5000
 
 
-def test_votes_that_look_past_what_is_current_are_found(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_votes_that_ignore_the_current_entry_are_found(monkeypatch: pytest.MonkeyPatch) -> None:
     """Protocol 17, vote rule 1: without the check of `after`, two headers replace the same entry."""
     refused = exact._refused
 

@@ -256,7 +256,8 @@ class ExactBatch(Operation):
             if change is None or size > m.TOGETHER_BYTES_MAX or len(change.value) > VALUE_BYTES_MAX:
                 return False
             item.replaced = item.known[0]
-            # A header that follows a guess is not dated back. So it gets a verdict even after many other writes.
+            # A header that follows a guess gets cluster time, not an earlier one. The client can then tell whether it
+            # lost, even after many other writes.
             time_us = first_ballot_us(context, 0 if item.is_guess else header_time(item.replaced), now_us)
             drafts.append(draft(context, item.slot, item.replaced, change, time_us, 0, now_us))
         self._vote(drafts, now_us)

@@ -577,8 +577,8 @@ class ExactWrite(Operation):
             self._waits_for_clock = True
         self._reads_first = self._answers_with(m.BUSY, m.LOCKED) > 0
         if not self._reads_first:
-            # A node that has just joined has a floor in the future. If a rival was in the way, first try without that
-            # node.
+            # Go above the claimed floor only if no rival explains the failure. It may be the floor of a node that has
+            # just joined, which is in the future.
             self._obstacles.above = max(self._obstacles.above, self._obstacles.floor)
         self._pause(now_us)
 

@@ -34,7 +34,7 @@ class Instances:
     - `silent`: shards that it joined, or in which it started without stored state.
     - `joining`: the silent shards that it joined and has not recovered yet.
     - `doubtful`: single slots that stayed unclear when their shard recovered.
-    - `loss_accepted`: shards whose next recovery may go on without certainty, because administrators signed that.
+    - `loss_accepted`: shards whose next recovery may take old entries, because administrators accepted a loss.
 
     After a start with stored state, a shard that had doubtful slots is silent as a whole.
     """

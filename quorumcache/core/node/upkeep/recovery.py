@@ -27,7 +27,7 @@ SHARDS_AT_ONCE_MAX: Final = 8
 ENTRIES_AT_ONCE: Final = 4096
 #: A report with more entries of one shard does not count, because a lying peer could go on for ever.
 SHARD_ENTRIES_MAX: Final = 1 << 20
-#: A shard that is given up loses its entries, so slow peers get more time. The limit stops a liar that never finishes.
+#: How often slow peers get more time before the node gives up a shard's entries. A liar may never finish its report.
 EXTENSIONS_MAX: Final = 7
 #: Fields that replace each other are compared in pairs. If reports have more than this many times a key's limit of
 #: fields, the key is left for readers to write back.

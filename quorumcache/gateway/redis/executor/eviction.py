@@ -36,7 +36,7 @@ SAMPLE: Final = 1024
 _VICTIMS_PART: Final = 8
 #: One round frees this much more than the refused write needs, so that the next writes find room too.
 _SPARE_BYTES: Final = 1 << 20
-#: A round evicts nothing if it finds this many unused pages.
+#: A round that finds this many unused pages frees only those, and evicts no key.
 _ENOUGH_PAGES: Final = 64
 #: Nodes keep a tombstone about this long. A value below `_SMALL_BYTES` frees little memory before that.
 _TOMBSTONE_S: Final = 25.0

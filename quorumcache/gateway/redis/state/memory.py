@@ -111,7 +111,7 @@ class ReplyMemory:
         self._together = together
         self._made_bytes = 0
         self._reading = 0
-        #: How many values to read at once, chosen by the size of the last ones. Those arrived at `_took_s`.
+        #: How many values to read at once, chosen by the size of the last ones. `_took_s` is when those arrived.
         self._reads_max = READS_FIRST
         self._took_s = 0.0
 

@@ -162,7 +162,7 @@ def test_one_lock_that_is_hidden_by_a_liar_is_found_at_its_other_node() -> None:
     assert outcome.salted[16:] == b"42"
 
 
-def test_a_node_that_lacks_what_is_replaced_is_given_it() -> None:
+def test_a_node_that_lacks_the_replaced_entry_receives_it() -> None:
     cluster = cluster_of()
     client = cluster.client()
     cluster.down.add(3)

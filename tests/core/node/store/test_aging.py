@@ -216,7 +216,7 @@ def test_reap_an_expired_entry() -> None:
     assert (alone.value(), alone.floor()) == (None, START_US)
 
 
-def test_reap_leaves_what_replaced_it() -> None:
+def test_reaping_an_overwritten_entry_keeps_its_replacement() -> None:
     """Protocol 7: When an overwritten entry expires, the entry that replaced it stays."""
     alone = Alone()
     assert alone.commit(alone.draft().put(expires_at_us=START_US + SECOND_US)) == ["OK"]

@@ -28,7 +28,7 @@ def fill(policy: Policy, names: Iterable[bytes], room: int, cost: int = 1) -> li
     return gone
 
 
-def test_a_scan_leaves_alone_what_is_used() -> None:
+def test_a_scan_does_not_evict_used_keys() -> None:
     policy = Policy()
     busy = [name(i) for i in range(50)]
     fill(policy, busy, 100)

@@ -28,7 +28,7 @@ def _bounds(slots: Slots) -> list[tuple[int, bool]]:
 
 
 @given(steps, steps)
-def test_undo_puts_back_what_was_held_and_the_floors_that_nobody_heard_of(before: list[Any], after: list[Any]) -> None:
+def test_undo_restores_entries_and_floors(before: list[Any], after: list[Any]) -> None:
     slots = new_slots()
     journal = slots.journal
     assert journal is not None

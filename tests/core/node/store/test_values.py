@@ -126,7 +126,7 @@ def test_a_value_that_was_used_stays_longer_than_those_that_were_not() -> None:
     assert b"used" in {name_of(held) for _, held in kept.slots if held.salted}
 
 
-def test_a_scan_of_what_lies_on_the_disk_leaves_memory_alone() -> None:
+def test_a_scan_of_values_on_disk_pushes_no_values_out_of_memory() -> None:
     kept = Kept(QUOTA)
     for number in range(20):
         kept.put(f"k{number}", START_US + number, 4000)
@@ -156,7 +156,7 @@ def test_a_namespace_at_its_quota_lets_go_of_its_own_values() -> None:
     kept.check()
 
 
-def test_answers_are_whole_once_what_they_lack_was_fetched() -> None:
+def test_answers_are_complete_after_missing_values_are_fetched() -> None:
     """A node with values on disk gives the same answers as a node that has all values in memory."""
     hot, cold = Alone(), Alone()
     cold.node.leave_values_to_storage(kept_bytes_max=SALT_BYTES)

@@ -203,7 +203,7 @@ def test_a_restart_and_a_joining_are_recovered_apart() -> None:
         assert {request.configuration for request, _ in asked} == {digest}
 
 
-def test_a_node_that_sealed_answers_reports_alone_and_to_those_who_join() -> None:
+def test_a_sealed_node_answers_only_reports_of_joining_nodes() -> None:
     """Protocol 9: A sealed node answers nothing in its epoch except reports, and these only to nodes of the next epoch.
 
     Otherwise a reader could later find q answers in the old epoch.

@@ -118,7 +118,7 @@ def test_a_certificate_that_differs_in_any_bit_is_verified(number: int) -> None:
         received_entries.check_entry(alone.node, forged(draft)[number])
 
 
-def test_an_unknown_configuration_counts_no_more_whatever_is_here() -> None:
+def test_an_entry_of_an_unknown_configuration_is_rejected_even_with_a_stored_certificate() -> None:
     """An entry of a configuration that no longer counts is rejected, even if the node holds its certificate."""
     alone = Alone()
     draft = draft_of(Cluster(configuration=alone.configuration))

@@ -332,7 +332,7 @@ def test_many_shards_are_recovered_some_at_a_time() -> None:
     assert len(recovery.outbox) == 3 * repair.SHARDS_AT_ONCE_MAX
 
 
-def test_who_tells_what_nobody_else_does_is_heard_no_further() -> None:
+def test_a_peer_with_many_unconfirmed_reports_is_cut_off() -> None:
     """A peer that reports much that no other peer reports is cut off, because reports wait in memory.
 
     A liar may have collected certificates of values that no node ever stored.

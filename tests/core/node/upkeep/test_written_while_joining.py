@@ -87,7 +87,7 @@ class Quiet(Move):
 
 
 @pytest.mark.parametrize("kind", ["test", "map"])
-def test_asked_for_what_is_new_nobody_can_name_what_was_replaced_long_ago(kind: str) -> None:
+def test_a_joining_node_takes_no_old_entry_when_it_asks_for_recent_ones(kind: str) -> None:
     """Protocol 7: When a joining node asks only for recent entries, it takes no old one.
 
     The nodes that have the replacement do not name it, because it is old as well. Node 1 lies, and node 2 lags. If the

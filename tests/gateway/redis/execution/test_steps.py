@@ -292,7 +292,7 @@ async def test_many_values_are_not_read_at_a_time_but_few_always(monkeypatch: py
     assert [each.replies for each in commands] == [[16], [None], [16]]
 
 
-async def test_a_command_whose_time_is_over_ends_and_what_comes_late_is_for_nobody(
+async def test_a_command_fails_at_its_deadline_and_ignores_late_answers(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """A command that runs out of time fails, and a late answer is ignored."""
@@ -367,7 +367,7 @@ async def _turns() -> None:
 
 
 @pytest.mark.parametrize("fails", [False, True])
-async def test_where_there_are_no_places_commands_wait_for_them(monkeypatch: pytest.MonkeyPatch, fails: bool) -> None:
+async def test_commands_wait_if_the_clients_window_is_full(monkeypatch: pytest.MonkeyPatch, fails: bool) -> None:
     """If the client has too many open operations, commands wait."""
     nodes, deadlines = _Nodes(monkeypatch), await _deadlines()
     nodes.is_full = True
@@ -428,7 +428,7 @@ async def test_a_fault_of_ours_ends_the_commands_and_is_told(monkeypatch: pytest
         (["", UNAVAILABLE, ""], "OUTCOMEUNKNOWN 1 of 3 writes failed. One of the errors: why"),
     ],
 )
-def test_an_error_never_says_that_nothing_was_written_where_something_was(kinds: list[str], said: str) -> None:
+def test_a_partly_successful_write_has_an_unknown_outcome(kinds: list[str], said: str) -> None:
     """If any part of a write may have succeeded, the error says that the outcome is unknown."""
     outcomes: list[Outcome] = [Failed(kind, "why") if kind else Written(b"") for kind in kinds]
     with pytest.raises(Fault) as caught:

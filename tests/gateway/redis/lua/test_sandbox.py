@@ -111,7 +111,7 @@ def test_a_script_finds_no_way_out() -> None:
         "local t = {1, 2, 3, 4, 5, 6, 7, 8, 9, 10} for _ = 1, 12 do t = {t, t, t, t, t, t, t, t, t, t} end return t",
     ],
 )
-def test_nothing_goes_on_where_no_hook_is(source: str) -> None:
+def test_no_library_call_or_result_blocks_the_gateway(source: str) -> None:
     """No call of Lua's library and no value that a script returns may block the gateway.
 
     Lua's time limit does not work inside such calls. The time limit of the test itself finds a script that hangs.

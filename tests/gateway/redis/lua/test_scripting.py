@@ -65,7 +65,7 @@ async def test_a_script_reads_and_writes_its_key(r: Any) -> None:
     assert await r.eval("return redis.call('ttl', KEYS[1])", 1, "gone") == -2
 
 
-async def test_json_is_changed_where_it_stands(r: Any) -> None:
+async def test_a_script_can_change_a_json_value(r: Any) -> None:
     """A script can change a JSON value. If the value is not valid JSON, nothing changes."""
     script = """
         local item = cjson.decode(redis.call('get', KEYS[1]))
