@@ -118,12 +118,15 @@ def test_lines_are_bounded() -> None:
     assert max(map(len, line._lines.values())) == 64
 
 
-def test_eight_far_clients_fail_never_and_do_as_much_as_one() -> None:
-    """Eight clients with round trips of 80 ms all get their turns, and together do as much as one client alone."""
+def test_eight_far_clients_never_fail_and_do_nearly_as_much_as_one() -> None:
+    """Eight clients with round trips of 80 ms all get their turns, and lose no time between them.
+
+    A client that is alone skips the read, so it needs three round trips where the others need four.
+    """
     alone, together = run_of([FAR_US], 15), run_of([FAR_US] * 8, 15)
     assert not together.failed
     served = [len(each) for each in together.took_us]
-    assert sum(served) >= len(alone.took_us[0])
+    assert sum(served) >= 3 / 4 * len(alone.took_us[0])
     assert max(served) - min(served) <= 1
 
 
