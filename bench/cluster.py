@@ -26,7 +26,7 @@ from quorumcache.core.config.amend import in_teams
 from quorumcache.core.node.state import NodeLimits
 from quorumcache.net.http_server import free_ports
 from quorumcache.node import RunningNode
-from quorumcache.node.garbage_collection import collect_seldom, keep_what_is_there
+from quorumcache.node.garbage_collection import collect_seldom, freeze_existing_objects
 from quorumcache.storage import storage_of
 from quorumcache.wire.founding import NAMESPACES
 from quorumcache.wire.keys import SigningKey
@@ -112,7 +112,7 @@ def _node_process(
         storage = storage_of("memory" if directory is None else "sqlite", directory, durability)
         node = RunningNode(configuration, SigningKey(seed), limits=limits, storage=storage, is_unused=True)
         await node.start()
-        keep_what_is_there()
+        freeze_existing_objects()
         ready.set()
         await asyncio.get_running_loop().run_in_executor(None, stop.wait)
         await node.stop()

@@ -34,7 +34,7 @@ from quorumcache.client import Client
 from quorumcache.core.config import SignedConfiguration
 from quorumcache.gateway.redis import RedisGateway, Settings
 from quorumcache.gateway.redis.settings import DatabaseNames
-from quorumcache.node.garbage_collection import collect_seldom, keep_what_is_there
+from quorumcache.node.garbage_collection import collect_seldom, freeze_existing_objects
 from quorumcache.wire.keys import SigningKey
 
 TESTS = "set,get,incr,sadd,hset,mset"
@@ -52,7 +52,7 @@ def _gateway_process(signed: SignedConfiguration, seed: bytes, names: tuple[str,
             settings = Settings(port=0, databases={0: DatabaseNames(*names)}) if names else Settings(port=0)
             gateway = RedisGateway(client, settings)
             await gateway.start()
-            keep_what_is_there()
+            freeze_existing_objects()
             pipe.send(gateway.port)
             await asyncio.get_running_loop().run_in_executor(None, pipe.recv)
             await gateway.stop()

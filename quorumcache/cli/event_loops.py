@@ -18,7 +18,7 @@ def words_of(problem: OSError) -> str:
     return os.strerror(problem.errno) if problem.errno is not None and problem.errno > 0 else str(problem)
 
 
-def no_traceback_for_who_left(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
+def ignore_closed_connections(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
     """Handle the errors of an event loop, but ignore a harmless one of uvloop.
 
     uvloop may still write to a TLS connection that was just closed, and reports that as a fatal error. Clients close
@@ -36,7 +36,7 @@ def run_loop(main: Coroutine[Any, Any, T]) -> T:
     import uvloop
 
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        runner.get_loop().set_exception_handler(no_traceback_for_who_left)
+        runner.get_loop().set_exception_handler(ignore_closed_connections)
         return runner.run(main)
 
 

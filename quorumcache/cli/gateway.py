@@ -278,7 +278,7 @@ async def _serve(
     from quorumcache.gateway.monitoring import Monitoring
     from quorumcache.gateway.redis import RedisGateway
     from quorumcache.gateway.redis.metrics import redis_metrics
-    from quorumcache.node.garbage_collection import collect_seldom, keep_what_is_there
+    from quorumcache.node.garbage_collection import collect_seldom, freeze_existing_objects
 
     end = end_of_service(with_stdin=watch_stdin)
     collect_seldom()
@@ -291,7 +291,7 @@ async def _serve(
             take_connections(worker, gateway.adopt, end)
         if worker is None or worker.number == 0:
             _announce(gateway, log_format)
-        keep_what_is_there()
+        freeze_existing_objects()
         await end.wait()
         await gateway.stop()
 

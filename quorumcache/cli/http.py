@@ -93,7 +93,7 @@ async def _serve(
     from quorumcache.client import Client
     from quorumcache.errors import Misuse
     from quorumcache.gateway.http import HttpGateway
-    from quorumcache.node.garbage_collection import collect_seldom, keep_what_is_there
+    from quorumcache.node.garbage_collection import collect_seldom, freeze_existing_objects
 
     end = end_of_service(with_stdin=watch_stdin)
     collect_seldom()
@@ -108,6 +108,6 @@ async def _serve(
         announce(
             log_format, f"Serving cluster {client.configuration.cluster_id} ({may}) on http://{host}:{gateway.port}"
         )
-        keep_what_is_there()
+        freeze_existing_objects()
         await end.wait()
         await gateway.stop()

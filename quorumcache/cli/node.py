@@ -157,7 +157,7 @@ async def _run(
     from quorumcache.core.config import is_loopback, warnings_of
     from quorumcache.core.node.applicant import is_member
     from quorumcache.errors import Misuse
-    from quorumcache.node.garbage_collection import collect_seldom, keep_what_is_there
+    from quorumcache.node.garbage_collection import collect_seldom, freeze_existing_objects
     from quorumcache.node.joining import learn_missed, wait_to_join, wait_unless_ended
 
     log = logging.getLogger("quorumcache.node")
@@ -191,7 +191,7 @@ async def _run(
             f"{name} cannot listen on {server.host} port {server.port}: {words_of(problem)}. "
             "Is it running already, or the node that it replaces? Stop that one first. Another address: --listen"
         ) from None
-    keep_what_is_there()
+    freeze_existing_objects()
     log.info(
         "%s listens on %s port %d%s: cluster %s, epoch %d, f %d, %s of memory for entries; %s",
         name,

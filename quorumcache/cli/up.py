@@ -378,8 +378,9 @@ with SyncClient({str(cluster)!r}, key={str(writer)!r}) as client:
         first = {info.type: info.name for info in reversed(configuration.namespaces)}
         plain = ",".join(first.get(kind, "") for kind in ("register", "map", "set")).rstrip(",")
         console.print(
-            f"\n[dim]Strings of Redis clients are in the namespace {exact}. INCR, SET NX and the like work there, and "
-            f"nothing is evicted.\nFor a faster cache that evicts keys: quorumcache gateway --database 0={plain}"
+            f"\n[dim]Strings of Redis clients are in the namespace {exact}. INCR, SET NX and the like work there.\n"
+            "When the nodes are full, the gateway deletes cold keys. For queues, use --maxmemory-policy noeviction.\n"
+            f"For a faster cache without these commands: quorumcache gateway --database 0={plain}"
             "[/dim]"
         )
     console.print(f"\n[dim]Logs are in {escape(str(directory / 'logs'))}[/dim]")

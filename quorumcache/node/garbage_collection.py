@@ -17,7 +17,7 @@ def collect_seldom() -> None:
     gc.set_threshold(*GC_THRESHOLDS)
 
 
-def keep_what_is_there() -> None:
+def freeze_existing_objects() -> None:
     """Collect garbage once, and exclude the remaining objects from all later runs."""
     gc.collect()
     gc.freeze()

@@ -106,7 +106,7 @@ class Stale(Behaviour):
     """Shows old entries. Their certificates are valid, so only other nodes' answers reveal the lie."""
 
     name = "stale"
-    lie = "says OK to every write and shows readers what it held before, valid certificates and all"
+    lie = "says OK to every write and shows readers old values with their valid certificates"
 
     def __init__(self, sign: Callable[[bytes], bytes]) -> None:
         super().__init__(sign)

@@ -17,7 +17,7 @@ from quorumcache.core.config import Configuration, parse_toml
 from quorumcache.core.node.state import NodeLimits
 from quorumcache.errors import QuorumCacheError
 from quorumcache.node import RunningNode
-from quorumcache.node.garbage_collection import collect_seldom, keep_what_is_there
+from quorumcache.node.garbage_collection import collect_seldom, freeze_existing_objects
 from quorumcache.storage import Storage, storage_of
 from quorumcache.testing.local import PIPE_LINE_BYTES_MAX
 from quorumcache.wire.keys import SigningKey
@@ -69,7 +69,7 @@ async def _run(make: Callable[[Job], RunningNode]) -> None:
     except (OSError, QuorumCacheError) as fault:
         _say({"error": str(fault)})
         return
-    keep_what_is_there()
+    freeze_existing_objects()
     try:
         _say({"ok": True})
         while line := await reader.readline():

@@ -106,14 +106,14 @@ class DataKeys:
         """Return the value that was sealed. Raises CannotOpen, with the reason if it can be known."""
         if len(sealed) < SEALED_BYTES_MORE or sealed[:1] != _FORM:
             raise CannotOpen(
-                "the value is not sealed, though the configuration says that clients seal the values of its namespace: "
+                "the value is not encrypted, although its namespace requires that: "
                 "its writer did not encrypt it, so do not trust it"
             )
         id_ = sealed[1 : 1 + ID_BYTES]
         key = self._for_values.get(id_)
         if key is None:
             raise CannotOpen(
-                f"the value is sealed under the data key {id_.hex()}, and this client has {', '.join(self.ids)}: "
+                f"the value is encrypted with the data key {id_.hex()}, and this client has {', '.join(self.ids)}: "
                 "add that key to the client's data keys"
             )
         at = 1 + ID_BYTES
@@ -123,8 +123,8 @@ class DataKeys:
             )
         except CryptoError:
             raise CannotOpen(
-                f"the value names the data key {id_.hex()} and does not open with it: it was sealed for another key of "
-                "the cache, another write or another cluster, or was altered; an authorised writer put it there"
+                f"the value names the data key {id_.hex()} and does not open with it: it was encrypted for another "
+                "key of the cache, another write or another cluster, or was altered; an authorised writer put it there"
             ) from None
 
     def __repr__(self) -> str:

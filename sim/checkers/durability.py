@@ -57,4 +57,4 @@ class Durability(Checker):
         nodes = [node for node in map(self.view.node_at, members) if not node.is_byzantine]
         standing = [node.number for node in nodes if stands_for(node, op.slot, op.stamp)]
         if len(standing) <= configuration.n - configuration.q:
-            self.fail(f"only nodes {standing} still stand for the entry that {describe(op)} completed")
+            self.fail(f"only nodes {standing} still vouch for the entry that {describe(op)} completed")

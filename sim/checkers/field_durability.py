@@ -97,12 +97,12 @@ class DurableKeys(Checker):
         rank = max(state.rank, state.generation + state.generation)
         standing = [node.number for node in nodes if stands_for_rank(node, base, rank)]
         if len(standing) < least and state.by is not None:
-            self.fail(f"only nodes {standing} still stand for the base that {describe(state.by)} completed")
+            self.fail(f"only nodes {standing} still vouch for the base that {describe(state.by)} completed")
             return
         for field, (raw, op) in state.fields.items():
             if slot is not None and field != slot:
                 continue
             standing = [node.number for node in nodes if stands_for_field(node, raw)]
             if len(standing) < least:
-                self.fail(f"only nodes {standing} still stand for the field that {describe(op)} completed")
+                self.fail(f"only nodes {standing} still vouch for the field that {describe(op)} completed")
                 return

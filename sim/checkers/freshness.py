@@ -33,8 +33,8 @@ class Freshness(Checker):
         stamp, bound = op.stamp, op.bound
         if not op.overtaken and (stamp < bound or (stamp == bound and bound and op.kind != "read")):
             found = self._who(op, bound)
-            kind = "returned what is older than" if op.kind == "read" else "took a stamp no higher than"
-            self.fail(f"{describe(op)} {kind} what was complete before it began: {found}")
+            kind = "returned an entry older than" if op.kind == "read" else "took a stamp no higher than"
+            self.fail(f"{describe(op)} {kind} a write that was complete before it began: {found}")
         complete = self.complete.get(op.slot)
         if complete is None or stamp > complete[0]:
             self.complete[op.slot] = (stamp, op)

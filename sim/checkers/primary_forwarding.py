@@ -64,5 +64,5 @@ class Forwarded(Checker):
                 if not node.is_byzantine and node.lost_count == self._lost[slot, stamp][node.number]:
                     held = node.node.slots.current.get(slot)
                     if held is None or held.stamp < stamp:
-                        self.fail(f"node {alive[0]} was to pass on {slot[-8:]!r}, and node {node.number} lacks it")
+                        self.fail(f"node {alive[0]} had to forward {slot[-8:]!r}, and node {node.number} lacks it")
                         return

@@ -44,7 +44,7 @@ class PrimaryFreshness(Checker):
         if not op.bound or not self._must_be_fresh(op):
             return
         if op.outcome == OK and op.stamp < op.bound and not self._may_come_back(op):
-            self.fail(f"{describe(op)} returned what is older than what was acknowledged: stamp {op.bound[:8].hex()}")
+            self.fail(f"{describe(op)} returned an entry older than an acknowledged one: stamp {op.bound[:8].hex()}")
         if op.outcome == MISS and not self._is_mortal(op.slot):
             self.fail(f"{describe(op)} found nothing, though a write was acknowledged: stamp {op.bound[:8].hex()}")
 

@@ -81,7 +81,7 @@ async def test_nodes_cannot_read_hidden_keys_either(cluster: LocalCluster) -> No
 
 async def test_a_reader_with_another_key_is_told_which_it_lacks(cluster: LocalCluster) -> None:
     await (await client_of(cluster)).set("k", b"v")
-    with pytest.raises(CannotOpen, match=f"under the data key {KEYS.ids[0]}, and this client has {OTHERS.ids[0]}"):
+    with pytest.raises(CannotOpen, match=f"with the data key {KEYS.ids[0]}, and this client has {OTHERS.ids[0]}"):
         await (await client_of(cluster, keys=OTHERS)).get("k")
 
 
@@ -116,14 +116,14 @@ async def test_a_writer_without_the_key_cannot_swap_or_bring_back_values(cluster
     rich = await client.read("rich")
     assert isinstance(rich, Found)
     await mallory.set("poor", rich.salted[16:])
-    with pytest.raises(CannotOpen, match="sealed for another key of the cache"):
+    with pytest.raises(CannotOpen, match="encrypted for another key of the cache"):
         await client.get("poor")
     await client.set("rich", b"0")
     await mallory.set("rich", rich.salted[16:])
     with pytest.raises(CannotOpen, match="another write"):
         await client.get("rich")
     await mallory.set("rich", b"no seal at all")
-    with pytest.raises(CannotOpen, match="is not sealed"):
+    with pytest.raises(CannotOpen, match="is not encrypted"):
         await client.get("rich")
     await client.set("rich", b"7")
     assert await client.get("rich") == b"7"
@@ -209,7 +209,7 @@ async def test_the_http_api_serves_what_its_client_can_open(cluster: LocalCluste
                 async with http.put(f"http://127.0.0.1:{port}/v1/sealed/k", data=b"out of sight") as response:
                     assert response.status == status
                     text = await response.text()
-            assert "clients seal the values of the namespace 'sealed'" in text
+            assert "clients encrypt the values of the namespace 'sealed'" in text
             async with http.get(f"http://127.0.0.1:{mistaken.port}/v1/sealed/k") as response:
                 assert (response.status, (await response.json())["error"]) == (502, "cannot_open")
             async with http.put(f"http://127.0.0.1:{gateway.port}/v1/default/k", data=b"v") as response:

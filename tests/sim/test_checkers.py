@@ -40,7 +40,7 @@ def test_freshness() -> None:
     view.op("read", 50, 60, outcome=MISS)
     assert not judge(Freshness, view)
     view.op("read", 70, 80, b"old", time=1)
-    assert "returned what is older" in judge(Freshness, view)[0]
+    assert "returned an entry older" in judge(Freshness, view)[0]
 
 
 def test_freshness_of_writes() -> None:
@@ -197,7 +197,7 @@ def test_durability() -> None:
     engine.nodes[2].node.slots.drop(op.slot)
     engine.nodes[2].node.slots.shards[engine.configuration.shard_of(op.slot)].floor_us = 0
     checker.finished()
-    assert "only nodes [3] still stand" in engine.record.violations[0].text
+    assert "only nodes [3] still vouch" in engine.record.violations[0].text
 
 
 def test_no_false_accusation() -> None:

@@ -47,7 +47,7 @@ def test_sealed_values_round_trip(value: bytes) -> None:
     ids=["key", "namespace", "field", "cluster", "time", "writer", "nonce"],
 )
 def test_a_value_does_not_open_in_another_place_or_under_another_write(place: bytes, stamp: bytes) -> None:
-    with pytest.raises(CannotOpen, match="sealed for another key of the cache, another write"):
+    with pytest.raises(CannotOpen, match="encrypted for another key of the cache, another write"):
         KEYS.open(place, stamp, KEYS.seal(PLACE, STAMP, b"value"))
 
 
@@ -70,7 +70,7 @@ def test_arbitrary_bytes_do_not_open(junk: bytes) -> None:
 
 def test_a_missing_key_is_named() -> None:
     sealed = DataKeys([NEW]).seal(PLACE, STAMP, b"value")
-    with pytest.raises(CannotOpen, match=f"under the data key {DataKeys([NEW]).ids[0]}.*has {KEYS.ids[0]}"):
+    with pytest.raises(CannotOpen, match=f"with the data key {DataKeys([NEW]).ids[0]}.*has {KEYS.ids[0]}"):
         KEYS.open(PLACE, STAMP, sealed)
 
 

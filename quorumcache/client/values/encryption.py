@@ -53,7 +53,7 @@ def encryption_for(configuration: Configuration, namespace: str, keyring: Keyrin
         return None
     if keyring is None:
         raise Misuse(
-            f"clients seal the values of the namespace {namespace!r}: name the file of data keys "
+            f"clients encrypt the values of the namespace {namespace!r}: name the file of data keys "
             "(data_keys=... or --data-keys)"
         )
     keys = keyring(namespace)

@@ -102,7 +102,7 @@ def test_a_write_that_was_not_forwarded_is_a_violation(engine: Engine) -> None:
     assert not engine.record.violations
     engine.nodes[1].node.slots._remove(write.slot)
     checker.healed()
-    assert "was to pass on" in engine.record.violations[0].text
+    assert "had to forward" in engine.record.violations[0].text
 
 
 def test_a_write_without_a_forwarding_node_is_a_violation(engine: Engine) -> None:
