@@ -27,9 +27,9 @@ demo: $(READY)  ## Four nodes, one of them lying, writers racing: about 20 secon
 up: $(READY)  ## Run a local 4-node cluster until Ctrl-C.
 	$(PY) -m quorumcache.cli up $(ARGS)
 
-# Many tests wait for timers, so five workers keep two cores busy. Without root certificates, processes start faster.
+# Many tests wait for timers, so four workers keep two cores busy. Without root certificates, processes start faster.
 test: $(READY)  ## Run the tests, except those marked slow.
-	SSL_CERT_FILE=/dev/null $(PY) -m pytest -q -m "not slow" -n 5 --dist worksteal $(ARGS)
+	SSL_CERT_FILE=/dev/null $(PY) -m pytest -q -m "not slow" -n 4 --dist worksteal $(ARGS)
 
 test-lowest: $(READY)  ## Test with the lowest versions of the dependencies, and each extra by itself.
 	.ci/lowest $(PY) $(ARGS)
