@@ -10,7 +10,7 @@ class ResponseError(Exception):
     """Has the same name as the error class of redis-py."""
 
 
-def test_only_what_says_that_nobody_answered_in_time() -> None:
+def test_a_standstill_excuses_only_timeouts() -> None:
     late = (Unavailable("x"), OutcomeUnknown("x"), ResponseError("OUTCOMEUNKNOWN it was sent"))
     assert all(is_excused(error, JUMP_S) for error in late)
     assert is_excused(ExceptionGroup("all", list(late)), JUMP_S)

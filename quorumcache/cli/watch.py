@@ -45,7 +45,7 @@ def watch(
     ] = None,
     json_: Annotated[bool, typer.Option("--json", help="Print each change as a line of JSON.")] = False,
     interval: Annotated[
-        float, typer.Option(min=0.001, max=3600, help="Seconds between two requests to the nodes.")
+        float, typer.Option(min=0.001, max=3600, help="The least time between two requests to a node, in seconds.")
     ] = 0.1,
     data_keys: DataKeysOption = None,
     timeout: TimeoutOption = 5.0,

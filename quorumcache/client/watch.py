@@ -109,8 +109,8 @@ class Watch:
         self._next_s = 0.0
         self._standings: dict[int, Standing] = {}
         # `_early` has the reported writes that no read shows yet, each with the deadline for its value. The resume
-        # token must not pass such a write. So `_later` keeps its next positions, with a deadline, until all writes up
-        # to that deadline have left `_early`.
+        # token must not pass such a write. So the token's next positions wait in `_later`, with a deadline. They are
+        # used once `_early` has no write with that deadline or an earlier one.
         self._early: dict[Told, int] = {}
         self._later: tuple[int, dict[int, Standing]] | None = None
         self._is_new_configuration = False

@@ -90,7 +90,7 @@ async def _warn_of_changes(operations: Operations, roots: list[bytes], began_us:
 
     A collection keeps its pages as long as its root stays the same. Otherwise the backup may have missed some.
     """
-    # A stamp can be earlier than its write.
+    # A write can take effect later than its stamp says, so stamps just below `began_us` count too.
     quiet_us = began_us - operations.configuration.op_time_us - 2 * operations.configuration.max_skew_us
     for at in range(0, len(roots), KEYS_AT_ONCE):
         headers = roots[at : at + KEYS_AT_ONCE]

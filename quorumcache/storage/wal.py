@@ -1,8 +1,8 @@
 """Tells a damaged write-ahead log from one whose last transaction is half-written.
 
-SQLite reads a log up to the first frame that is not valid, and silently ignores the rest. That is right after a
-kill: the frame is half-written, and nobody was told that its transaction is stored. If later frames follow, the frame
-was damaged, and stored transactions are missing.
+SQLite reads a log up to the first frame that is not valid, and silently ignores the rest. That does no harm if the
+process was killed: the frame is half-written, and nobody was told that its transaction is stored. If later frames
+follow, the frame was damaged, and stored transactions are missing.
 
 Formats: https://www.sqlite.org/fileformat2.html#the_write_ahead_log and https://www.sqlite.org/walformat.html
 """

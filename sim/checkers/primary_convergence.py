@@ -1,7 +1,7 @@
 """Checks that all correct nodes of a group end with the same data in mode `primary` (protocol 10).
 
 Forwarding and anti-entropy bring each node the highest entry, by stamp and digest. So some rounds after the faults,
-each correct node must have every entry that any correct node had at the start of the quiet phase, or a higher one.
+each correct node must have every entry that any correct node had when `quieted` was called, or a higher one.
 
 The checker skips keys that were deleted or may expire, because each node drops them by its own clock. It also skips
 runs in which nodes lack room or writers are revoked.

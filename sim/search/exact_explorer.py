@@ -8,7 +8,8 @@ sim/search/explorer.py, a client can die in the middle of an operation. The sear
   Byzantine one included, may have granted it in one ballot.
 - Clients see only entries of this line, and none that is older than an entry that was seen before.
 
-With `again`, the first writer goes on from its own entry without a read. With 2, its last operation changes nothing.
+`again` gives the first writer further operations, which replace its own entry without a read. If `again` is 2, the last
+one changes nothing.
 """
 
 from __future__ import annotations

@@ -35,8 +35,9 @@ _STALL_US: Final = 10**9
 class World(NamedTuple):
     """The keys that have a value at first, each client's operations, and the faults. Each fault comes once at most.
 
-    "aB>cD" commits if a is as at first and b is missing; it writes c and deletes d. "get a" is a plain read, and
-    "peek a" one by a client that may not write. "put a" and "put A" write and delete by compare-and-set.
+    Each key is a letter, and upper case stands for no value. So the transaction "aB>cD" commits if a has its first
+    value and b is missing. It writes c and deletes d. "get a" is a plain read, and "peek a" one by a client that may
+    not write. "put a" and "put A" write and delete by compare-and-set.
     """
 
     present: str

@@ -326,7 +326,7 @@ def test_an_administrators_key_is_replaced_and_as_many_sign_as_before(tmp_path: 
         (("--admins", "a,b", "--admins-needed", "3"), "admins_needed"),
     ],
 )
-def test_administrators_that_cannot_be(tmp_path: Path, arguments: tuple[str, ...], says: str) -> None:
+def test_init_refuses_invalid_administrators(tmp_path: Path, arguments: tuple[str, ...], says: str) -> None:
     code, output = run("init", tmp_path / "c", *arguments)
     assert code == exit_codes.EXIT_MISUSE
     assert says in output

@@ -79,7 +79,7 @@ def test_an_apply_that_was_interrupted_goes_on_waiting_when_it_is_repeated(
         assert not (cluster / "next.toml").exists()
 
 
-def test_without_a_draft_and_without_an_epoch_before_there_is_nothing_to_go_on_with(cluster: Path) -> None:
+def test_apply_fails_without_a_draft_or_a_change_to_continue(cluster: Path) -> None:
     """`apply` fails if there is no draft and nothing to continue. A wrong file name must not look like success."""
     code, output = run("admin", "apply", cluster / "nxet.toml", "--cluster", cluster)
     assert code == exit_codes.EXIT_MISUSE, output

@@ -38,7 +38,7 @@ def _told(monkeypatch: pytest.MonkeyPatch, cluster: Path, *differences: dict[str
     monkeypatch.setattr(survey, "survey", told)
 
 
-def test_nodes_whose_disks_are_full_are_told_and_do_not_count(founded: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_nodes_with_full_disks_are_named_and_count_as_failed(founded: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     full = {"storage_takes_writes": False}
     _told(monkeypatch, founded, full)
     code, output = run("status", "--cluster", founded)
@@ -60,7 +60,7 @@ def test_a_node_with_two_problems_gets_one_remedy(founded: Path, monkeypatch: py
     assert "admin wait" not in output
 
 
-def test_a_cluster_file_from_which_nobody_leads_on_is_said_to_be_old(
+def test_an_old_cluster_file_is_reported_if_no_node_proves_the_epoch(
     founded: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """If no node can prove the steps to its later epoch, the user must get a newer cluster file."""

@@ -103,7 +103,7 @@ def test_reads_are_never_older_than_the_staleness(many: bool, steps: list[tuple[
 # --- on a cluster ---
 
 
-async def test_reads_are_near_until_they_are_too_old(client: Client, cluster: LocalCluster) -> None:
+async def test_reads_come_from_memory_until_they_are_too_old(client: Client, cluster: LocalCluster) -> None:
     clock, other = Clock(), await cluster.client()
     near = NearCache(client, staleness=1.0, clock=clock)
     assert await near.get("k") is None

@@ -101,7 +101,7 @@ def test_the_nearest_node_is_asked_and_equally_near_ones_take_turns() -> None:
     assert asked(ranking_of(30, 20, 0, 24)) == {1, 3}
 
 
-def test_a_way_that_became_longer_shows() -> None:
+def test_a_node_whose_round_trip_grew_loses_its_rank() -> None:
     trips = RoundTrips(NODES, 1, OP_TIME_US)
     ranking = Ranking(NODES, trips)
     for near_ms, far_ms, first in ((1, 50, {0}), (90, 50, {1})):

@@ -164,7 +164,7 @@ def test_a_private_namespace_needs_the_right_key_and_the_data_keys(up: Up, tmp_p
     "command",
     [["set", "", "v"], ["get", "k" * 1025], ["set", "k", "v", "--ttl", "nan"], ["set", "k", "v", "--ttl", "0"]],
 )
-def test_keys_and_lives_out_of_bounds_are_misuse(up: Up, command: list[str]) -> None:
+def test_keys_and_ttls_out_of_bounds_are_misuse(up: Up, command: list[str]) -> None:
     assert up.run(*command)[0] == exit_codes.EXIT_MISUSE
 
 

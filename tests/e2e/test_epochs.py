@@ -227,7 +227,7 @@ async def test_a_node_finds_its_epoch_again(tmp_path: Path, storage: str) -> Non
             assert await client.get("k") == b"w"
 
 
-async def test_a_node_that_was_away_leads_clients_with_an_old_file_on(tmp_path: Path) -> None:
+async def test_a_node_that_was_away_shows_old_clients_the_later_epochs(tmp_path: Path) -> None:
     """A node that was away tells clients with an old cluster file which epochs followed.
 
     It starts with the present file, as `admin apply` leaves it. It is the only running node that the old file names.

@@ -58,7 +58,7 @@ async def test_a_task_that_is_cancelled_while_it_closes_sessions_ends(monkeypatc
     assert sorted(closed) == [0, 1, 2, 3]
 
 
-async def test_a_node_sends_nobody_elsewhere() -> None:
+async def test_a_client_follows_no_redirect() -> None:
     """A client does not follow an HTTP redirect from a node's address."""
     asked: list[str] = []
 

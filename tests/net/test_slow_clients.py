@@ -27,7 +27,7 @@ async def test_the_longest_wait_ends_first_and_only_as_many_as_needed(monkeypatc
     assert peers.held_bytes == 50
 
 
-async def test_a_peer_that_was_just_begun_with_is_not_slow(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_peer_is_not_ended_within_its_grace_time(monkeypatch: pytest.MonkeyPatch) -> None:
     """A peer is never disconnected before its grace time has passed, however much memory it needs."""
     monkeypatch.setattr(slow_clients, "GRACE_S", 0.01)
     ended: asyncio.Queue[str] = asyncio.Queue()
@@ -41,7 +41,7 @@ async def test_a_peer_that_was_just_begun_with_is_not_slow(monkeypatch: pytest.M
     assert ended.empty()
 
 
-async def test_each_peer_has_a_time_and_counts_for_something() -> None:
+async def test_each_peer_has_a_time_limit_and_a_minimum_size() -> None:
     """Each peer has a time limit, and counts with a minimum of memory."""
     ended: asyncio.Queue[str] = asyncio.Queue()
     peers = SlowPeers[str](1 << 20, 0.01, ended.put_nowait, least_bytes=10)

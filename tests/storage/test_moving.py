@@ -223,7 +223,7 @@ def test_a_node_that_is_killed_at_any_statement_of_the_move_is_in_one_epoch_or_t
     storage.close()
 
 
-def test_a_move_that_fails_at_any_statement_is_none(tmp_path: Path) -> None:
+def test_a_move_that_fails_at_any_statement_keeps_the_old_epoch(tmp_path: Path) -> None:
     """If a statement of the move fails, storage keeps the state of the old epoch."""
     after = _replacing(FIRST)
     for number in range(100):
@@ -314,7 +314,7 @@ class Home:
         return seen(self.storage, self.node.slots)
 
 
-def test_a_start_that_finds_the_epoch_before_goes_over(tmp_path: Path) -> None:
+def test_a_start_moves_stored_state_of_an_earlier_epoch(tmp_path: Path) -> None:
     """A node that was killed before its storage moved does so at its next start.
 
     The node's record already names the next epoch then, because it is written first.
@@ -381,7 +381,7 @@ def test_an_epoch_that_led_nowhere_does_not_count(tmp_path: Path) -> None:
     home.storage.close()
 
 
-def test_a_node_whose_disk_is_full_when_it_goes_over_has_to_stop_and_can_start_again(tmp_path: Path) -> None:
+def test_a_full_disk_stops_a_move_and_the_next_start_completes_it(tmp_path: Path) -> None:
     """If the disk is full during a move, the node stops, and its next start completes the move."""
     home = Home(tmp_path / "a")
     for number in range(40):

@@ -117,7 +117,7 @@ class Window:
         self.leave(len(done))
 
     def _measure(self, ended: int) -> None:
-        """Adapt the share to how long a turn takes."""
+        """Shrink or grow the window, depending on how long a turn takes (see `_share`)."""
         now_s = time.monotonic()
         if self._turn_left > 0:
             self._turn_left -= ended

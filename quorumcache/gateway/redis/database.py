@@ -90,8 +90,8 @@ class Database:
         self._root = self
         #: Whether strings can be changed depending on their present value, by compare-and-set (docs/redis.md).
         self.is_exact = strings._operations.type == "exact"
-        #: Whether commands write hashes and sets to `collections`, field by field. With `adopts` they only read them
-        #: there, and the first change moves a key to the exact namespace.
+        #: Whether commands write hashes and sets to `collections`, field by field. With `adopts`, `collections` is
+        #: only read, and the first change moves a key to the exact namespace.
         self.is_by_fields = bool(self.collections) and not adopts
 
     # --- parts ---

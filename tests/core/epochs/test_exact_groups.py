@@ -56,7 +56,7 @@ def test_a_joining_node_learns_the_groups_locks() -> None:
     assert value(outcome) == b"dead"
 
 
-def test_until_2f_plus_1_have_told_it_votes_for_nothing() -> None:
+def test_a_joining_node_votes_only_after_2f_plus_1_reports() -> None:
     world = moved()
     joining = Joining(world)
     assert not joining.hear([0, 3])

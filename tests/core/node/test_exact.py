@@ -238,7 +238,7 @@ def test_certificates_with_a_ballot_are_for_exact_namespaces_alone() -> None:
     assert code_of(cluster, hand.commit()) == "OK"
 
 
-def test_a_commit_ends_what_it_stands_for() -> None:
+def test_a_commit_drops_older_locks_and_raises_the_promised_ballot() -> None:
     cluster = cluster_of()
     configuration = cluster.configuration
     first, rival = (Hand(configuration, START_US + i) for i in range(2))
@@ -254,7 +254,7 @@ def test_a_commit_ends_what_it_stands_for() -> None:
     )  # Correct nodes never certify this entry. If it is certified, it is stored.
 
 
-def test_a_commit_below_the_floor_is_for_who_knows_it() -> None:
+def test_a_commit_below_the_floor_is_stored_only_if_its_header_is_open() -> None:
     cluster = cluster_of()
     hand = Hand(cluster.configuration, START_US)
     assert code_of(cluster, hand.lock(), 1) == "OK"

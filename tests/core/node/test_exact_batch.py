@@ -130,7 +130,7 @@ def test_a_malformed_request_is_rejected(spoil: Callable[[m.VoteAll], object], w
     assert not cluster.nodes[0].slots.instances
 
 
-def test_no_more_bytes_go_together_than_others_can_wait_for() -> None:
+def test_the_bytes_of_values_in_one_request_are_bounded() -> None:
     """One request may hold far fewer bytes of values than a frame, because hashing them holds up other clients."""
     cluster = cluster_of()
     client = cluster.client()
@@ -238,7 +238,7 @@ def values_of(client: Client, count: int = FEW) -> list[object]:
     return [getattr(client.outcomes[token], "salted", b"")[16:] for token in tokens]
 
 
-def test_one_in_the_way_holds_up_nobody_else() -> None:
+def test_a_blocked_key_does_not_hold_up_its_batch() -> None:
     """If another client blocks one key, the changes of other keys need one more round.
 
     The blocked one goes on alone.
@@ -380,7 +380,7 @@ def test_other_clients_finish_a_dead_clients_locks() -> None:
     assert values_of(other) == [b"dead"] * FEW
 
 
-def test_more_than_go_together_go_in_several_requests() -> None:
+def test_too_many_changes_are_split_into_several_requests() -> None:
     cluster = cluster_of()
     client = cluster.client()
     tokens = [ask(client, put(b"v"), f"k{i}") for i in range(m.TOGETHER_COUNT_MAX + 3)]

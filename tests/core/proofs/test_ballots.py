@@ -46,7 +46,7 @@ def is_good(message: bytes, proof: bytes) -> bool:
 
 @settings(max_examples=60, deadline=None)
 @given(places)
-def test_each_of_a_tree_has_its_proof(place: tuple[int, int]) -> None:
+def test_each_leaf_of_a_tree_has_its_own_proof(place: tuple[int, int]) -> None:
     count, at = place
     proof = PROOFS[count][at]
     assert 100 <= len(proof) <= PROOF_BYTES_MAX == 324
@@ -58,7 +58,7 @@ def test_each_of_a_tree_has_its_proof(place: tuple[int, int]) -> None:
 @settings(max_examples=150, deadline=None)
 @given(places, st.integers(0, PROOF_BYTES_MAX * 8 - 1))
 @example((4, 0), 8 * 65)
-def test_no_bit_of_a_proof_may_be_another(place: tuple[int, int], bit: int) -> None:
+def test_any_flipped_bit_makes_a_proof_invalid(place: tuple[int, int], bit: int) -> None:
     count, at = place
     spoiled = bytearray(PROOFS[count][at])
     spoiled[bit // 8 % len(spoiled)] ^= 1 << bit % 8

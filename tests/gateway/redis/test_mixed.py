@@ -124,7 +124,7 @@ async def test_watch_and_scripts_are_of_strings(gateway: RedisGateway, r: Any) -
     assert await r.eval("return redis.call('incrby', KEYS[1], ARGV[1])", 1, "k", 4) == 5
 
 
-async def test_of_many_one_is_first(gateway: RedisGateway, r: Any) -> None:
+async def test_concurrent_setnx_and_incr_are_atomic(gateway: RedisGateway, r: Any) -> None:
     """If several clients try at once, only one SETNX succeeds, and each INCR returns another number."""
     won: list[int] = []
     totals: list[int] = []

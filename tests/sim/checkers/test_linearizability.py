@@ -53,7 +53,7 @@ def test_not_linearizable(name: str) -> None:
     assert search(BAD[name]) is False
 
 
-def test_deletes_make_absence_again() -> None:
+def test_a_delete_is_a_write_of_no_value() -> None:
     """A delete is a write of the value "absent"."""
     history = [write(0, 1, b"a"), write(2, 3, NO_VALUE), read(4, 5, NO_VALUE)]
     assert search(history) is True

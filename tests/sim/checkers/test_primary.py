@@ -53,18 +53,18 @@ def test_plans_without_it_stay_what_they_were() -> None:
     assert 10 <= drawn <= 35
 
 
-def test_a_forged_value_is_told(engine: Engine) -> None:
+def test_a_forged_value_is_a_violation(engine: Engine) -> None:
     checker, read = PrimaryIntegrity(engine), last(engine, "read")
     checker.ended(read)
     assert "never wrote" in engine.record.violations[0].text
 
 
-def test_an_entry_that_nobody_signed_is_told(engine: Engine) -> None:
+def test_an_entry_that_nobody_signed_is_a_violation(engine: Engine) -> None:
     PrimaryIntegrity(engine).quieted()
     assert "never signed" in engine.record.violations[0].text
 
 
-def test_a_value_of_a_failed_write_is_told(engine: Engine) -> None:
+def test_a_value_of_a_failed_write_is_a_violation(engine: Engine) -> None:
     checker, write = PrimaryIntegrity(engine), last(engine, "write")
     checker.started(write)
     checker.ended(next(op for op in engine.ops if op.kind == "read" and op.value == write.value))
@@ -73,7 +73,7 @@ def test_a_value_of_a_failed_write_is_told(engine: Engine) -> None:
     assert "failed for certain" in engine.record.violations[0].text
 
 
-def test_too_few_copies_are_told(engine: Engine) -> None:
+def test_too_few_copies_are_a_violation(engine: Engine) -> None:
     checker, write = PrimaryDurability(engine), last(engine, "write")
     checker.started(write)
     for node in engine.nodes:
@@ -110,7 +110,7 @@ def test_a_write_without_a_forwarding_node_is_a_violation(engine: Engine) -> Non
     assert "nobody was asked" in engine.record.violations[0].text
 
 
-def test_nodes_that_differ_are_told(engine: Engine) -> None:
+def test_nodes_that_differ_are_a_violation(engine: Engine) -> None:
     checker = PrimaryConvergence(engine)
     checker.quieted()
     engine.nodes[1].node.slots._remove(last(engine, "write").slot)
@@ -119,7 +119,7 @@ def test_nodes_that_differ_are_told(engine: Engine) -> None:
 
 
 @pytest.mark.parametrize("kind", ["older", "miss"])
-def test_a_stale_read_is_told(engine: Engine, kind: str) -> None:
+def test_a_stale_read_is_a_violation(engine: Engine, kind: str) -> None:
     checker, write, read = PrimaryFreshness(engine), last(engine, "write"), last(engine, "read")
     read.slot, read.phase = write.slot, write.phase
     checker.started(write)

@@ -40,7 +40,7 @@ def test_at_most_f_nodes_of_an_epoch_lie(engines: list[Engine]) -> None:
             assert sum(engine.nodes[address].is_byzantine for address in addresses) <= configuration.f
 
 
-def test_somebody_joined_and_its_place_is_not_its_number(engines: list[Engine]) -> None:
+def test_checkers_find_joined_nodes_by_their_index(engines: list[Engine]) -> None:
     """Nodes join, and checkers find each node by its place in the current configuration."""
     joined = [node for engine in engines for node in engine.nodes if node.number >= 4 and node.membership is not None]
     assert joined

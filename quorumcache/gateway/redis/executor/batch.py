@@ -201,7 +201,7 @@ class Batch:
                 )
             except QuorumCacheError as error:
                 doubt = error if isinstance(error, OutcomeUnknown) else doubt
-                # A write that has waited for room may end with another reason, such as its age.
+                # An unknown outcome may be due to full nodes, even if its text names another cause, such as a timeout.
                 may_be_full = error is doubt or str(fault_of(error)).startswith("OOM")
                 if not may_be_full or not self._services.eviction.expects_room or time.monotonic() > end_s:
                     raise doubt or error from None

@@ -1,7 +1,7 @@
 """Lets clients that wait for one key at different gateways take turns.
 
-Each gateway writes a *ticket* to a hidden record of the key. The ticket has the time when its oldest client began to
-wait. It leaves items to a gateway with an older ticket, but only for `TURN_US_MAX`, because that gateway may have
+Each gateway writes a *ticket* to a hidden record of the key. The ticket says when the gateway's oldest client began to
+wait. A gateway leaves items to one with an older ticket, but only for `TURN_US_MAX`, because the other gateway may have
 crashed. Tickets are advice: the commit alone decides who gets an item.
 """
 

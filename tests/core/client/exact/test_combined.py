@@ -44,7 +44,7 @@ def kinds(client: Client) -> list[type]:
     st.one_of(SUMMANDS.map(lambda number: b"%d" % number), st.sampled_from([b"", b"-", b"x", b"1.5"])),
     st.lists(SUMMANDS, min_size=1, max_size=20),
 )
-def test_together_is_one_after_another(text: bytes, summands: list[int]) -> None:
+def test_combined_additions_give_the_same_results_as_single_ones(text: bytes, summands: list[int]) -> None:
     """Additions that go together have the same results as one after another."""
     header = Hand(exact_configuration(), START_US).header
     value, alone = text, []
@@ -81,7 +81,7 @@ def test_other_operations_keep_their_places_between_them() -> None:
     assert [told(client.outcomes[token]) for token in tokens] == [1, 2, 40, 41, 42, None, 7]
 
 
-def test_a_new_number_expires_when_the_first_of_them_says() -> None:
+def test_a_new_number_gets_the_expiry_of_the_first_addition() -> None:
     cluster = Cluster(configuration=exact_configuration())
     client = cluster.client()
     tokens = [ask(client, counting(1, START_US + ttl_us)) for ttl_us in (90_000_000, 5)]
@@ -92,7 +92,7 @@ def test_a_new_number_expires_when_the_first_of_them_says() -> None:
         assert header_expires_at(outcome.header) == START_US + 90_000_000
 
 
-def test_they_fail_together_and_what_is_no_number_is_left_alone() -> None:
+def test_additions_fail_together_and_leave_text_unchanged() -> None:
     cluster = Cluster(configuration=exact_configuration())
     client = cluster.client()
     ask(client, put(b"text"))
@@ -131,7 +131,7 @@ def test_one_that_is_denied_fails_nobody_else() -> None:
     assert [told(client.outcomes[token]) for token in tokens] == [112, None, 122]
 
 
-def test_no_more_wait_than_may() -> None:
+def test_the_queue_of_a_key_is_bounded() -> None:
     cluster = Cluster(configuration=exact_configuration())
     client = cluster.client()
     tokens = [ask(client, counting(1)) for _ in range(WAITING_MAX + 3)]
@@ -299,7 +299,7 @@ def test_the_next_change_of_the_same_client_needs_no_read() -> None:
     assert [client.outcomes[token].salted[16:] for token in tokens] == [b"1", b"2", b"3"]  # type: ignore[union-attr]
 
 
-def test_another_may_have_come_in_between() -> None:
+def test_a_change_is_computed_again_after_another_clients_write() -> None:
     """If another client wrote in between, nodes refuse the change, and the client computes it again."""
     cluster = Cluster(configuration=exact_configuration())
     client, other = cluster.client(), cluster.client("w2")

@@ -60,7 +60,7 @@ def test_alone_it_takes_a_read_and_three_rounds(f: int) -> None:
     assert found.salted[16:] == b"1"
 
 
-def test_each_change_is_asked_what_is_settled() -> None:
+def test_each_change_sees_the_result_of_the_previous_one() -> None:
     cluster = cluster_of()
     client = cluster.client()
     results = []
@@ -118,7 +118,7 @@ def test_an_expired_entry_can_be_replaced_at_any_time(late_us: int) -> None:
             node.tick(cluster.now_us)
 
 
-def test_writes_of_other_ways_are_denied() -> None:
+def test_a_write_that_does_not_fit_the_namespaces_type_fails() -> None:
     cluster = cluster_of()
     client = cluster.client()
     client.core.write(lock_slot(), 0, b"v", 0, "set")
@@ -177,7 +177,7 @@ def test_a_node_that_lacks_the_replaced_entry_receives_it() -> None:
     assert outcome.salted[16:] == b"2"
 
 
-def test_without_a_quorum_nothing_was_sent_or_nobody_knows() -> None:
+def test_without_a_quorum_a_change_is_unavailable_or_unknown() -> None:
     cluster = cluster_of()
     client = cluster.client()
     cluster.down = {0, 1}
@@ -269,7 +269,7 @@ def test_many_count_at_once_and_each_result_is_its_own(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_one_of_many_adds(seed: int) -> None:
+def test_one_of_many_concurrent_adds_wins(seed: int) -> None:
     cluster = cluster_of()
     clients = [cluster.client(name) for name in ("w1", "w2", "w3")]
     tokens = [(client, ask(client, add(str(i).encode()))) for i, client in enumerate(clients * 3)]
@@ -331,7 +331,7 @@ def test_a_settled_entry_shows_which_header_won() -> None:
 
 
 @pytest.mark.parametrize(("apart_us", "verdict"), [(0, LOST), (GAP_US, LOST), (GAP_US + 1, FORGOTTEN)])
-def test_a_line_that_begins_again(apart_us: int, verdict: str) -> None:
+def test_a_new_line_proves_a_loss_only_within_the_gap(apart_us: int, verdict: str) -> None:
     """I2: If a slot's line of entries begins again within `gap` of the client's header, the client has lost.
 
     If it begins later, nodes may have forgotten the header.

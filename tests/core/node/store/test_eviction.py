@@ -127,7 +127,7 @@ def test_ghosts_take_memory_in_proportion_to_the_keys_held() -> None:
 
 
 @given(st.lists(st.binary(max_size=4), max_size=40, unique=True))
-def test_ghosts_are_of_what_was_added_and_are_taken_once(keys: list[bytes]) -> None:
+def test_only_added_keys_have_ghosts_and_each_is_taken_once(keys: list[bytes]) -> None:
     ghosts = Ghosts()
     for key in keys[::2]:
         ghosts.add(key)

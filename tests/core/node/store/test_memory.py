@@ -145,7 +145,7 @@ STEPS = st.lists(
 
 
 @given(STEPS)
-def test_bounds_hold_and_sums_come_to_nothing(steps: list[tuple[str, str, int, int]]) -> None:
+def test_limits_hold_and_nothing_is_counted_twice(steps: list[tuple[str, str, int, int]]) -> None:
     """Neither the node nor a namespace ever exceeds its limit, and nothing is counted twice."""
     slots = slots_of(3 * QUOTA)
     for i, (what, namespace, number, size) in enumerate(steps):
@@ -215,7 +215,7 @@ def test_promises_are_bounded_in_bytes_and_drive_out_no_entries() -> None:
     assert alone.node.slots.memory.promises_bytes == 0
 
 
-def test_limits_within_so_much_memory_come_to_that() -> None:
+def test_limits_for_entries_and_promises_add_up_to_the_memory() -> None:
     for mib in (1, 16, 256, 1 << 20):
         limits = NodeLimits.within(mib << 20)
         assert limits.bytes_max + limits.promises_bytes_max == mib << 20

@@ -202,7 +202,7 @@ def test_nothing_older_replaces_a_revoked_writers_entry() -> None:
 
 
 @pytest.mark.parametrize("has_served", [False, True])
-def test_nor_does_it_take_votes_from_the_previous_group(has_served: bool) -> None:
+def test_a_node_that_served_takes_no_votes_from_the_previous_group(has_served: bool) -> None:
     before = exact_configuration()
     after = with_nodes(before, [0, 1, 2, 7])
     node = Node(after, JOINED, JOINER.sign, Verifier(verify, [after, before]), started_us=SECOND_US)
@@ -242,5 +242,5 @@ class Forgetful(Late):
 
 
 @pytest.mark.parametrize("seed", range(18, 28))
-def test_nothing_over_is_read_however_often_those_that_join_lose_their_state(seed: int) -> None:
+def test_no_read_is_stale_however_often_joining_nodes_lose_their_state(seed: int) -> None:
     late(seed, quiet=False, kind=Forgetful).check(strict=False)

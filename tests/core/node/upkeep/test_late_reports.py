@@ -55,7 +55,7 @@ def test_a_value_replaced_long_ago_is_not_read(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_nothing_over_is_read_however_late_members_ask(seed: int) -> None:
+def test_no_read_is_stale_however_late_members_ask(seed: int) -> None:
     late(seed, quiet=False).check(strict=False)
 
 

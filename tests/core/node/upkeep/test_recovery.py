@@ -74,7 +74,7 @@ def test_the_highest_entry_is_taken() -> None:
 
 
 @pytest.mark.parametrize(("floor_us", "expected"), [(START_US - 1, b"v"), (START_US, None), (START_US + 1, None)])
-def test_the_good_condition(floor_us: int, expected: bytes | None) -> None:
+def test_a_reporters_floor_casts_doubt_on_an_entry_that_it_lacks(floor_us: int, expected: bytes | None) -> None:
     """Protocol 7: An entry is not taken if a reporter lacks it and has a floor at or above its time."""
     restart = Restart(fill=both(put(1, 2), raised(3, floor_us)))
     restart.run()

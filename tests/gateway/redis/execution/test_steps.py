@@ -263,7 +263,7 @@ async def test_large_replies_are_made_one_after_the_other(monkeypatch: pytest.Mo
     assert third.replies == [None]
 
 
-async def test_many_values_are_not_read_at_a_time_but_few_always(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_large_reads_are_limited_and_small_ones_never_wait(monkeypatch: pytest.MonkeyPatch) -> None:
     """The gateway limits how many values it reads at once. Small reads never wait."""
     monkeypatch.setattr(memory, "READING_MAX", 20)
     monkeypatch.setattr(memory, "READS_FREE", 4)
@@ -403,7 +403,7 @@ async def test_a_closed_connection_stops_its_commands_and_frees_resources(monkey
     assert commands.ends == []
 
 
-async def test_a_fault_of_ours_ends_the_commands_and_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_bug_ends_the_commands_and_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     """An unexpected exception ends all commands of the request, and is passed on."""
     nodes, deadlines = _Nodes(monkeypatch), await _deadlines()
 
@@ -470,7 +470,7 @@ class _Database:
         return [ReadSlot(key)]
 
 
-def test_a_value_that_is_written_is_never_said_not_to_be() -> None:
+def test_an_error_after_a_write_says_that_the_value_was_written() -> None:
     """If a later step fails, the error says that the value was written."""
     call = Call(cast(Any, None), [], cast(Any, None), cast(Any, _Database()))
     steps = write_strings(call, {b"k": b"v"}, None)

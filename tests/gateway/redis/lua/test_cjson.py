@@ -100,7 +100,7 @@ def test_invalid_calls_raise_script_errors(source: str, told: str) -> None:
         plainly(source)
 
 
-def test_a_thousand_deep_is_good() -> None:
+def test_a_thousand_levels_of_nesting_are_allowed() -> None:
     text = b"[" * 1000 + b"1" + b"]" * 1000
     assert again(text) == text
 
