@@ -88,7 +88,7 @@ def show(
         size = f", values up to {bytes_text(space.value_bytes_max)}" if space.value_bytes_max else ""
         ttl = f", ttl up to {space.ttl_s_max} s" if space.ttl_s_max else ""
         mode = f", mode {space.mode}, ack {space.ack}" if space.mode == "primary" else f", mode {space.mode}"
-        sealed = ", sealed by clients" if space.encryption == "client" else ""
+        sealed = ", encrypted by clients" if space.encryption == "client" else ""
         hidden = ", keys hidden" if space.hide_keys else ""
         table.add_row("namespace", space.name, "", f"{space.type}{mode}{quota}{size}{ttl}{sealed}{hidden}")
     console.print(table)

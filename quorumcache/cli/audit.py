@@ -129,7 +129,7 @@ def _write_all(out: Path, history: list[SignedConfiguration], findings: Findings
         try:
             data = make_evidence(proof, signed)
         except InvalidProof as fault:
-            raise Misuse(f"the cluster file makes no evidence: {fault}") from None
+            raise Misuse(f"an evidence file cannot be made with this cluster file: {fault}") from None
         path = out / check_evidence(data).file_name
         _write(path, data)
         typer.echo(f"written: {path}")

@@ -50,9 +50,10 @@ async def examine(
 ) -> Examination:
     """Examine the cluster of the configuration `trusted`, which may be of an earlier epoch.
 
-    `key` gives the right to read closed namespaces. `deep` also compares and verifies the nodes' data. `convictions`
-    come from evidence files, and count like the proofs that nodes hold. The word of one of `trusted_writers` is enough
-    to accuse a node. Raises Misuse if the cluster has no such writer, and PermissionDenied for an unknown `key`.
+    `key` is needed for namespaces that not everybody may read. `deep` also compares and verifies the nodes' data.
+    `convictions` come from evidence files, and count like the proofs that nodes hold. The word of one of
+    `trusted_writers` is enough to accuse a node. Raises Misuse if the cluster has no such writer, and PermissionDenied
+    for an unknown `key`.
     """
     chain, reports = await survey_latest(trusted, timeout_s=timeout_s)
     configuration = chain[-1].configuration if chain else trusted

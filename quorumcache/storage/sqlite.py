@@ -194,7 +194,7 @@ class SqliteStorage:
         # SQLite reads the log at the first query. The passive checkpoint tells how many of its frames are valid.
         database.execute("SELECT count(*) FROM sqlite_master").fetchall()
         (_, valid_count, _), *_ = database.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchall()
-        # After a loss of power, frames may be missing that nobody waited for.
+        # After a loss of power, the log may lack writes that were not synced yet. That is not damage.
         if directory.is_same_boot and is_damaged(
             Path(f"{directory.database}-wal"), max(0, valid_count), committed_count
         ):
@@ -245,7 +245,7 @@ class SqliteStorage:
         crcs = [prepare.crc for prepare in self._prepares.values()]
         for slot, instance, crc in rows.read_instances(database):
             if slots.instances is None:
-                raise Damaged("it has votes, and the configuration no exact namespace")
+                raise Damaged("it has votes, but the configuration has no exact namespace")
             slots.instances.put_back(slot, instance)
             crcs.append(crc)
         self._totals = rows.Totals().plus(count, total, len(crcs), sum(crcs))

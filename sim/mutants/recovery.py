@@ -29,7 +29,7 @@ def _recovery_does_not_wait(patches: Patches) -> None:
 
 
 @add(
-    "7: a report without an entry, but with a floor at or above it, speaks against that entry",
+    "7: a report casts doubt on an entry if it lacks the entry and has a floor at or above it",
     fast=True,
     scenario="only_floors_remain",
 )

@@ -165,7 +165,7 @@ def test_show_names_the_mode_and_encryption_of_each_namespace(tmp_path: Path) ->
     other = tmp_path / "other"
     assert run("init", other, "--namespaces", "a,b", "--encrypt", "a,b", "--hide-keys", "b")[0] == exit_codes.EXIT_OK
     output = run("admin", "show", "--cluster", other)[1]
-    assert output.count("sealed by clients") == 2
+    assert output.count("encrypted by clients") == 2
     assert output.count("keys hidden") == 1
 
 

@@ -175,7 +175,7 @@ def test_two_values_for_one_setting_are_refused(tmp_path: Path, command: list[st
         (["--limit", "default:keys=7"], "is not like bob:writes_per_s"),
         (["--limit", "zed:keys_max=7"], "'zed' has limits, but is not one of the writers"),
         (["--encrypt", "zed"], "'zed' is in --encrypt or --hide-keys, but not in --namespaces"),
-        (["--hide-keys", "default"], "only if values are sealed"),
+        (["--hide-keys", "default"], "only if values are encrypted"),
         (["--writers", ""], "at least one name"),
         (["--writers", "../x"], "not allowed"),
         (["--writers", "a,a"], "named twice"),

@@ -141,8 +141,8 @@ class WriteBehind(ReadThrough):
     async def retry_dead(self, limit: int = 100, *, letters: Iterable[DeadLetter] | None = None) -> int:
         """Try the oldest dead letters again, or these `letters`. Return how many.
 
-        A store with versions keeps a newer value of the key. With any other store, look first whether the key has been
-        written since.
+        A store with versions keeps a newer value of the key. Any other store overwrites it, so first check whether the
+        key has been written since.
         """
         self._check_open()
         old = await self._chosen(limit, letters)

@@ -194,7 +194,7 @@ def _in_thread(source: Callable[[Key], Any]) -> Callable[[Key], Any]:
     """Return an async function that runs `source` in a thread. Raises Misuse unless `source` is a plain function."""
     check_loader(source)
     if inspect.iscoroutinefunction(source):
-        raise Misuse("an async source for a blocking client: give ReadThrough an async one, and this a plain one")
+        raise Misuse("an async source for a blocking client: give a plain function, or use ReadThrough with Client")
 
     async def load(key: Key) -> Any:
         return await asyncio.to_thread(source, key)

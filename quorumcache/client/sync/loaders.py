@@ -26,7 +26,7 @@ def blocking_get_or_set(
     """Run `get_or_set` on `thread`, and its `loader` in the caller's thread."""
     check_loader(loader)
     if inspect.iscoroutinefunction(loader):
-        raise Misuse("an async loader for a blocking client: give Client an async one, and SyncClient a plain one")
+        raise Misuse("an async loader for a blocking client: give a plain function, or use Client")
 
     def checked() -> Any:
         value = loader()

@@ -205,7 +205,7 @@ def remove_right(config: Configuration, right: RightInfo) -> Configuration:
     for wanted in gone:
         what = f"{wanted.role} in {place(wanted.namespace, wanted.prefix)}"
         if left.covers(wanted):
-            raise fault("rights", f"{wanted.who} could {what} all the same, {_source(after, wanted)}")
+            raise fault("rights", f"{wanted.who} could still {what}, {_source(after, wanted)}")
         if (wanted.who, wanted.role) not in found:
             raise fault("rights", f"{wanted.who} has no right to {what}; to see them: quorumcache admin show")
     return after

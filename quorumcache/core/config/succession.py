@@ -66,7 +66,7 @@ def check_successor(successor: Configuration, after: Configuration) -> None:
     if successor.oldest_epoch < after.oldest_epoch:
         raise fault(
             "oldest_epoch",
-            f"{successor.oldest_epoch} is below {after.oldest_epoch}, which would bring back evicted entries",
+            f"{successor.oldest_epoch} is below {after.oldest_epoch}, which would bring back dropped entries",
         )
     if successor.loss_accepted_epoch not in (after.loss_accepted_epoch, successor.epoch):
         raise fault("loss_accepted_epoch", f"it has to stay {after.loss_accepted_epoch}, or become {successor.epoch}")
@@ -207,7 +207,7 @@ def changes(successor: Configuration, after: Configuration) -> tuple[str, ...]:
         if getattr(successor, name) != getattr(after, name):
             lines.append(f"{name} {getattr(after, name)} -> {getattr(successor, name)}")
     if successor.oldest_epoch != after.oldest_epoch:
-        lines.append(f"entries certified before epoch {successor.oldest_epoch} are evicted")
+        lines.append(f"entries certified before epoch {successor.oldest_epoch} are dropped")
     if successor.loss_accepted_epoch != after.loss_accepted_epoch:
         lines.append(
             "a loss is accepted: blocked exact keys continue with the latest value that any node still has. Later "

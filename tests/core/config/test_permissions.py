@@ -177,7 +177,7 @@ def test_a_right_that_would_stay_by_another_way_is_not_taken_away_in_silence() -
     for right, says in (
         (RightInfo(("w1",), "a", ("write",), "x/"), "as one of the writers of a; quorumcache admin set-writers"),
         (RightInfo(("w2",), "a", ("read",), "x/y"), r"by the right w1\+w2:read\+write:a/x/; "),
-        (RightInfo(("w2",), "b", ("read",)), "all the same"),
+        (RightInfo(("w2",), "b", ("read",)), "could still"),
         (RightInfo(("w2",), "a", ("delete",), "x/"), "has no right to delete in a/x/"),
     ):
         with pytest.raises(ConfigurationError, match=says):

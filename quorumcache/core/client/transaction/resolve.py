@@ -137,7 +137,7 @@ def swap_all(actor: Actor, swaps: Swaps) -> Program[bool]:
             if isinstance(outcome, Failed) and outcome.kind == NO_PERMISSION:
                 raise Stop(outcome)
         if any(isinstance(outcome, Failed) for outcome in outcomes):
-            return False  # Each further wave could take another op_time.
+            return False  # Each further part of the swaps could take another op_time.
         have_won &= all(isinstance(outcome, Decided) for outcome in outcomes)
     return have_won
 

@@ -73,7 +73,7 @@ class Session:
         self.queue: list[list[bytes]] | None = None
         self.queue_bytes = 0
         self.is_aborted = False
-        #: (database, key) -> the header of the key's entry when it was watched; empty if the key did not exist.
+        #: (database, key) -> the key's version when it was watched (see `watch` in commands/transactions.py).
         self.watched: dict[tuple[int, bytes], bytes] = {}
 
     def announce(self) -> None:
