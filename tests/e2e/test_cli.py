@@ -20,6 +20,7 @@ from typer.testing import CliRunner
 from quorumcache.cli import exit_codes
 from quorumcache.cli.app import app
 from quorumcache.core.config import NamespaceInfo
+from quorumcache.net.http_server import free_ports
 from quorumcache.wire.founding import found_cluster, read_cluster_file
 from tests.support.processes import WAIT_S_MAX, children_of, wait_for_end
 
@@ -64,9 +65,7 @@ def up(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Up]:
     directory = tmp_path_factory.mktemp("up")
     # The cluster exists already, because a fresh one would not have the closed namespace.
     closed = NamespaceInfo("private", encryption="client", hide_keys=True, readers=("*",))
-    with ExitStack() as stack:
-        places = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(4)]
-        addresses = [f"127.0.0.1:{place.getsockname()[1]}" for place in places]
+    addresses = [f"127.0.0.1:{port}" for port in free_ports(4)]
     spaces = (NamespaceInfo("default"), closed)
     # There is a second writer's key. `up` takes the key of the first writer.
     writers = ("default", "another")

@@ -7,7 +7,6 @@ import dataclasses
 import datetime
 import os
 import random
-import socket
 import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import ExitStack, asynccontextmanager
@@ -25,6 +24,7 @@ from quorumcache.client import Client
 from quorumcache.core.config import SignedConfiguration, warnings_of
 from quorumcache.errors import PermissionDenied
 from quorumcache.net import tls
+from quorumcache.net.http_server import free_ports
 from quorumcache.net.tls import NodePin, certificate_of, server_context
 from quorumcache.node import RunningNode
 from quorumcache.ops.survey import survey
@@ -78,9 +78,7 @@ class Own:
 @asynccontextmanager
 async def own_cluster(port: int, *, encrypted: bool = True) -> AsyncIterator[Own]:
     """Start a cluster whose configuration names `port` as the first node's."""
-    with ExitStack() as stack:
-        places = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(3)]
-        ports = [port, *(place.getsockname()[1] for place in places)]
+    ports = [port, *(other for other in free_ports(4) if other != port)][:4]
     founded = found_cluster(addresses=[f"127.0.0.1:{p}" for p in ports], max_skew_us=50_000, shards=8, tls=encrypted)
     nodes = [RunningNode(founded.configuration, key, port=None if i else 0) for i, key in enumerate(founded.nodes)]
     try:
@@ -261,8 +259,7 @@ async def test_tls_1_2_and_other_kinds_of_keys_are_refused(
 ) -> None:
     """TLS 1.2 is refused, and so is a certificate with another kind of key."""
     impostor = Impostor()
-    with socket.create_server(("127.0.0.1", 0)) as place:
-        port = place.getsockname()[1]
+    (port,) = free_ports(1)
     # The impostor stops last, because asyncio leaks a connection that arrives while its server closes.
     with ExitStack() as afterwards:
         async with own_cluster(port) as own:

@@ -65,14 +65,18 @@ async def test_a_huge_value_gets_an_error_and_the_connection_stays(raw: Any) -> 
     assert (await connection.line(b"EXEC\n")).startswith(b"-EXECABORT")
 
 
-async def test_a_reply_above_the_memory_limit_arrives_whole_if_the_client_reads(client: Client) -> None:
+async def test_a_reply_above_the_memory_limit_arrives_whole_if_the_client_reads(
+    client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The client reads for longer than the grace time, which is long enough for the pauses of a busy machine."""
+    monkeypatch.setattr("quorumcache.net.slow_clients.GRACE_S", 4.0)
     async with serving(client, replies_bytes_max=1 << 20) as gateway:
-        connection = await Raw.open(gateway.port, receive_bytes=1 << 16)
+        connection = await Raw.open(gateway.port, receive_bytes=1 << 18)
         await connection.ask(
             words(b"EVAL", b"local t = {} for i = 1, 24 do t[i] = ARGV[1] end return t", b"0", bytes(1 << 20)),
             b"*24\r\n",
         )
         for _ in range(24):
             await connection.ask(b"", b"$1048576\r\n%b\r\n" % bytes(1 << 20))
-            await asyncio.sleep(0.08)
+            await asyncio.sleep(0.3)
         await connection.close()
