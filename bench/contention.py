@@ -1,13 +1,13 @@
 """Simulates many clients that increment one key. Virtual time makes the results the same on every machine.
 
 The clients and four nodes run the real core, without signatures. A message takes between `--way-us` and twice that
-time. If there are several `--way-us`, the clients use them in turn. A node answers one request at a time, and needs as
-long as with signatures.
+time, one way. If there are several `--way-us`, the clients use them in turn. A node answers one request at a time. Each
+answer takes the virtual time that a real node needs with signatures.
 
 The table has the successful increments for each second of virtual time, and their latencies in milliseconds. It also
 has the requests that nodes answered for each success, and the failed increments.
 
-This example has clients that are 80 ms away: `python bench/contention.py --writers 1 8 --way-us 27000`.
+In this example, a round trip takes about 80 ms: `python bench/contention.py --writers 1 8 --way-us 27000`.
 """
 
 from __future__ import annotations

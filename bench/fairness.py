@@ -7,9 +7,9 @@ in many sessions. The victim writes and reads one key after the other. Its laten
 - while processes with low priority keep all processors busy, but send nothing to the nodes;
 - under attack.
 
-The output also has the processor time that a node used during each write and read, for all clients together. With four
-nodes it is the time of the third fastest, for which the victim has to wait. The rest of the latency is waiting for a
-processor.
+The output also has the processor time that a node used, for all its clients, during each write and read of the victim.
+Of four nodes, the third fastest counts, because the victim needs three answers. The rest of the latency is spent
+waiting for a processor.
 
     python bench/fairness.py --sessions 16 --seconds 5
 

@@ -3,9 +3,9 @@
 For each size of values and of batches, a new cluster is filled. The table has the growth of the node processes'
 resident memory for each entry, and the growth that the nodes count. Three options measure something else:
 
-- `--churn MIB`: nodes with this memory limit are overwritten several times. Prints how far their memory grows.
-- `--states N`: a node has N entries that clients wrote, that it loaded from SQLite, or that it recovered from other
-  nodes.
+- `--churn MIB`: how far the memory of nodes with this limit grows, while clients write five times as much.
+- `--states N`: the memory of a node with N entries: after clients wrote them, after a restart from SQLite, and after
+  recovery from other nodes.
 - `--parts`: the Python objects that a node keeps for an entry of 128 bytes, written in a batch of 64.
 
     python bench/memory.py [--sizes 16,128,...] [--batches 1,8,...] [--mib N | --churn MIB | --states N | --parts]

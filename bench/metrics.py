@@ -1,7 +1,7 @@
 """Measures which share of the processor time goes into metrics, in the client and in the nodes.
 
-Two runs differ by more than that share. So this measures the time inside the counting functions, while they do their
-real work. The nodes are processes, with f = 1 and values of 128 bytes.
+That share is smaller than the noise between two runs. So the program times the counting functions themselves, under
+real load. The nodes are processes, with f = 1 and values of 128 bytes.
 
     python bench/metrics.py [--seconds S] [--no-tls] [--json PATH]
 """

@@ -1,4 +1,4 @@
-"""Measures quorumcache beside its peers, and prints each ratio with its goal.
+"""Compares quorumcache with Redis, and large clusters with small ones. It prints each ratio with its goal.
 
 - client: operations a second, divided by those of redis-py (asyncio) with one Redis server.
 - gateway: requests a second under redis-benchmark, divided by those of the Redis server. Also the processor time of
@@ -145,7 +145,7 @@ async def compare(options: Any) -> None:
 
 def main() -> None:
     """Check the options, and run the comparisons."""
-    parser = arguments("Measure quorumcache beside its peers, and print each ratio with its goal.")
+    parser = arguments("Compare quorumcache with Redis, and large clusters with small ones.")
     parser.set_defaults(seconds=1.0)
     parser.add_argument("--only", type=lambda text: text.split(","), default=PARTS, metavar=",".join(PARTS))
     parser.add_argument(

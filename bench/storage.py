@@ -66,9 +66,9 @@ def batches(count: int, size: int, first: int = 0) -> Iterator[tuple[list[Promis
 
 
 def fill(storage: Storage, slots: Slots, count: int, size: int, first: int = 0) -> tuple[float, float]:
-    """Prepare and commit this many entries in batches. Return the processor time for each, in microseconds.
+    """Prepare and commit `count` entries in batches of `size`.
 
-    The first time is for everything, the second only for the transactions.
+    Return two processor times for an entry, in microseconds: the total, and the part that `storage.write` took.
     """
     journal = slots.journal = Journal()
     clock = time.process_time

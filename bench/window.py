@@ -33,7 +33,7 @@ async def load(client: Client, task: int, end_s: float) -> int:
 
 
 async def sample(cluster: LocalCluster, end_s: float) -> list[tuple[float, int]]:
-    """Return for each node, again and again, the age in milliseconds and the number of entries that no peer had."""
+    """Sample all nodes until `end_s`. Return pairs: the age in milliseconds and the number of unconfirmed entries."""
     names = {info.name for info in cluster.configuration.nodes}
     found = []
     while time.perf_counter() < end_s:

@@ -49,8 +49,8 @@ spec:
               labelSelector:
                 matchLabels: {app.kubernetes.io/name: quorumcache-node}
       initContainers:
-        # The key and its record live on the volume. A Secret would give all keys to every machine,
-        # and would start a node whose volume was lost with an old record.
+        # The node's key and its record of signed seals are on the volume, not in a Secret. A Secret would give all keys
+        # to every machine. It would also let a node that lost its volume start with an outdated record.
         - name: wait-for-key
           image: quorumcache
           command:

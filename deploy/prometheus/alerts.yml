@@ -36,10 +36,11 @@ groups:
         expr: group by (cluster, node) (up{job="quorumcache-node"} == 0)
       - record: node:quorumcache_problem:info
         labels: {problem: not_ready}
-        # A node without a quorum is left out, because its peers have failed. Otherwise they call it unreachable.
+        # A node without a quorum is left out, because its peers have failed. If the node itself is cut off, its peers
+        # report it as unreachable.
         expr: group by (cluster, node) (quorumcache_node_ready == 0 and quorumcache_node_quorum_margin >= 0)
 
-      # This counts the failed nodes of all groups together. With more than 3f+1 nodes, it is a lower bound.
+      # This counts the failed nodes of all groups together. With more than 3f+1 nodes, the cluster may survive more.
       - record: cluster:quorumcache_failures_left:min
         expr: |
           cluster:quorumcache_tolerated_faults:median

@@ -11,7 +11,7 @@ scrape_configs:
     tls_config:
       insecure_skip_verify: true  # A node makes its own certificate, which no authority has signed.
     sample_limit: 10000  # A faulty node must not fill Prometheus.
-    metric_relabel_configs:  # Nor may it send series that pass for the results of rules, or for a client's.
+    metric_relabel_configs:  # A faulty node must not forge the series of recording rules or of clients.
       - {source_labels: [__name__], regex: "(quorumcache_node|process)_.*", action: keep}
     static_configs:  # `node` is the node's name in cluster.toml.
       - {targets: ["n0:7411"], labels: {cluster: example, node: n0}}

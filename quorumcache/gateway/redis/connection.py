@@ -38,9 +38,10 @@ class Connection(asyncio.Protocol):
         self._requests = Requests()
         #: The task waits for this future until there is work for it.
         self._waiter: asyncio.Future[None] | None = None
-        #: Requests that run without the task, and requests that `_begin` took and left to the task.
+        #: The requests that are running without the task.
         self._running: Running | None = None
         self._is_running = False
+        #: Requests that `_begin` has parsed, but that the task has to run.
         self._taken: list[list[bytes]] = []
         self._is_paused = False
         self._wants_end = False
@@ -92,7 +93,7 @@ class Connection(asyncio.Protocol):
     def eof_received(self) -> bool:
         # Earlier requests are still answered. For example, `printf ... | nc` closes its side first.
         if self._task is None or self._batches.may_block:
-            return False  # A command that went on waiting would take an item that nobody receives.
+            return False  # Close at once. Otherwise a waiting BLPOP could take an item that nobody receives.
         self._wants_end = True
         if self.is_idle:
             self._wake()

@@ -1,8 +1,9 @@
 """One Redis database, and the namespaces that store its keys.
 
-An exact database has all types in one exact namespace (records.py). A plain one has each type in a namespace of its
-own. A mixed one keeps only hashes and sets outside its exact namespace. If a key is in more than one namespace, the
-first of these counts: the strings', the hashes', the sets'.
+An exact database stores all types in one exact namespace (records.py). A plain database stores each type in a
+namespace of its own. A mixed database is like an exact one, except that hashes and sets have their own namespaces.
+
+A key may exist in several namespaces. The namespace of the strings wins, then that of the hashes.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ STRING: Final = "string"
 #: Reading any one name, even one that does not exist, tells cheaply whether a hash or set exists.
 _PROBE_NAME: Final = b"\0?"
 
-#: An error with one of these words may mean that something was written.
+#: An error that starts with one of these words does not rule out that the write took effect.
 _PERHAPS: Final = ("OUTCOMEUNKNOWN", "OOM")
 
 Entry = tuple[bytes, bytes]
@@ -481,8 +482,8 @@ def _database_of(client: Client, types: dict[str, str], number: int, names: Data
 def _default_names(client: Client, types: dict[str, str]) -> DatabaseNames:
     """Return the namespaces of all databases if the settings name none: the first of each type.
 
-    Strings use an exact namespace if there is one, because clients expect that of Redis. Raises Misuse if there is none
-    for strings.
+    Strings use an exact namespace if there is one, because Redis clients expect atomic commands such as INCR.
+    Raises Misuse if no namespace can store strings.
     """
     first = {kind: name for name, kind in reversed(types.items())}
     strings = first.get("exact") or first.get("register")

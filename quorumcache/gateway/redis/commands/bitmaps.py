@@ -86,7 +86,7 @@ def _unit(words: list[bytes]) -> int:
 def _bit_range(data: bytes, first: int, last: int, unit: int) -> tuple[int, int]:
     """Return the start and stop in bits.
 
-    Unlike in lists, a negative end that points before the string means its first byte or bit.
+    Unlike in lists, a negative `last` that points before the string is moved to the first byte or bit.
     """
     length = len(data) * 8 // unit
     start, stop = index_range(first, max(last, -length), length)
@@ -200,7 +200,7 @@ def bitfield(call: Call, keys: Keys) -> object:
         raise Fault("ERR BITFIELD_RO only supports the GET subcommand")
     data = _grown(keys, key, written_bits)
     replies = [step.run(data) for step in steps]
-    # As in Redis, a write that fails by its overflow grows the string without an event.
+    # As in Redis, a write that OVERFLOW FAIL refuses still grows the string, but publishes no event.
     has_event = any(step.action != b"GET" and reply is not None for step, reply in zip(steps, replies, strict=True))
     _save_if_changed(keys, key, data, has_event=has_event)
     return replies

@@ -33,7 +33,7 @@ from quorumcache.gateway.redis.protocol.errors import (
 from quorumcache.gateway.redis.protocol.globs import Glob
 
 _TYPE_READS_MAX: Final = 16
-#: A cursor has this many bits for the shard, and as many for the number of the listing.
+#: A cursor has this many bits for the shard, and as many for the index in the result of `listings_of`.
 _CURSOR_BITS: Final = 17
 
 

@@ -74,8 +74,9 @@ def cursor_of(word: bytes) -> int:
 def scan_items(call: Call, items: PagedMap | Section, options: ScanOptions) -> tuple[bytes, list[tuple[bytes, bytes]]]:
     """Return the next cursor and the matching items, for a command of the form `HSCAN key cursor`.
 
-    A cursor has the position of the next item and a checksum of its name, so any gateway can go on. If the item has
-    moved, only the gateway that remembers the name finds it. Others begin again, which repeats items but skips none.
+    A cursor has the position of the next item and a checksum of its name, so any gateway can continue the scan.
+    If that position has changed, the gateway that made the cursor finds the item by its remembered name.
+    Any other gateway starts the scan again, which repeats items but skips none.
     """
     cursors, key, cursor = call.session.gateway.cursors, call.arguments[1], cursor_of(call.arguments[2])
     start = cursor >> _CHECK_BITS

@@ -63,7 +63,8 @@ def watch(call: Call, keys: Keys) -> object:
         raise needs_exact_fields("WATCH of a hash or set")
 
     def remember() -> None:
-        # Other jobs of the same commit may have written a key, before or after this command.
+        # Other jobs of the same commit may have written a key. If they ran before WATCH, remember the committed
+        # version. If they ran after WATCH, the key counts as changed.
         for key, record in records.items():
             slot = keys.slot(key)
             version = view.versions.get(slot, record.version) if record.data is not None else _version_of(record)
@@ -94,7 +95,8 @@ async def exec_(call: Call) -> object:
     except TooLarge as reason:
         if watched:
             raise Fault(f"EXECABORT Transaction discarded because of: {reason}") from None
-        # Libraries send bulk work as transactions, so that must not fail. docs/redis.md names the limits.
+        # The transaction does not fit into one commit, so run its commands without atomicity. Libraries wrap large
+        # pipelines in MULTI, and those must not fail. docs/redis.md names the limits.
         return (await dispatch.run(session, queue, queues=False))[0]
     if replies is None:
         return NULL_ARRAY

@@ -71,7 +71,7 @@ class Batches:
         session, gateway = self._session, self._session.gateway
         commands, self._commands = self._commands, []
         took_s = 0.0 if self.may_block else time.monotonic() - session.active_s
-        if commands:  # To save time, one random command stands for its batch.
+        if commands:  # Recording each command would be slow. So the whole batch counts under one random command's name.
             gateway.timings.add(commands[int(random() * len(commands))][0].name, took_s, len(commands))
         if commands and 0 <= gateway.activity.slower_than_us <= took_s * 1e6 and session.is_authenticated:
             gateway.activity.log_slow(commands[-1][1], int(took_s * 1e6), session.address, session.name)

@@ -21,7 +21,7 @@ REPLIES_BYTES_MAX: Final = 256 << 20
 #: The limits of a transaction's queue.
 QUEUE_MAX: Final = 16_384
 QUEUE_BYTES_MAX: Final = 16 << 20
-TOO_MUCH: Final = f"ERR done, but the replies have more than {REPLIES_BYTES_MAX} bytes together: request less at once"
+TOO_MUCH: Final = f"ERR the command ran, but the replies exceed {REPLIES_BYTES_MAX} bytes in all: request less at once"
 
 
 async def answer(session: Session, requests: list[list[bytes]]) -> list[bytes]:
@@ -154,14 +154,15 @@ async def _run_together(session: Session, calls: list[Numbered], replies: list[A
         await run_calls(gateway.client, gateway.deadlines, session.memory, calls, replies)
         bound(session, replies, calls[0][0])
     else:
-        session.memory.end()  # Give up this session's turn for large replies, because a batch may need it.
+        # Only one session at a time may build large replies (state/memory.py). Let the executor's reads have that turn.
+        session.memory.end()
         await run_jobs(calls, replies)
         bound(session, replies, calls[0][0])
         session.memory.made(len(calls), session.replies_bytes - before_bytes)
 
 
 def bound(session: Session, replies: list[Any], first: int = 0) -> None:
-    """Replace replies by errors if all together are too large, from number `first` on."""
+    """Count the bytes of `replies[first:]`. Replace a reply by an error if the total is above `REPLIES_BYTES_MAX`."""
     for number in range(first, len(replies)):
         reply = replies[number]
         if type(reply) is bytes:

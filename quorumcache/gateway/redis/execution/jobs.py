@@ -140,6 +140,7 @@ def _job_of(call: Call, done: Callable[[Any], None], *, may_wait: bool) -> Job:
 
 
 def _unless_outside(slot: bytes, run: Callable[[View], Any], view: View) -> Any:
+    # TooLarge makes the job use its fallback, which reads single fields from the namespace of type map or set.
     if view.root(slot).outside:
         raise TooLarge("ERR the plain command reads this key without loading all of it")
     return run(view)

@@ -119,7 +119,8 @@ def plain(
 ) -> Callable[[Callable[[Call], Any]], Callable[[Call], Any]]:
     """Give atomic commands of the table a second function, which needs no compare-and-set.
 
-    A generator is for plain databases. A coroutine is for all databases, outside of transactions and scripts.
+    If the function is a generator, plain databases use it. If it is a coroutine, all databases use it, except in
+    transactions and scripts.
     """
 
     def put(run: Callable[[Call], Any]) -> Callable[[Call], Any]:
@@ -139,8 +140,9 @@ def _kind_of(run: Callable[[Call], Any]) -> str:
 def atomic(
     name: str, arity: int, flags: str, keys: tuple[int, int, int] | FindKeys = NO_KEYS, *, group: str, summary: str
 ) -> Callable[[Atomic], Atomic]:
-    """Add an atomic command to the table: a plain function of the call and the keys (keyspace/keys.py).
+    """Add an atomic command to the table. Its function takes the `Call` and the `Keys` (keyspace/keys.py).
 
+    The function does no IO: the executor loads its keys, and commits all its changes together.
     If `keys` is a function, it must not raise an error for invalid arguments.
     """
 

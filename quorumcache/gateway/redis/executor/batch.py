@@ -48,11 +48,11 @@ from quorumcache.gateway.redis.records import NO_RECORD, Record
 
 #: The limit of keys that one job may name.
 KEYS_MAX: Final = 4096
-#: Bulk work with more keys goes key by key, because such a commit could outlast its time on busy nodes.
+#: A write with more keys uses its fallback, if it has one. On busy nodes, so large a commit could time out.
 BULK_KEYS_MAX: Final = 1024
 #: A batch asks for priority (priority.py) after it has had conflicts for this time.
 _LOSING_S: Final = 0.1
-#: A batch waits this long for room. An evicted key leaves a tombstone for about 20 s.
+#: A batch waits this long for free memory. That has to outlast the tombstones of evicted keys (eviction.py).
 _ROOM_S_MAX: Final = 30.0
 #: After a conflict, a batch pauses for a random time. Its upper limit doubles with each conflict.
 _CONFLICT_PAUSE_S: Final = 0.004
@@ -79,9 +79,9 @@ class Services:
 
 
 class Batch:
-    """Gives each of `jobs` its reply, or makes it wait. `names` has the keys of all jobs.
+    """Runs `jobs` until each has its reply or waits for a key. `names` has the keys of all jobs.
 
-    Then `ended` gets whether the batch has succeeded.
+    At the end, the batch calls `ended(has_succeeded)`.
     """
 
     __slots__ = (
@@ -264,7 +264,8 @@ class Batch:
         first, *probed = outcomes
         ((slot, name),) = self._names.items()
         if type(first) is Failed and not self._has_proposed:
-            raise fault_of(error_of(first))  # The last view was never sent, so `repeat_commit` must not send it.
+            # Raise a Fault, because the client's error could make `repeat_commit` send a view that was never proposed.
+            raise fault_of(error_of(first))
         raise_if_failed(first)
         if isinstance(first, Decided):
             await write_outside(self._view, loader)

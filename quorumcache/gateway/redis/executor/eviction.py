@@ -31,7 +31,7 @@ from quorumcache.gateway.redis.records import PROBE_KEY, id_in, is_evictable, si
 
 #: The gateway remembers the last use of this many keys.
 USED_MAX: Final = 200_000
-#: One round examines this many keys, and deletes at most one in `_VICTIMS_PART`.
+#: One round of eviction examines this many keys. It deletes at most 1 / `_VICTIMS_PART` of them.
 SAMPLE: Final = 1024
 _VICTIMS_PART: Final = 8
 #: One round frees this much more than the refused write needs, so that the next writes find room too.
@@ -199,9 +199,8 @@ class Eviction:
 async def _probe(database: Database, size_bytes: int) -> None:
     """Test whether the nodes are really full: write a larger value, and delete it.
 
-    A lying node must not cause evictions by itself.
-
-    If a correct node is full, the others are nearly full. They refuse this value, and that calls `on_full` again.
+    The gateway evicts only after f+1 nodes have refused a write, so that a lying node cannot cause evictions. If one
+    correct node is full, the others are nearly full. They refuse the larger value, which calls `on_full` again.
     """
     client, slot = database.strings, database.hidden_slot(PROBE_KEY)
     value = bytes(min(size_bytes + _PROBE_BYTES, client._operations.value_bytes_max))

@@ -39,7 +39,7 @@ _LOG: Final = logging.getLogger(__name__)
 
 
 class _Group:
-    """The jobs of a future batch. `holds` has their slots, and each `Job.chain`."""
+    """The jobs of a future batch. `holds` has everything that it keeps from other batches: slots and `Job.chain`s."""
 
     __slots__ = ("holds", "jobs", "names")
 
@@ -50,7 +50,10 @@ class _Group:
 
 
 class Executor:
-    """Runs the jobs of one gateway. `parts` are those of all its databases; `Services` explains the rest."""
+    """Runs the jobs of one gateway. `parts` has the parts of all its databases (see `Database`).
+
+    `Services` in batch.py describes the other arguments.
+    """
 
     def __init__(
         self,
@@ -145,7 +148,7 @@ class Executor:
             if job.chain is not None:
                 holds.append(job.chain)
             if moving and not moving.isdisjoint(holds):
-                # Earlier jobs with these keys still succeed, so this job and those behind it get more time.
+                # The queue for these keys is moving. So extend the deadline of this job and of the jobs behind it.
                 moving.update(holds)
                 job.deadline_s = now_s + self._timeout_s
             if self._busy.isdisjoint(holds) and reserved.isdisjoint(holds) and _join(groups, job, holds):

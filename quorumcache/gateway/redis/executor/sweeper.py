@@ -39,7 +39,7 @@ from quorumcache.gateway.redis.records import (
 KEPT_S: Final = 1.0
 #: A command gives up if it needs longer to write its pages.
 STAGING_S_MAX: Final = 120.0
-#: The time between two sweeps. If two sweeps in a row list a page, its commit is no longer on its way.
+#: The time between two sweeps. It is above `STAGING_S_MAX`, so a page that two sweeps list no longer awaits its commit.
 PAGE_SWEEP_S: Final = 300.0
 #: The limit of pages, and of values, that a gateway remembers. The sweep finds the others.
 _REMEMBERED_MAX: Final = 100_000
@@ -112,7 +112,7 @@ class Sweeper:
         ended: dict[Database, list[bytes]] = {}
         for value_id, (at_us, database, slot) in list(self._ending.items()):
             client = database.strings
-            # Until then, a gateway with a slow clock or a slow commit may still extend the time to live.
+            # Wait beyond the expiry, because a gateway with a slow clock or a slow commit may still extend it.
             if (
                 at_us
                 and client.time_us < at_us + 2 * client.configuration.max_skew_us + client.configuration.op_time_us
@@ -146,8 +146,8 @@ class Sweeper:
                 return set()  # The value has changed meanwhile, or is damaged.
         if not slots or root.data is None:
             return slots
-        # A crashed gateway may have left a locked root that points to these pages. This write either commits that root
-        # or rules it out.
+        # A crashed gateway may have left an unfinished compare-and-set of a root that points to these pages. So write
+        # the current root again. That either finishes the compare-and-set, and the pages stay, or makes it impossible.
         rewrite = {slot: Change(PUT, root.data, root.expires_at_us)}
         result = await commit(database.strings._operations, {slot: root.version}, rewrite)
         return slots if isinstance(result, Committed) else set()

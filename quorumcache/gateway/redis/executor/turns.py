@@ -36,7 +36,7 @@ def tickets_slot(database: Database, slot: bytes) -> bytes:
 @dataclass(slots=True)
 class _Line:
     database: Database
-    #: The time in another gateway's ticket -> when an item was first left to it, or 0.
+    #: Other gateways' tickets: since when their client waits -> when this gateway first left it an item, or 0.
     rivals: dict[int, int]
 
 

@@ -103,7 +103,7 @@ class Keys:
         """Return the stored form of a key."""
         record = self.view.root(self.slot(key))
         if record.data and record.data[:4] == envelope.MAGIC:
-            # A loader's value is kept for some time after its end, in case the loader fails.
+            # A loader's value stays stored after it turns stale, in case the loader fails. Hide a stale value.
             return NO_RECORD if 0 < envelope.parse(record.data).fresh_until_us <= self.view.now_us else record
         return record
 

@@ -58,7 +58,7 @@ class View:
         self.names: dict[bytes, Name] = {}
         #: The commit succeeds only if these slots still have the snapshot's versions.
         self.read: set[bytes] = set()
-        #: Slots that were read without counting as used, for eviction.
+        #: Slots that commands such as OBJECT have read. Eviction does not count that as a use.
         self.inspected: tuple[bytes, ...] = ()
         self.missing_pages: dict[bytes, Database] = {}
         self.missing_items: list[bytes] = []

@@ -28,7 +28,7 @@ local function quoted(text)
     return '"' .. gsub(text, '[%c"\\/]', escaped) .. '"'
 end
 
--- How long a table is as a list; nil if it is none; false if too much of it would be holes.
+-- Return a table's length as an array. Return nil if a key is no positive integer, and false if it is too sparse.
 local function length(list)
     local last, count = 0, 0
     for key in next, list do
@@ -84,7 +84,7 @@ function write(parts, value, depth)
     else error("Cannot serialise " .. kind .. ": type not supported", 2 * depth + 3) end
 end
 
--- A character of UTF-8.
+-- Return the UTF-8 bytes of a code point.
 local function utf8(code)
     if code < 128 then return char(code) end
     local last = 128 + code % 64
@@ -96,7 +96,7 @@ end
 
 local plain = {['"'] = '"', ["\\"] = "\\", ["/"] = "/", b = "\b", f = "\f", n = "\n", r = "\r", t = "\t"}
 
--- The character that an escape stands for, and where it ends; or nil, what is wrong.
+-- Return the character that the escape at `at` stands for, and its last position. On error, return nil and a message.
 local function unescaped(text, at)
     local name = sub(text, at + 1, at + 1)
     if name ~= "u" then return plain[name], plain[name] and at + 1 or "invalid escape code" end
@@ -111,7 +111,7 @@ local function unescaped(text, at)
     return utf8(code), to
 end
 
--- The string whose quote is at `at`, and where it ends; or nil, what is wrong, and where.
+-- Return the string that opens at `at`, and its last position. On error, return nil, a message and a position.
 local function text_at(text, at)
     local _, to = find(text, '^[^"\\%z]*', at + 1)
     if byte(text, to + 1) == 34 then return sub(text, at + 1, to), to + 1 end
@@ -127,7 +127,7 @@ local function text_at(text, at)
     return concat(parts), to + 1
 end
 
--- Where the number at `at` ends; nil if there is none. As in Redis, zeros may lead, and digits lack beside the point.
+-- Return the last position of the number at `at`, or nil. As in Redis, 01, 1. and -.5 are valid.
 local function number_end(text, at)
     local _, to = find(text, "^-?%d+%.?%d*", at)
     if not to then
@@ -164,7 +164,7 @@ local function deeper(depth, at)
     end
 end
 
--- The value at `at`, where no space is, `depth` deep; and where it ends.
+-- Return the value that begins exactly at `at`, and its last position. `depth` is its level of nesting.
 function value(text, at, depth)
     local first = byte(text, at)
     if first == 34 then

@@ -10,7 +10,7 @@ import msgpack
 
 from quorumcache.gateway.redis.lua.values import Budget, Function, ScriptError, fields_of, number_of, string_of
 
-#: Redis packs a table below this depth as nil, so a table may contain itself.
+#: As in Redis, a table that is nested deeper is packed as nil. This also ends a table that contains itself.
 _PACKED_DEPTH_MAX: Final = 16
 #: Python needs up to 64 bytes for each byte that it unpacks.
 _INPUT_BYTES_MAX: Final = 2 << 20

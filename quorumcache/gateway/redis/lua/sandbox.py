@@ -47,7 +47,7 @@ local function hosted(library, name)
     end
 end
 
--- Lua's own libraries. The hook runs only in Lua code, so their callbacks have to be Lua functions.
+-- Lua's own libraries. The debug hook that checks the time runs only in Lua code. So callbacks are wrapped in Lua.
 
 local function in_lua(what)
     if type(what) == "function" then return function(...) return what(...) end end
@@ -90,17 +90,17 @@ function string.gmatch(text, pattern)
     end
 end
 string.gfind, string.dump = string.gmatch, nil
--- `tostring` has to return the string itself, or a script could hide a pattern from the check.
+-- Hide the strings' metatable. With its own `__tostring`, a script could show `check` a harmless pattern.
 getmetatable("").__metatable = {__index = string}
 
--- The script's globals. Coroutines are missing because they have no hook, and `loadstring` because it takes bytecode.
+-- The script's globals. Left out: coroutines, which escape the time limit, and `loadstring`, which accepts bytecode.
 
 local ask = hosted("sandbox", "ask")
 local globals = {
     KEYS = keys,
     ARGV = argv,
     pcall = function(...) return caught(pcall(...)) end,
-    -- A handler of the hook's own error would run without the hook.
+    -- Skip `handle` after the time limit. Lua would call it with the hook off, so it could run for ever.
     xpcall = function(call, handle) return caught(xpcall(call, function(e) return stopped or handle(e) end)) end,
     redis = {
         pcall = ask,

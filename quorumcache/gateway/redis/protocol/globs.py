@@ -25,7 +25,8 @@ class Glob:
         #: Bit sets with one bit for each place in the pattern. `_stars` has the places after a star. `_fits` has, for
         #: each byte, the places that match the byte.
         self._stars = 0
-        # By byte, the places that name it. `others`: places that match all bytes except the named ones.
+        # `named[byte]` has the places that list this byte. `others` has the places that match every byte that they do
+        # not list: `?` and `[^...]`.
         named, others = [0] * 256, 0
         is_prefix, at, place = True, 0, 1
         while at < len(pattern):

@@ -1,4 +1,4 @@
-"""Writes replies and messages to one client, and tells slow clients from those that read a large reply."""
+"""Writes replies and messages to one client. A client that keeps reading a large reply does not count as slow."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _PROGRESS_BYTES: Final = 256 << 10
 
 
 class Output:
-    """The sending side of `transport`. `slow` counts it while its client is behind."""
+    """The sending side of `transport`. The transport is listed in `slow` while the client is behind with reading."""
 
     def __init__(self, transport: asyncio.Transport, slow: SlowPeers[asyncio.Transport]) -> None:
         transport.set_write_buffer_limits(high=_HIGH_BYTES)

@@ -17,7 +17,7 @@ READS_FIRST: Final = 4
 READS_MAX: Final = 1024
 #: The target size of all values that are read at once.
 READ_BYTES_GOAL: Final = 1 << 20
-#: After a value of more than `LARGE_VALUE_BYTES` was read or written, the stricter limits below hold for this time.
+#: `READING_MAX` applies for this time after a value of more than `LARGE_VALUE_BYTES` was read or written.
 CAREFUL_S: Final = 600.0
 LARGE_VALUE_BYTES: Final = 64 << 10
 #: The limit for the values that all connections read at once. Reads of `READS_FREE` or fewer values never wait for it.

@@ -32,7 +32,7 @@ from quorumcache.gateway.redis.structures.node import ITEMS_MAX, Edit, Node, Pag
 #: The limits for the edits in a body.
 EDITS_MAX = 128
 _EDITS_BYTES_MAX: Final = 4096
-#: A page has at most 1 MiB. It must have room for one item, or for the two keys between three children.
+#: A page has at most 1 MiB. It must hold the largest nodes that cannot be split: one item, or a branch with two keys.
 ITEM_BYTES_MAX: Final = 1023 << 10
 ITEM_KEY_BYTES_MAX: Final = 511 << 10
 _FIRST_SCAN_ITEMS: Final = 16

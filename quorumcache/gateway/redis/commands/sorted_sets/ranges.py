@@ -59,7 +59,7 @@ _PARSERS: Final = {"rank": _by_rank, "score": _by_score, "lex": _by_lex}
 
 @dataclass
 class _Query:
-    """The options of ZRANGE. Its older variants have `by` and `is_reversed` in their names."""
+    """The options of ZRANGE. For commands such as ZREVRANGEBYSCORE, the name sets `by` and `is_reversed`."""
 
     by: str
     is_reversed: bool

@@ -23,7 +23,7 @@ from quorumcache.gateway.redis.structures.stream import Consumer, Group, Positio
 
 SUBCOMMAND_KEY: Final = (2, 2, 1)
 _ARITIES: Final = {"create": -5, "setid": -5, "destroy": 4, "createconsumer": 5, "delconsumer": 5}
-#: A read that finds nothing notes its time only this often, because each write wakes the other blocked consumers.
+#: A read that finds nothing updates `Consumer.seen_ms` only this often, because each write wakes the blocked consumers.
 _SEEN_STEP_MS: Final = 1000
 
 
@@ -45,9 +45,10 @@ def existing_group(stream: Stream, key: bytes, name: bytes) -> Group:
 
 
 def save_visit(keys: Keys, value: Value, group: Group, name: bytes, *, is_active: bool, is_changed: bool) -> None:
-    """Store a stream after the consumer `name` has asked for entries. This creates the consumer.
+    """Note that the consumer `name` has asked for entries, and store the stream. Create the consumer if it is missing.
 
-    The consumer `is_active` if it got pending entries. The stream `is_changed` if it must be stored in any case.
+    `is_active` says that entries became pending for the consumer. `is_changed` says that the command has changed the
+    stream. Without such a change, the visit of a known consumer is stored only once in `_SEEN_STEP_MS`.
     """
     known = group.consumer(name)
     if known is not None and not is_changed and keys.now_ms - known.seen_ms < _SEEN_STEP_MS:

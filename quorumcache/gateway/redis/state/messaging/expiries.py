@@ -15,7 +15,7 @@ class Expiries:
         self.times_us: dict[bytes, int] = {}
         #: The latest time that was not kept for lack of room, or 0.
         self.dropped_us = 0
-        #: Also has outdated times.
+        #: Pairs of a time and a key. A pair is outdated if `times_us` no longer agrees with it.
         self._heap: list[tuple[int, bytes]] = []
 
     def set(self, key: bytes, at_us: int) -> None:

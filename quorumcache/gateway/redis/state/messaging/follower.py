@@ -18,7 +18,7 @@ from quorumcache.gateway.redis.state.messaging.expiries import EXPIRIES_MAX, Exp
 
 _FOLLOW_INTERVAL_S: Final = 0.02
 _TICK_S: Final = 0.05
-#: A key counts as expired this much later, so that the report of a last deletion can arrive first.
+#: An expiry is reported this much later. If the key was deleted just before, the watch can report that first.
 _LATE_US: Final = 100_000
 _READ_TOGETHER: Final = 64
 _UNREAD_MAX: Final = 1 << 16
@@ -63,8 +63,8 @@ class Follower:
         self.is_relied_on = False
         self._needs_scan = asyncio.Event()
         self._expiries = Expiries()
-        #: Stored key -> its last change, until a read shows that change. A client that reads earlier may get, and
-        #: cache, the old value.
+        #: Stored key -> its last change that no read has shown yet. Reporting the change earlier would let a client
+        #: read the old value again, and cache it.
         self._unread: dict[bytes, Change] = {}
         self._has_unread = asyncio.Event()
 

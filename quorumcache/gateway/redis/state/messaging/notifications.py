@@ -1,8 +1,13 @@
 """Turns changes of keys into keyspace events and invalidations.
 
-Changes come from two sources. A gateway *names* the events of its own commits, such as `lpush`, and the relay brings
-those of other gateways. Followers *observe* the changes by all clients, and run only while somebody listens. An
-observed change becomes an event only if no gateway names it.
+Changes come from two sources:
+
+- *Named* changes: a gateway knows the events of its own commits, such as `lpush`. The relay (relay.py) brings those of
+  other gateways.
+- *Observed* changes: followers (follower.py) watch the namespaces, so they also see the writes of Python clients. They
+  run only while somebody listens.
+
+An observed change becomes an event only if no gateway has named the same change.
 """
 
 from __future__ import annotations
@@ -148,7 +153,8 @@ class Notifications:
                 writers[key] = session_id if writers.get(key, session_id) == session_id else 0
         for key, session_id in writers.items():
             self.tracking.invalidate(key, session_id)
-        if len(writers) >= len(versions):  # Otherwise a key changed without an event, and its follower reports that.
+        # If there are more written slots than keys with events, leave the invalidation of all of them to the followers.
+        if len(writers) >= len(versions):
             for slot, version in versions.items():
                 self._history(slot).invalidated = version
 
