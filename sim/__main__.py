@@ -81,6 +81,10 @@ def _parser() -> argparse.ArgumentParser:
 _HELP = {
     "features": "exactly these features, separated by commas",
     "also": "add these features to those that the seed draws, for example: --also types",
+    "crypto": "fake (fast) or real signatures; the run is the same with both",
+    "lies": "how Byzantine nodes lie, separated by commas, for example: stale,silent",
+    "schemes": "how Byzantine writers attack, separated by commas, for example: equivocate,lurk",
+    "drama": "play this script (a fixed order of events) during the run; any: the seed draws one",
 }
 
 

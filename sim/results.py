@@ -45,8 +45,8 @@ class Run:
     healed_us: int
     end_us: int
     wall_s: float
-    #: The checkers that judged the run. With other checkers it may last longer, because a run stops at the first
-    #: violation.
+    #: The checkers that judged the run. Use the same ones to repeat it, because a run stops at the first violation that
+    #: its checkers find.
     checkers: tuple[type[Checker], ...] = ALL
 
     def op(self, number: int) -> Op:
@@ -67,8 +67,8 @@ def run(
 ) -> Run:
     """Run one seed. `plan` replaces the plan that the seed gives.
 
-    Only `checkers` judge the run. If `checkers` is None, all of them do. With more than f Byzantine nodes, only those
-    do whose violations clients can see.
+    `checkers` judge the run. The default is all checkers. With more than f Byzantine nodes, the default is only the
+    checkers whose violations clients can see.
     """
     began = time.perf_counter()
     plan = plan or plan_of(config, seed)

@@ -22,7 +22,7 @@ FEATURES: Final = (
     "lateness",  # some messages are late by up to op_time
     "duplication",  # some messages arrive twice
     "partition",  # groups of processes cannot reach each other for a while
-    "one_way",  # some edges lose everything for a while, in one direction
+    "one_way",  # some network links lose all messages in one direction for a while
     "crash",  # nodes crash and restart with their data
     "wipe",  # nodes crash and restart without their data
     "slow",  # nodes take long to answer for a while
@@ -33,7 +33,7 @@ FEATURES: Final = (
     "delete",  # some writes are deletes
     "few_promises",  # nodes have room for only a few open promises
     "burst",  # clients start several operations at once
-    "shared_writer",  # two clients write with one key
+    "shared_writer",  # two clients share a signing key
     "contention",  # most operations use the same key
     "lull",  # clients pause long enough for nodes to drop old promises
     "far",  # one client is far from all nodes

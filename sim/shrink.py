@@ -31,7 +31,7 @@ def shrink(
     runs_max: int = SHRINK_TRIES_MAX,
     on_try: Callable[[int], None] = lambda tries: None,
 ) -> Run:
-    """Return the smallest run that `runs_max` tries find and that the same checker still rejects.
+    """Return the smallest run found that the same checker still rejects. Try at most `runs_max` runs.
 
     `on_try` is called with the number of tries so far.
     """

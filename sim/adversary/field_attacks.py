@@ -93,10 +93,10 @@ def _field(writer: ByzantineWriter, kind: str, base: bytes, generation: bytes) -
 
 
 def _seen(writer: ByzantineWriter, base: bytes) -> dict[bytes, int]:
-    """Return the version vector of a new sibling.
+    """Return the version vector of a new sibling, which says which writes the sibling replaces.
 
-    It is empty, or covers the known siblings. Or it covers other writers' future writes, up to the allowed clock skew
-    and beyond.
+    The vector is empty, covers the known siblings, or covers future writes of other writers. Their times may be
+    further ahead than the allowed clock skew.
     """
     draw = writer.draw
     choice = draw.randrange(4)

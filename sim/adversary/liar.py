@@ -16,7 +16,7 @@ class Liar(NodeProcess):
     """A node with the knowledge of the adversary. Call `conspire` before the run starts."""
 
     def conspire(self, conspiracy: Conspiracy, lies: tuple[str, ...], percent: int) -> None:
-        """Join the adversary. The node tells one of `lies` in `percent` of 100 answers."""
+        """Join the adversary. In `percent` % of its answers, the node tells one of `lies`."""
         self.is_byzantine = True
         self.conspiracy = conspiracy
         self.draw: random.Random = self.world.random(f"byzantine {self.index}")

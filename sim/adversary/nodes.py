@@ -56,7 +56,7 @@ class ByzantineNode(Liar):
         super().conspire(conspiracy, lies, percent)
         self.primary: PrimaryLiar | None = None
         self._twin = self._empty_copy(self.node)
-        #: The nodes of epochs that have ended, by the digest of their configuration.
+        #: Copies of this node from epochs that have ended, by the digest of their configuration.
         self._former: dict[bytes, Node] = {}
         self._foreign: dict[int, tuple[m.Prepare, dict[int, Grant]]] = {}
         self.world.at(self.world.now_us + self.draw.randrange(TICK_US), self._act)
@@ -79,7 +79,10 @@ class ByzantineNode(Liar):
                 del self._former[next(iter(self._former))]
 
     def answer(self, source: int, request: m.Request, now_us: int) -> m.Reply:
-        """Return the honest answer, unless the node never seals, or answers in epochs that it has sealed."""
+        """Return the honest answer, except with two lies.
+
+        With "never_seals", reject requests to seal. With "two_epochs", also answer in epochs that the node has sealed.
+        """
         if "never_seals" in self.lies and isinstance(request, m.SealEpoch):
             return m.Reject(request.id, now_us, m.NOT_ALLOWED, "so it says")
         if "two_epochs" in self.lies and not isinstance(request, m.SealEpoch | m.Follow):
@@ -92,7 +95,7 @@ class ByzantineNode(Liar):
     def receive(self, source: int, message: m.Request | m.Reply) -> None:
         """Handle a message: record what the adversary can use, then answer with the truth or a lie."""
         if self.lifecycle is None:
-            super().receive(source, message)  # Until an epoch names the node, it follows the epochs honestly.
+            super().receive(source, message)  # The node is honest until it becomes a member.
             return
         if isinstance(message, m.Reply):
             if message.id in self._foreign:

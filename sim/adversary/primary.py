@@ -319,7 +319,7 @@ def _wrong_value(writer: PrimaryWriter) -> None:
 
 
 def _elsewhere(writer: PrimaryWriter) -> None:
-    """Put a write into a namespace whose writes need a quorum."""
+    """Send a put of mode primary for a namespace that is not in that mode."""
     writer.put(writer.propose(writer.draw.choice(writer.writer.slots)))
 
 

@@ -32,7 +32,11 @@ def in_a_tree(key: Key, message: bytes, draw: random.Random) -> bytes:
 
 
 def turned(proof: bytes, draw: random.Random) -> bytes:
-    """Return `proof` in a malformed variant: another count or place, another path length, or the signature alone."""
+    """Return a malformed copy of `proof`.
+
+    A proof consists of a signature, the number of leaves (`count`), the leaf's position (`place`) and a Merkle path.
+    The copy has a wrong count or place, a path of the wrong length, or only the signature.
+    """
     signature, count, place, path = proof[:SIGNATURE_BYTES], proof[64:66], proof[66:68], proof[_PATH_FROM:]
     way = draw.randrange(7)
     if way == 0:
@@ -51,10 +55,10 @@ def turned(proof: bytes, draw: random.Random) -> bytes:
 
 
 def counted_otherwise(proof: bytes, draw: random.Random) -> bytes:
-    """Return `proof` with another place or count for which the path is still the same.
+    """Return `proof` with a false position or number of leaves that still fits its path.
 
-    The variant either has a place beyond its count, or the count of a tree of another size. A proof without a path is
-    returned unchanged.
+    Either the position is too large for the tree, or the number of leaves is that of another tree. A proof without a
+    path is returned unchanged.
     """
     if len(proof) <= _PATH_FROM:
         return proof

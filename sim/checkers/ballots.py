@@ -64,7 +64,7 @@ class NoForgedBallots(Checker):
         header: bytes,
         epochs: Sequence[Configuration] = (),
     ) -> None:
-        """Check that the nodes signed all of `signed` in one epoch. For votes that may be any epoch."""
+        """Check that all of `signed` were really signed in the same epoch: one of `epochs`, or by default any."""
         if self._liars is None:
             self._liars = {other.key.public for other in self.view.nodes if other.is_byzantine}
         liars, given = self._liars, self._given

@@ -18,7 +18,7 @@ def stands_for(process: NodeProcess, slot: bytes, stamp: bytes) -> bool:
     if process.down and process.wiped:
         return True
     if not process.serves(slot):
-        return True
+        return True  # If the node joins the slot's group later, it raises its floor first.
     slots = process.node.slots
     held = slots.current.get(slot)
     if held is not None:

@@ -3,10 +3,12 @@
 A header counts as decided if a certificate for it could exist. That is the case if correct nodes granted it in one
 ballot, and their grants and those of all Byzantine nodes add up to q.
 
-The decided headers of a slot are ordered by their stamps (I3). Each must replace its predecessor, or start over as if
-the slot was empty. A header may start over only if the gap has passed since its predecessor was granted. If no node
-ever loses its state, the predecessor must also have expired or been deleted. The exception is a predecessor that no
-operation ever reported, because nodes may forget a lock without an entry.
+The decided headers of a slot are ordered by their stamps (invariant I3 in docs/protocol-exact-safety.md). Each must
+replace its predecessor, or start over as if the slot was empty. Starting over has two conditions:
+
+- The time `gap` (2 op_time + 4 max_skew) has passed since the predecessor was granted.
+- The predecessor has expired or is a delete. This condition is dropped if nodes may lose their state. It is also
+  dropped if no operation reported the predecessor, because nodes may forget a lock without an entry.
 """
 
 from __future__ import annotations

@@ -3,8 +3,8 @@
 In the final phase operations do not overlap. A later read of the key or of the field must find the last write, and a
 deleted key must be a miss. These results are also allowed:
 
-- A miss, if a correct node dropped the key and a Byzantine node sides with it. Together they outweigh the other nodes
-  (protocol 5.6), and a write of a field does not start a new generation.
+- A miss, if a correct node dropped the key and a Byzantine node also claims to lack it. The other nodes are then too
+  few for a quorum (protocol 5.6). Writing a field does not cure this, because it starts no new generation.
 - A miss or a newer generation, if a Byzantine writer ended the key or started it again. A Byzantine node may commit
   such a write late.
 - A miss, if a Byzantine writer gave the key an expiry time that has passed.

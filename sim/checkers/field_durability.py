@@ -4,7 +4,7 @@ At least f+1 correct nodes answered for a completed field with generation g and 
 be in one of these states:
 
 - It is in generation g, and holds the field with stamp t or newer, or a sibling that has seen it.
-- It is in a higher generation, or holds the tombstone that started g.
+- It is in a higher generation, or holds the key's tombstone of generation g, which ranks above everything else in g.
 - It has no key, its floor is at or above g's time, and no promise for a base of g is open. So it never accepts g again.
 
 The same holds for a completed base of rank (g, t). The check runs whenever an operation ends, and at the end of the
@@ -36,7 +36,7 @@ def _has_let_go(process: NodeProcess, base: bytes, generation: bytes) -> bool:
     slots = process.node.slots
     if slots.shard(base).floor_us < stamp_time(generation):
         return False
-    # The tombstone that started the generation may still arrive. It ranks above everything in that generation.
+    # An open promise for a tombstone of this generation is harmless, because it ranks above everything else there.
     return all(
         p.header.metadata or p.header.stamp > generation or (p.header.kind == DELETE and p.header.stamp == generation)
         for p in slots.open.get(base, ())

@@ -7,7 +7,7 @@ first one.
 
 Three cases are allowed:
 
-- a missing sibling, if another shown sibling has seen it
+- a missing sibling, if the read returns another sibling that has seen it, and so replaces it
 - a write with a low stamp, if it reports that it was overtaken
 - missing fields of a generation that has ended
 """

@@ -5,8 +5,9 @@ was ever attempted. This only covers correct writers. A writer's totals must als
 next. The last check is skipped if a correct node dropped promises or lost its state, because a Byzantine writer may
 then get old totals certified late.
 
-A sibling must be shown until another shown sibling has seen it. Nodes must refuse siblings that claim to have seen
-future writes.
+A sibling *has seen* a write if its version vector covers that write, and then it replaces the write. Reads must return
+a sibling until they return another one that has seen it. Nodes must refuse siblings that claim to have seen future
+writes.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Checks that floors rise no further than allowed (protocol 7). A floor that is too high keeps clients from writing.
 
-A node only drops entries that are older than 2 max_skew, and promises that are older still. So a floor above that limit
-must come from the node's start. While all shards of a node recover, the node must not drop any entry. The check runs
-whenever an operation ends.
+A node only drops entries that are older than 2 max_skew, and promises that are older still. So its floor stays at least
+2 max_skew behind its clock, unless the node raised the floor when it started. While all shards of a node recover, the
+node must not drop any entry. The check runs whenever an operation ends.
 """
 
 from __future__ import annotations

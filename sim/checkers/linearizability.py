@@ -4,7 +4,7 @@ There are two algorithms, and tests check that they agree:
 
 - `is_explained` is the test of Gibbons & Korach (Testing Shared Memories, SIAM J. Comput. 26, 1997). It takes n log n
   time, but each value may be written only once.
-- `search` is Wing & Gong's search (J. Parallel Distrib. Comput. 17, 1993) with Lowe's memory of configurations
+- `search` is Wing & Gong's search (J. Parallel Distrib. Comput. 17, 1993) with Lowe's cache of visited states
   (Concurrency Computat. Pract. Exper. 29, 2017). It takes exponential time at worst, so its steps are limited. A value
   may be written several times. Slots with deletes need that, because each delete writes "absent".
 
@@ -176,9 +176,9 @@ def history_of(ops: Sequence[Op], *, misses: bool = True) -> tuple[list[Event], 
 class Linearizability(Checker):
     """Checks each slot's history at the end of the run.
 
-    Long runs are checked in windows, each of which overlaps the next by half. A window never gives a false alarm.
-    Values from outside it may have been written at any time, and misses are ignored if a delete may be missing. It only
-    finds errors within the window. The freshness checker finds older ones, because it never forgets a completed stamp.
+    Long runs are checked in windows, each of which overlaps the next by half. To avoid false alarms, a value from
+    outside the window counts as written at any time, and misses are ignored if a delete may be missing. So this checker
+    only finds errors within a window. The freshness checker finds older ones: it never forgets a completed stamp.
     """
 
     name = "linearizability"

@@ -17,7 +17,7 @@ from sim.world.record import FAILED, PENDING, UNKNOWN, Op
 _SLACK_US = 2_000
 #: A range of 256 buckets is halved this often until it has one bucket, as in world/small_limits.py.
 _HALVINGS = 8
-#: Refusals that may last longer than op_time.
+#: A failure whose text has one of these is not a violation, because the node may refuse for longer than op_time.
 _EXCUSES = ("denied", "has no room", "is busy")
 
 

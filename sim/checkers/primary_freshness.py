@@ -3,7 +3,7 @@
 This mode promises no freshness. But a read must return the latest acknowledged write, or a higher one, if these
 conditions hold:
 
-- The first node of the slot's order is correct and was never away.
+- The slot's primary is correct, and was never down or cut off.
 - All other nodes that the client asks are correct too.
 - No client deleted the key. Floors do not count in this mode, so a Byzantine node or writer may bring old values back.
 - The read came after the faults, or correct nodes answered within the grace time during the whole run.

@@ -20,7 +20,10 @@ class Expiries(NamedTuple):
     error_us: int
 
     def allow(self, access: Access, stored: bytes | None, read: bytes | None, reached_us: int) -> bool:
-        """Return whether `access` may get `read` from a slot with `stored`, at this time of a serial order."""
+        """Return whether `access` may read the value `read` from a slot that holds `stored`.
+
+        `reached_us` is the time that the serial order has reached before `access`.
+        """
         expiry_us = self.by_value_us.get(stored or b"")
         if expiry_us is None:
             return read == stored

@@ -15,11 +15,11 @@ from sim.engine.layout import ADMIN
 from sim.world.nodes import NodeProcess
 
 AGAIN_US: Final = 150_000
-#: After the faults, all nodes have to reach the last epoch within this time. A node that was away for long asks less
-#: and less often.
+#: After the faults, all nodes have to reach the last epoch within this time. It is long, because a node that was
+#: cut off asks for new epochs less and less often.
 SETTLING_US: Final = 12_000_000
-#: Changes that leave all groups as they are. With compare-and-set, half of the epochs have only such changes. This
-#: gives runs both with new members and with locks of revoked writers.
+#: Changes that leave all groups as they are. With compare-and-set, half of the epochs have only such changes. So
+#: some runs test new members, and others test the locks of revoked writers.
 _WHERE_NODES_STAY: Final = ("revoke", "retire", "grace", "writer")
 
 

@@ -86,10 +86,10 @@ class Cluster:
         self.keys = [(kind, slot_of(kind.encode(), b"key %d" % i)) for i, kind in enumerate(plan.types)]
         self.exact_slots = [slot_of(EXACT_TYPE.encode(), b"key %d" % i) for i in range(plan.exact)]
         self.accesses: list[Access] = []
-        #: A value of `accesses` -> when it expires.
+        #: When each value that `accesses` write expires.
         self.expiries_us: dict[bytes, int] = {}
         self.authentic: dict[bytes, list[Op]] = {}
-        #: The shrinker can remove the feature "epochs" from a plan. The run then has no spare nodes.
+        # sim/shrink.py can remove the feature "epochs" from a plan. The run then has no spare nodes.
         total = config.nodes + (plan.spares if "epochs" in plan.features else 0)
         changes = tuple(name for name in ("epochs", "revoke") if name in plan.features)
         self.graph = graph_for(plan, self.world, total, count + len(evil) + bool(changes))
@@ -107,7 +107,7 @@ class Cluster:
         self.evil_headers = self.conspiracy.signed
         self._hooks(checkers)
 
-        # Overwriting an entry needs room for both, so add one.
+        # Add one, because an overwrite needs room for the old entry and the new one.
         entries = plan.entries_max + 1 + _KEYED_ENTRIES * bool(plan.types) + _EXACT_ENTRIES * plan.exact
         entries += 2 * plan.primary_keys + _EXACT_ENTRIES * TRANSACTION_KEYS_MAX * ("transactions" in plan.features)
         room = entries * (_ENTRY_BYTES + self.configuration.n * _GRANT_BYTES)

@@ -45,7 +45,7 @@ def play(cluster: Cluster) -> None:
             first = able[(number + 1) % len(able)].start_exact("set", slot, phase="healing")
             cluster.wait_for_all([first])
             if first.outcome != OK:
-                # Some nodes may forget a dead entry earlier than others. Wait until all have forgotten it.
+                # Some nodes reap an expired or deleted entry earlier than others. Wait until all have reaped it.
                 cluster.world.run_until(cluster.world.now_us + gap_us)
             for turn, word in enumerate(("set", "swap", "drop", "add")):
                 client = able[(number + turn) % len(able)]

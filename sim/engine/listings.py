@@ -19,8 +19,8 @@ NAME: Final = "listing"
 _NAMESPACE: Final = b"sim"
 _PARTS_MAX: Final = 200
 _MOVES_MAX: Final = 3
-#: How many keys each listing asks for at a time. Both kinds are needed: with a high count, the core returns doubtful
-#: keys at once. With a low one, it first waits for the answers of all nodes.
+#: How many keys each listing asks for at a time. High and low counts test different code. With a high count, the core
+#: returns doubtful keys at once. With a low one, it first waits for the answers of all nodes.
 _COUNTS: Final = (1, 2, 100, 100, 100, 100)
 
 

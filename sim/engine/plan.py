@@ -194,7 +194,7 @@ def plan_of(config: SimConfig, seed: int) -> Plan:
             if name in config.features or (name == "exact" and "transactions" in config.features)
         )
         if "revoke" in features:
-            features = tuple(name for name in features if name != "exact")  # "revoke" does not cover exact keys.
+            features = tuple(name for name in features if name != "exact")  # "revoke" cannot handle exact keys.
         if "epochs" in features:
             features = tuple(name for name in features if name == "exact" or name not in _NO_EPOCHS)
         calm = not any(name in features for name in _DISTURBING)
@@ -227,7 +227,7 @@ def plan_of(config: SimConfig, seed: int) -> Plan:
             # Nodes with room for only a few entries have none for another namespace.
             features = tuple(name for name in features if name != "primary")
         if "revoke" in features or "types" in features:
-            # "revoke" does not cover exact keys, and a plan has either exact keys or keys with fields.
+            # "revoke" cannot handle exact keys, and a plan has either exact keys or keys with fields.
             features = tuple(name for name in features if name != "exact")
     if needs.epochs:
         features = tuple(name for name in FEATURES if name == "epochs" or (name in features and name not in _NO_EPOCHS))

@@ -51,6 +51,7 @@ class Patches:
 class Mutant:
     """A known bug, and the protocol's rule that it breaks.
 
+    `rule` begins with the section of the protocol: "4, read 2" is step 2 of a read in section 4.
     `aim` has settings that expose the bug. They can be any settings of `SimConfig`, or a `scenario`.
     `features_add` and `features_drop` change the features that the seed draws. `fast` mutants are part of `make test`.
     """

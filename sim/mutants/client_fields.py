@@ -82,8 +82,8 @@ def _evicted_counts_for_fields(patches: Patches) -> None:
     scenario="begun_again",
 )
 def _read_takes_any_generation(patches: Patches) -> None:
-    # Break both rules at once. If a node were asked again after it took the base, its old answer would be dropped. Then
-    # so few answers of other generations are left that they only cause a miss.
+    # Break both rules, because the second one hides a break of the first. Asking a node again drops its old answer.
+    # Too few answers of other generations are then left to give a wrong result: the read only misses.
     def make(evaluate: Any) -> Any:
         def mutant(self: FullKeyRead, now_us: int) -> None:
             target = self._highest_good(self._context.configuration.q)

@@ -23,7 +23,7 @@ _WITH_TRANSACTIONS: Final[dict[str, Any]] = {"features": ("exact", "transactions
 
 
 def _returning(result: object) -> Any:
-    """Return a program without steps."""
+    """Return a replacement for a part of a transaction. It reads and swaps nothing, and returns `result`."""
 
     def program(*_arguments: object) -> Any:
         yield from ()

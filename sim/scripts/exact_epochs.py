@@ -47,8 +47,8 @@ def lock_of_before(director: Director) -> Iterator[int]:
 def ballot_of_before(director: Director) -> Iterator[int]:
     """Just q nodes vote for a header in a late ballot, and one of them leaves.
 
-    The node that replaces it and those that did not vote get another header in a lower ballot. Then the first header
-    arrives with its votes.
+    Its replacement and the node that did not vote are asked to vote for and lock another header, in a lower ballot.
+    Then they are asked to lock the first header.
     """
     here, there, leaving, joining = _begin(director)
     attacker = director.attacker

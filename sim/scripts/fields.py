@@ -36,7 +36,8 @@ def part_of_a_key(director: Director) -> Iterator[int]:
 def totals_to_come(director: Director) -> Iterator[int]:
     """A field of a counter is promised for a future generation, and then written in the current one with a later stamp.
 
-    A node that drops its promise because of this write makes another one with lower totals. Then both are committed.
+    If a node wrongly drops the promise because of this write, it next promises lower totals for the future generation.
+    The Byzantine writer then commits the high totals and the low ones.
     """
     attacker, draw = director.attacker, director.draw
     _, base = director.key
@@ -107,8 +108,8 @@ def deletion_undone(director: Director) -> Iterator[int]:
 def begun_again(director: Director) -> Iterator[int]:
     """A key has expired and is written again. When a client reads, only one node knows the new base.
 
-    The others still show the fields of the old generation. They disagree about its end, so the fast read cannot
-    succeed.
+    The others still show the fields of the old generation. They disagree about its expiry time, so the fast read
+    cannot succeed.
     """
     writer = director.writer
     for name in range(director.draw.choice((1, 2, 3))):

@@ -22,7 +22,7 @@ _RANGES = {
     "evictions": (0, 3, "evictions"),
     "releases": (0, 3, "entries that the Byzantine node holds back and commits later"),
     "ticks": (0, 6, "how often time passes to the next deadline"),
-    "plans": (1, len(PLANS), "how many plans of the Byzantine node to try"),
+    "plans": (1, len(PLANS), "how many plans (fixed ways to answer) of the Byzantine node to try"),
     "states_max": (1, 100_000_000, "end the search after this many states"),
 }
 
@@ -54,8 +54,8 @@ def add_parser(commands: Any) -> None:
         const="all",
         choices=("all", *WORLDS),
         metavar="WORLD",
-        help=f"search transactions instead, to the end, in all worlds or in one of {', '.join(WORLDS)}. "
-        "Of the other options, only --mutant applies",
+        help="search every run of transactions instead. A world is a small set of keys, operations and faults: one of "
+        f"{', '.join(WORLDS)} (default: all). Of the other options, only --mutant applies",
     )
     parser.add_argument("--seconds", type=int, metavar="N", help="end the search after this many seconds")
     parser.add_argument("--mutant", help="put this known bug into the core (see the command mutants)")

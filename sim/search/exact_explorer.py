@@ -234,6 +234,6 @@ class ExactExplorer(Explorer):
             return m.BallotReply(request.id, state.now_us, m.BUSY, ballot=ballot)
         string = vote_string if isinstance(request, m.Vote) else exact_grant_string
         message = string(self._configuration.digest, request.group, root_of(digest_of(request.header)), request.ballot)
-        # Sign together with another string, so that the receiver has a path to check.
+        # Sign a tree with a second leaf, so that the receiver has a Merkle path to check.
         proof = signed_together([b"something else", message], NODE_KEYS[LIAR].sign)[0][1]
         return m.BallotReply(request.id, state.now_us, 0, proof)

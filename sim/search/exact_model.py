@@ -8,7 +8,8 @@ happen:
 - The Byzantine node has signed everything that could help.
 - Everybody has every certificate that the signatures allow.
 
-Times are small integers, and so are ballots. So there is one proposer for each time.
+Times are small integers, and a ballot is only a time, without a writer. In the code, `h` is the number of a header and
+`b` is a ballot.
 """
 
 from __future__ import annotations
@@ -44,6 +45,7 @@ class Rules:
     offsets: tuple[int, ...] = (0, 0, 0)
     skew: int = 0
     #: The `gap` of protocol 17: nodes forget a slot only when its last ballot is `gap + life` old.
+    #: `life` is how long a ballot is valid.
     gap: int = 2
     without: frozenset[str] = field(default_factory=frozenset)
 

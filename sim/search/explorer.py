@@ -9,9 +9,9 @@ its way. These are deviations:
 - A fault happens: a node restarts without state or evicts the entry, or the Byzantine node commits an entry that it had
   kept back.
 
-Runs with fewer deviations come first. The plan of the Byzantine node and the passing of time do not count as
-deviations. The search checks in every state that no two values have the same stamp, and that no read returns an older
-value than an earlier operation.
+The Byzantine node answers in one fixed way during a run, called its plan (`PLANS`). Neither its plan nor the passing of
+time counts as a deviation. Runs with fewer deviations come first. The search checks in every state that no two values
+have the same stamp, and that no read returns an older value than an earlier operation.
 """
 
 from __future__ import annotations
@@ -78,8 +78,8 @@ class Violation:
 class Result:
     """The result of a search.
 
-    The search visited all runs with fewer deviations than `exhausted`. It is complete if `exhausted` is above the
-    limit.
+    The search visited all runs with fewer deviations than `exhausted`. It is complete if `exhausted` is above
+    `bounds.deviations`.
     """
 
     bounds: Bounds

@@ -1,9 +1,10 @@
 """Runs the programs of transactions (protocol 18) in every order, and checks that each run is strictly serialisable.
 
-A read or swap of one slot is one atomic event here; exact_explorer.py checks that the nodes make it so. Any client can
-stall anywhere, and others never wait for it. At the end of each run, one more client reads all keys.
+A program is a generator of the core that yields the reads and swaps of one operation. Here, each read or swap is one
+atomic event; exact_explorer.py checks that it is atomic at the nodes. Any client can stall anywhere, and others never
+wait for it. At the end of each run, one more client reads all keys.
 
-A generator cannot be copied. So a program's state is the list of outcomes that it got, which is played again.
+A generator cannot be copied. So the search stores the outcomes that a program got, and replays them to restore it.
 """
 
 from __future__ import annotations
@@ -35,9 +36,11 @@ _STALL_US: Final = 10**9
 class World(NamedTuple):
     """The keys that have a value at first, each client's operations, and the faults. Each fault comes once at most.
 
-    Each key is a letter, and upper case stands for no value. So the transaction "aB>cD" commits if a has its first
-    value and b is missing. It writes c and deletes d. "get a" is a plain read, and "peek a" one by a client that may
-    not write. "put a" and "put A" write and delete by compare-and-set.
+    Each key is a letter, and upper case stands for no value. A transaction is written "reads>writes". So "aB>cD"
+    commits if a has its first value and b is missing. It writes c and deletes d.
+
+    "get a" is a plain read, and "peek a" one by a client that may not write. "put a" and "put A" write and delete by
+    compare-and-set.
     """
 
     present: str

@@ -114,8 +114,8 @@ class Study:
     def messages_of(self, operation: int) -> pd.DataFrame:
         """Return the messages about the operation's slot that its client exchanged while the operation was open.
 
-        `lie` and `effect` are set for a lie. Operations that left together share messages. Raises BadSetting if the run
-        has no such operation.
+        `lie` and `effect` are set for a lie. Operations that were sent together share messages. Raises BadSetting if
+        the run has no such operation.
         """
         return tables.messages_of(self.raw, self.trace, self._checked(operation))
 
@@ -191,7 +191,7 @@ def run(
 ) -> Study:
     """Run one seed. `plan` replaces the plan that the seed gives.
 
-    Only `checkers` judge the run, and with `()` nothing does. If `checkers` is None, all of them do. With more than f
-    Byzantine nodes, only those do whose violations clients can see.
+    `checkers` judge the run, and `()` turns all checks off. The default is all checkers. With more than f Byzantine
+    nodes, the default is only the checkers whose violations clients can see.
     """
     return Study(results.run(config or SimConfig(), seed, plan=plan, checkers=checkers))

@@ -259,7 +259,10 @@ class ClientProcess:
         self._flush_soon()
 
     def token(self, take: Callable[[Outcome], None]) -> Callable[[Outcome], None]:
-        """Return the token for an operation that the caller gives to `core` at once. `take` gets its outcome."""
+        """Return a token that passes an operation's outcome to `take`.
+
+        Queue the operation in `core` right after this call, because the call schedules the sending.
+        """
         self._flush_soon()
         return take
 

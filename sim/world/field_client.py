@@ -1,8 +1,15 @@
 """A client's operations on keys with fields in the simulator.
 
-A plan calls them "read", "get N", "put N", "remove N", "add N", "resolve", "blind", "touch" and "drop". The client
-remembers what it needs for later writes. For siblings, this is the context that it read. For a counter, it is the total
-of its own field. If a write to a counter fails, the client starts a new field.
+A plan has these names for them:
+
+- "read", "touch", "drop": read the whole key, change its time to live, delete it.
+- "get N", "put N", "remove N": read, write or delete field N of a map or set.
+- "add N": add N to a counter.
+- "resolve": write a sibling that replaces the siblings that the client has read.
+- "blind": write a sibling that replaces none.
+
+The client remembers what it needs for later writes. For siblings, this is the context that it read. For a counter, it
+is the total of its own field. If a write to a counter fails, the client starts a new field.
 """
 
 from __future__ import annotations

@@ -44,7 +44,7 @@ REPAIR_PATIENCE_US: Final = 400_000
 _quick_anti_entropy = partial(
     AntiEntropy, interval_us=REPAIR_INTERVAL_US, bytes_per_s=1 << 20, patience_us=REPAIR_PATIENCE_US
 )
-#: How often a node asks for missed epochs in runs without anti-entropy, whose replies would otherwise reveal them.
+#: How often a node asks for missed epochs in runs without anti-entropy. In other runs, anti-entropy reveals them.
 _EPOCH_POLL_US: Final = 1_000_000
 #: With the setting `pieces`: the share of nodes that split requests, the share of requests that these nodes split, and
 #: the possible times between two pieces.
@@ -184,7 +184,7 @@ class NodeProcess:
         return self.lifecycle is not None and any(type(job.machine) is kind for job in self.lifecycle.jobs)
 
     def serves(self, slot: bytes) -> bool:
-        """Return whether the node serves `slot`. A node that joins the slot's group later raises its floor first."""
+        """Return whether the node is a member of the group of `slot`."""
         return not self.is_waiting and self.index in self.configuration.group_of(slot).members
 
     # --- starts and crashes ---

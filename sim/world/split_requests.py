@@ -34,7 +34,7 @@ def slots_in(request: m.Commit | m.CommitAll) -> list[bytes]:
 
 
 def asked_in(request: m.VoteAll | m.LockAll) -> list[m.Vote | m.Lock]:
-    """Return one `Vote` or `Lock` for each header. Proofs replace the shared signatures."""
+    """Return one `Vote` or `Lock` for each header. Each shared signature gets that header's Merkle path."""
     intents = SignedTogether(_strings(request, intent_string, ballots=False)).tails()
     found: list[m.Vote | m.Lock] = []
     if isinstance(request, m.LockAll):

@@ -1,4 +1,7 @@
-"""A change of one node, with default times and no fault, causes no miss and no call of a second in virtual time."""
+"""While one node is added, removed or replaced, no call misses, and each takes under a second of virtual time.
+
+The runs have no faults, and the time limits of a real cluster.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +14,7 @@ from sim.runner import Engine
 from sim.settings import SimConfig
 from sim.world.record import FAILED
 
-#: In these runs, rivals for an exact key or a plain key meet the floor of the node that joins.
+#: In these runs, clients compete for an exact or a plain key while the floor of the joining node refuses their stamps.
 QUICK_SEEDS = (27, 30)
 
 

@@ -279,7 +279,7 @@ def test_a_new_epoch_may_evict_young_entries() -> None:
 
 
 def test_a_field_is_taken_by_a_quorum() -> None:
-    """Protocol 6: q nodes must answer OK to a field's commit. Only answers of Byzantine nodes may be missing here."""
+    """Protocol 6: q nodes must answer OK to a field's commit. The checker assumes that all Byzantine nodes did."""
     base = slot_of(b"map", b"k")
     header = encode_header(field_slot(base, b"=x"), stamp_of(5, ALICE, 1), 0, bytes(32), 0, 0, stamp_of(4, ALICE, 1))
     request = m.Commit(1, b"", [m.Bundle(None, b"", [m.Item(0, header, b"")])])  # type: ignore[arg-type]
@@ -381,7 +381,7 @@ SOON, LATER = 10**9, 10**9 + 60_000  # The view's time is 10**9, and clocks may 
         ([base_of(EVE, 3_000, SOON, goes_on=stamp_of(500, ALICE, 1))] * 4, True),
     ],
 )
-def test_a_key_may_be_missed_whose_time_a_byzantine_writer_ended(bases: list[bytes], fails: bool) -> None:
+def test_a_miss_is_allowed_if_a_byzantine_writer_let_the_key_expire(bases: list[bytes], fails: bool) -> None:
     assert judge_miss(keyed_view(bases)) == fails
 
 

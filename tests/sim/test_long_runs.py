@@ -46,7 +46,7 @@ def test_long_runs_catch_mutants(mutant: str) -> None:
 
 
 def test_steps_are_drawn_stretch_by_stretch(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A long run draws its steps in parts, with the same result."""
+    """A long run draws its steps in parts. It still plays all operations, and can be repeated."""
     monkeypatch.setattr(plan, "STRETCH", 60)
     found = run(SimConfig(), 3)
     assert not found.violations
@@ -56,7 +56,7 @@ def test_steps_are_drawn_stretch_by_stretch(monkeypatch: pytest.MonkeyPatch) -> 
     assert found.digest == run(SimConfig(), 3).digest
 
 
-def test_an_operation_that_was_forgotten_is_named_so() -> None:
+def test_asking_for_a_forgotten_operation_gets_a_clear_error() -> None:
     study = sim.run(LONG, 3)
     with pytest.raises(BadSetting, match="operation 0 was dropped"):
         study.plot_messages(0)
@@ -68,7 +68,7 @@ def test_a_limit_too_low_gets_a_clear_error() -> None:
         SimConfig(operations_kept=5)
 
 
-def test_values_of_forgotten_writes_are_nobodys_fault() -> None:
+def test_reading_a_forgotten_write_is_no_violation() -> None:
     """A read may return the value of a forgotten write, but not a value that nobody wrote."""
     view = View()
     write = view.op("write", 0, 10, b"0 by 0", time=1)

@@ -13,7 +13,7 @@ from sim import progress
 ROOT = Path(__file__).parents[2]
 
 
-def test_a_line_now_and_then(capsys: pytest.CaptureFixture[str]) -> None:
+def test_progress_is_printed_as_lines_without_a_terminal(capsys: pytest.CaptureFixture[str]) -> None:
     """Progress appears as plain lines if stderr is not a terminal."""
     with progress.shown("seeds", 200, every_s=0.01) as tell:
         tell(50, "")

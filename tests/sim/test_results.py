@@ -99,7 +99,7 @@ def test_lies_are_told_by_the_liar_alone(study: sim.Study) -> None:
     assert not any(lie.__name__ == "told" for lie in NODE_LIES.values()), "the lies are as they were"
 
 
-def test_an_operations_messages_are_its_clients_while_it_lasts(study: sim.Study) -> None:
+def test_messages_of_is_limited_to_the_client_and_the_time(study: sim.Study) -> None:
     """`messages_of` only has messages of the operation's client during the operation."""
     for op in study.raw.ops[:20]:
         if op.end_us is None:

@@ -80,7 +80,7 @@ def test_one_seed_gives_one_digest_whatever_the_hash_seed_and_the_jobs() -> None
     assert len(outputs) == 1
 
 
-def test_a_failing_seed_is_made_smaller_and_told_on_a_page() -> None:
+def test_a_failing_run_is_shrunk_and_described_on_one_page() -> None:
     """`shrink` finds a shorter failing run, and `transcript` describes it on one page."""
     config = SimConfig()
     with applied("commit-older"):

@@ -86,7 +86,7 @@ class Cluster:
         self.down: set[int] = set()
         self.lies: dict[int, Callable[[m.Request, m.Reply], m.Reply | None]] = {}
         self.clients: list[Client] = []
-        #: The requests for changes that each node holds, and the requests whose node was down.
+        #: The requests of watches that wait at each node for a change, and the requests whose node was down.
         self.waiting: dict[int, HeldWatches[Client]] = {}
         self.undelivered: list[tuple[Client, int, m.Request]] = []
         for info in self.configuration.nodes:
@@ -97,8 +97,8 @@ class Cluster:
     ) -> Node:
         """Start or restart a node without stored state.
 
-        With `floor_us=0`, the node acts as if it had always run and were still empty. It first answers the requests
-        that it holds, unless it `crashed`.
+        With `floor_us=0`, the node acts as if it had always run and were still empty. Before a restart, the node
+        answers the waiting requests of watches, unless `crashed` is set.
         """
         held = self.waiting[index].due(None, self.now_us) if index in self.waiting else []
         for each in held:

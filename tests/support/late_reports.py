@@ -101,7 +101,7 @@ class Late(Move):
         if cluster is self.old and self.frozen is not None and self.draw.random() < 0.8:
             lost = self.behind
         elif cluster is self.new and self.quiet:
-            lost = None  # Keys with fields cannot do without a second node while one joins.
+            lost = None  # While a node joins, keys with fields need the answers of all other nodes.
         for _ in range(400):
             for node, request in client.take():
                 if node != lost:

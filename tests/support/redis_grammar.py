@@ -3,7 +3,8 @@
 In a template, `a|b` is a choice, `[a b]` may be left out, and `{a b}` comes one to six times. A lower-case word stands
 for one of its `WORDS`. A template may begin with marks:
 
-- `!`: never garble the command, because its reply could then depend on time or chance, or it could wait forever.
+- `!`: never garble the command, that is, drop, repeat or change one of its words at random. Its reply could then depend
+  on time or chance, or it could wait forever.
 - `8`: Redis 7.0 lacks the command or answers differently, so it is compared with Redis 8 only.
 """
 
@@ -238,7 +239,10 @@ _GARBLED = 0.12
 
 
 def templates(groups: list[str], *, is_redis_8: bool) -> list[str]:
-    """Return the templates of `groups`. Older servers check arguments in another order, so none is garbled there."""
+    """Return the templates of `groups`.
+
+    Unless `is_redis_8`, all get the mark `!`, because older servers check arguments in another order.
+    """
     found = []
     for line in (line.strip() for group in groups for line in TEMPLATES[group].strip().splitlines()):
         text = line.lstrip("!8 ")

@@ -49,7 +49,7 @@ class InMemory:
         self._seed = 0
 
     def run(self, *words: object) -> Any:
-        """Return the reply to a command. A Fault or Blocked is returned too."""
+        """Return the reply to a command. If the command raises Fault or Blocked, return that exception."""
         arguments = [word if isinstance(word, bytes) else str(word).encode() for word in words]
         command = find(arguments[0])
         if command is None or command.atomic is None:

@@ -44,7 +44,7 @@ def test_writes_of_mode_primary_are_forwarded_and_read() -> None:
     }
 
 
-def test_plans_without_it_stay_what_they_were() -> None:
+def test_only_some_plans_have_the_feature_primary() -> None:
     """The feature `primary` is used only if it is set, or in some of the seeds that draw their features."""
     config = SimConfig().but(features=["loss", "crash"])
     assert plan_of(config, 1).primary_keys == 0

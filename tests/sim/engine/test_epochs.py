@@ -56,7 +56,7 @@ def test_crypto_and_codec_change_nothing(engines: list[Engine]) -> None:
         assert run(EPOCHS.but(crypto="real", wire=True), seed).digest == engines[seed].digest
 
 
-def test_features_that_epochs_do_not_go_with_stay_away() -> None:
+def test_seeds_leave_out_features_that_conflict_with_epochs() -> None:
     """Seeds leave out features that cannot be combined with epochs."""
     for seed in range(40):
         assert {"epochs", "exact"} <= set(plan_of(EXACT, seed).features)
@@ -67,7 +67,7 @@ def test_features_that_epochs_do_not_go_with_stay_away() -> None:
         assert "epochs" not in plan_of(SimConfig(drama="two_reports"), seed).features
 
 
-def test_compare_and_set_goes_along_while_nodes_come_and_go() -> None:
+def test_compare_and_set_works_while_nodes_join_and_leave() -> None:
     """Protocol 17, "Epochs": compare-and-set still succeeds after nodes were added and removed."""
     lengths, decided, changed = [], 0, 0
     for seed in range(2, 8):

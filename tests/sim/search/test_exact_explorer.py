@@ -14,7 +14,7 @@ ONE = Bounds(writers=2, reads=1, deviations=1, restarts=0, evictions=0, releases
 
 
 @pytest.mark.parametrize("hasty", [True, False])
-def test_an_orderly_run_ends_and_is_judged_right(hasty: bool) -> None:
+def test_a_run_without_deviations_violates_nothing(hasty: bool) -> None:
     """Two writes and a read, one after another, violate nothing under any of the Byzantine node's plans."""
     bounds = Bounds(writers=2, reads=1, deviations=0, restarts=0, evictions=0, releases=0, ticks=4)
     result = ExactExplorer(bounds, hasty=hasty).run()
@@ -25,8 +25,8 @@ def test_an_orderly_run_ends_and_is_judged_right(hasty: bool) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("hasty", [True, False])
-def test_no_message_that_comes_late_breaks_the_line(hasty: bool) -> None:
-    """Protocol 17, I0 to I5, hold in every run with one late message or one overlap of operations."""
+def test_one_deviation_breaks_no_invariant(hasty: bool) -> None:
+    """The invariants I0 to I5 of protocol 17 hold in every run with one late message or one overlap of operations."""
     result = ExactExplorer(ONE, hasty=hasty).run()
     assert result.violation is None
     assert result.exhausted == 2

@@ -34,7 +34,7 @@ def test_the_search_catches_each_mutant(name: str) -> None:
         (None, b"1", None, False),
     ],
 )
-def test_the_checker_wants_all_or_nothing_in_the_order_of_time(
+def test_the_checker_requires_atomicity_and_real_time_order(
     end_us: int | None, a: bytes | None, b: bytes | None, is_valid: bool
 ) -> None:
     history = [Access({}, {b"a": b"1", b"b": b"1"}, 0, end_us), Access({b"a": a, b"b": b}, {}, 2, 3)]

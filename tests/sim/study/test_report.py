@@ -27,7 +27,7 @@ def test_a_violation_is_shown_with_the_line_that_replays_it() -> None:
     assert "1 seeds violated a property" in text
 
 
-def test_bad_input_is_told(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_bad_input_gets_a_clear_error(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["report", "--count", "0"]) == 2
     assert main(["report", "--count", "1", "--out", str(tmp_path / "no" / "r.html")]) == 2
     assert "there is no folder" in capsys.readouterr().err
