@@ -108,7 +108,8 @@ class EpochSearch:
             return False
         try:
             told = self._take_history(reply.before)
-            # Ask in each round: an answer may have been lost, and the next one may come from a liar.
+            # Ask for more history even if this reply brought nothing new. The answer to the last such question may have
+            # been lost, and the node that was asked may be a liar.
             if told or (reply.before and not is_earlier):
                 self._ask_earlier(node)
             if is_earlier:
@@ -119,7 +120,7 @@ class EpochSearch:
                 self.steps = tuple(steps)
             elif reply.sealed is not None and not self.steps:
                 signed = read_successor(reply.sealed.successor, self.configuration, self._verify)
-                # Check the link too: the same administrators may have signed the present and earlier epochs.
+                # Signatures alone do not prove a successor: the same administrators may have signed earlier epochs too.
                 check_link(signed, self.configuration, self._verify)
                 self.sealed.append((signed, tuple(reply.sealed.seals)))
                 self._wait_us = ASK_US  # The next epoch will begin soon.

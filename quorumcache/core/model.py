@@ -71,7 +71,10 @@ class Malformed(Exception):
 
 
 def digest_of(header: bytes) -> bytes:
-    """Return a header's digest: the BLAKE2b-256 hash of its canonical bytes, which begin with the leaf domain."""
+    """Return a header's digest: the BLAKE2b-256 hash of its canonical bytes.
+
+    These bytes begin with the *leaf domain*, a zero byte that tells a Merkle leaf from other hashed data.
+    """
     state = _new_hash()
     state.update(header)
     return state.digest()

@@ -12,7 +12,8 @@ from typing import Final
 #: The time after which an answer is late lies between `LATE_US_MIN` and op_time / `LATE_PART`.
 LATE_US_MIN: Final = 20_000
 LATE_PART: Final = 4
-#: The cost of a value or header to a node that reads, checks or stores it. A digest costs 1.
+#: A request's *cost* estimates the work that it causes at a node. Each digest costs 1, and each value or header that
+#: the node reads, checks or stores costs this much.
 VALUE_COST: Final = 8
 #: The number of size classes. The first is for costs below 8, and each further one for 16 times as much.
 _SIZES: Final = 4
@@ -62,7 +63,7 @@ class RoundTrips:
         self._least[node] = least if 0 < least < took else took
 
     def late_us(self, nodes: Collection[int], cost: int) -> int:
-        """Return how long after a request of this cost the answers of all but f of `nodes` are late.
+        """Return how long to wait for `nodes` before an answer to a request of this `cost` counts as late.
 
         A large request takes no less time than a small one. The f slowest nodes do not count: they may be slow on
         purpose.

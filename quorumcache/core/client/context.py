@@ -88,7 +88,10 @@ class Context(WriteQueue):
             self.outbox.append((nodes, request))
 
     def new_id(self, operation: Operation, first: int = 0) -> int:
-        """Return a new request id, and route its replies to `operation` until `forget`. `first` is 0 or `HELD_IDS`."""
+        """Return a new request id, and route its replies to `operation` until `forget`.
+
+        With `first` = `HELD_IDS`, the id allows a node to hold back its answer until something changes.
+        """
         self._next_id = (self._next_id + 1) & (m.HELD_IDS - 1)
         self._routes[first + self._next_id] = operation
         return first + self._next_id
@@ -153,7 +156,7 @@ class Context(WriteQueue):
         self.round_us = min(took_us, self.round_us + self.round_us // 8 + 1000) if self.round_us else took_us
 
     def late_us(self, group: Group, cost: int) -> int:
-        """Return how long after a request of this cost an answer of the group is late."""
+        """Return how long to wait for `group` before an answer counts as late. round_trips.py explains `cost`."""
         return self.trips.late_us(group.members, cost)
 
     def may_hedge(self) -> bool:

@@ -382,7 +382,7 @@ class Coordinator(Context):
     def finish(self, tokens: list[Token], outcome: Outcome) -> None:
         """Give `outcome` to all `tokens`.
 
-        If a driver's read found a transaction's mark, it first waits for the slot's value.
+        If `outcome` is a transaction's mark, the driver's tokens get the slot's value instead, once that is known.
         """
         outer = []
         for token in tokens:

@@ -63,8 +63,8 @@ def draft(context: Context, group: Group, writes: list[PendingWrite], now_us: in
             generation = write.metadata[:STAMP_BYTES] if base is None else stamps[bases[base.slot]]
             details = write.details(generation) if callable(write.details) else write.details
             write.metadata = generation + details
-            # The stamp must be above an existing generation, because the generation may be another writer's stamp, or
-            # an earlier stamp of this slot.
+            # A field's stamp must be above its generation. For an existing generation, that takes a later time. With an
+            # equal time, the stamp could sort below another writer's, or repeat an earlier stamp of this slot.
             least_us = max(
                 least_us,
                 stamp_time(generation) + (base is None),

@@ -51,7 +51,8 @@ class EpochWatcher:
     def ask_for_next_epoch(self, now_us: int, *, rounds: int | None = None) -> None:
         """Ask the nodes for later epochs, and for earlier ones if those are missing.
 
-        Repeats until all nodes have answered. Give `rounds` to limit the repetitions if no node hinted at a new epoch.
+        The question is repeated until all nodes have answered. `rounds` limits the repetitions. Pass it for a routine
+        check, when nothing suggests that the epoch has ended.
         """
         if self._looking is None or rounds is None:
             self._rounds = rounds

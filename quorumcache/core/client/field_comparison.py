@@ -226,9 +226,9 @@ class Comparison:
         return None
 
     def _want(self, wanted: dict[int, set[int]], number: int, nodes: list[int], now_us: int, *, everyone: bool) -> None:
-        """Add bucket `number` to `wanted` for the next of `nodes`, if those asked are late.
+        """Choose which of `nodes` to ask for bucket `number`, and add that to `wanted` (node -> buckets).
 
-        With `everyone`, for all.
+        With `everyone`, choose all that were not asked yet. Otherwise choose one, if all that were asked are late.
         """
         asked = self._asked.setdefault(number, {})
         late_us = self._context.late_us(self._group, LISTING_COST) if asked else 0
@@ -298,7 +298,7 @@ class Comparison:
             if header_slot(entry.header) == self._slot:
                 raise Malformed("a base among the fields")
         listing.digests += [reply.digests[at : at + 32] for at in range(0, len(reply.digests), 32)]
-        # A key can exceed its limit by the fields that nodes have promised.
+        # The bound is generous: fields that nodes have already promised can take a key above `KEY_FIELDS_MAX`.
         if len(listing.digests) > 4 * KEY_FIELDS_MAX:
             raise Malformed("a listing with too many fields")
         if reply.more:

@@ -26,8 +26,9 @@ UNCERTAIN_PATIENCE: Final = 10
 def wait_before_miss_us(context: Context, grace_us: int, vouchers: int, silent: Iterable[int]) -> int:
     """Return how long a read waits for the `silent` nodes before it is a miss (protocol 4, read 2e).
 
-    That is `grace_us`, unless at most f `vouchers` say that the key is absent. The key then probably exists, and while
-    one node recovers, only the late node can confirm that.
+    `vouchers` nodes say that the key is absent. If they are more than f, or no silent node is reachable, the wait is
+    `grace_us`. Otherwise it is longer, because the key probably exists. While one node recovers, a quorum for the key
+    needs the late node.
     """
     configuration = context.configuration
     if vouchers > configuration.f or not any(map(context.is_reachable, silent)):

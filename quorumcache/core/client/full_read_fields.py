@@ -206,8 +206,9 @@ class FullKeyRead(Operation):
     def _ban(self, digest: bytes, node: int) -> None:
         """Count that `node` calls the entry's writer revoked. After f+1 such nodes, drop all views with the entry.
 
-        Otherwise a liar that kept the entry would make every read of the key miss. Any q other views are safe: a node
-        that held the complete entry and does not show it has a newer one, or a floor as high.
+        Otherwise a liar that kept the entry would make every read of the key miss. It is safe to continue with any q
+        other views. If a correct node once held a complete entry and no longer shows it, the node shows a newer entry,
+        or a floor at least as high.
         """
         revokers = self._revokers.setdefault(digest, Tally(self._group.members, self._tally.needed))
         revokers.refuse(node)
@@ -306,7 +307,8 @@ class FullKeyRead(Operation):
         holders = {node: view for node, view in views.items() if view.generation == generation}
         if len(holders) < q:
             return
-        # Each range gets its own op_time, so liars alone must not make a key count as large.
+        # Divide only if more than f nodes call the key large. Each range gets its own op_time, so liars could otherwise
+        # prolong the read.
         outlines = sum(view.buckets is not None for view in holders.values())
         if self.divide is not None and outlines > self._context.configuration.f:
             self._close()
@@ -318,9 +320,9 @@ class FullKeyRead(Operation):
 
     @property
     def bound_us(self) -> int | None:
-        """Return the lowest upper bound for the generation's time that q views support, or None with fewer views.
+        """Return a time such that no later generation was complete when this read began. None with fewer than q views.
 
-        No later generation was complete when this read began.
+        Each view gives the time of its generation, or its floor if it has no base. The result is the q-th lowest.
         """
         bounds = [v.floor_us if v.base is None else stamp_time(v.generation) for v in self._tally.answers.values()]
         return nth_lowest(bounds, self._context.configuration.q)

@@ -264,7 +264,7 @@ class Generations:
         return left
 
     def _without_late_touches(self, slot: bytes, writes: list[FieldWrite], generation: bytes) -> list[FieldWrite]:
-        """End the touches that have given up `generation` as misses, and return the other writes.
+        """Return `writes` without the touches that have given up `generation`. Those touches end as misses.
 
         Too few nodes still have the key to accept the touch. Unlike a field, a touch never wipes the key.
         """

@@ -48,9 +48,10 @@ class Operation:
         return self._sent_us + max(self._resend_wait_us, self.late_us)
 
     def patience_us(self, quorum_us: int) -> int:
-        """Return how long after the request the remaining answers are late, given a quorum at `quorum_us`.
+        """Return how long to wait for the remaining answers, counted from when the request was sent.
 
-        If the quorum itself was late, the nodes are busy. The others then get twice the quorum's time.
+        `quorum_us` is when the q-th answer arrived. If that answer was late itself, the nodes are busy. The others then
+        get twice the quorum's time.
         """
         took_us = quorum_us - self.began_us
         return 2 * took_us if took_us > self.late_us else self.late_us

@@ -16,7 +16,7 @@ from quorumcache.core.types.base import generation_of, is_base_slot
 
 
 class Overtaken(Operation):
-    """Commits the entry that overtook a write at q nodes, so that the write counts as ordered just before it.
+    """Makes q nodes store the entry that overtook a write. The write then counts as done just before that entry.
 
     Unless `entry` is given, it first reads the slot until a node shows an entry at or above the stamp `above`. For a
     field, that entry must have the same `generation`. For a base, its generation must not be older than `above`.

@@ -23,7 +23,7 @@ BACKOFF_US: Final = 20_000
 BACKOFF_US_MAX: Final = 500_000
 #: The wait before a batch that is ahead of the nodes' clocks is sent again.
 AHEAD_POLL_US: Final = 10_000
-#: A write may lose this many attempts to rivals before it waits for the floor of a single node.
+#: For this many attempts, a write that met a rival ignores floors in the future that at most f nodes claim.
 _RIVAL_ATTEMPTS: Final = 4
 
 
@@ -188,9 +188,12 @@ def should_wait_for_base(
 ) -> bool:
     """Return whether to send a new base again unchanged, because another client's open base may end soon.
 
-    The nodes that said "not now" have to make a quorum together with `hoped` granting or silent nodes. If nodes show a
-    live base, the client reads the key instead. The exception is an old base that at most f nodes show, while more than
-    f are busy.
+    The nodes that said "not now" have to make a quorum together with `hoped` granting or silent nodes. If any node
+    shows a live base, return False, so that the client reads the key. But ignore that base if all of these hold:
+
+    - The base is old.
+    - At most f nodes show it.
+    - More than f nodes said BUSY.
     """
     codes = [refusal.code for refusal in refusals.values()]
     waiting = sum(code in NOT_NOW for code in codes)

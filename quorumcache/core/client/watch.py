@@ -4,8 +4,9 @@ A header that f+1 nodes name is a change, because a correct node has verified an
 name is a hint: it may be a lie, or a complete write whose other nodes are gone. The client reads such a slot after a
 while, and reports the change if the read confirms it.
 
-A node's feed breaks off if the node restarts, or stores more than the feed keeps. The node then does not cover some
-period. If more than f nodes of a group do not cover the same moment, the watch reports a gap.
+A node *covers* a period if the watch gets all of the node's changes from that period. It does not if the node restarts,
+or stores more than its feed keeps. If more than f nodes of a group do not cover the same moment, the watch reports a
+gap.
 
 So for each complete write, the watch reports that write, a newer one of its slot, or a gap. It never reports a write
 that did not happen.

@@ -234,7 +234,8 @@ class WriteBatch(Operation):
         write.reason = summary_of(refusals, len(self._tally.answers), configuration)
         ahead_us = stamp_time(stamp) - context.clock.time_us(now_us)
         silent = self._tally.silent_count()
-        # Add one round trip since the request, and another because cluster time is only that precise.
+        # Estimate how far ahead the stamp was when it was sent. Add the round trip twice: once for the time that has
+        # passed, and once for the error of cluster time.
         asked_ahead_us = ahead_us + 2 * (now_us - self._asked_us)
         if should_resend_later(refusals, granted + silent, q, asked_ahead_us) or (
             write.begins
@@ -274,7 +275,8 @@ class WriteBatch(Operation):
         proved = judgement.proved
         if isinstance(write, FieldWrite):
             proved = [s for s, g in zip(judgement.proved, judgement.generations, strict=False) if g == generation]
-            # If the write was overtaken within its generation, f liars must not make it leave that generation.
+            # `away` nodes report another generation. If a node proved an entry of the write's own generation, leave
+            # that generation only if `away` exceeds f, because f nodes may lie.
             away = conflict.count + len(judgement.proved) - len(proved)
             if away > f or (away and not proved):
                 self._leave(i)
@@ -284,9 +286,9 @@ class WriteBatch(Operation):
                 self._generations.relearn(write, now_us, conflict)
                 return
         if write.first_bound_us is None:
-            # Any attempt can give the bound: an entry that q answers do not show was not complete when the write began.
-            # Without a bound, the write could be refused for ever. A liar's answer may give no bound, so wait for more
-            # answers.
+            # The write needs a bound to end as overtaken, or it could be refused for ever. Any attempt can give it: an
+            # entry that q answers do not show was not complete when the write began. A liar's answer may be useless for
+            # the bound, so wait for more answers if possible.
             write.first_bound_us = judgement.bound_us(q)
             if write.first_bound_us is None and may_wait:
                 return
@@ -506,8 +508,8 @@ class WriteBatch(Operation):
         configuration = self._context.configuration
         if gone <= configuration.n - configuration.q:
             return self._given_up_us(part, write)
-        # If q nodes have dropped the generation, the write may end as overtaken. Wait for their answers only if the
-        # write's patience is over.
+        # More than f nodes have dropped the generation, so normally retry at once. But if the write's patience is over,
+        # wait for the other answers: once q nodes have dropped the generation, the write may end as overtaken.
         is_late = gone < configuration.q and part.gone_us >= self._generations.patient_until_us(write)
         return max(part.gone_us, part.sent_us + self.late_us if is_late else 0)
 

@@ -106,7 +106,10 @@ def add_namespace(config: Configuration, space: NamespaceInfo) -> Configuration:
 
 
 def remove_namespace(config: Configuration, name: str) -> Configuration:
-    """Remove a namespace and the rights in it. All certificates have to end for that, so the cache becomes empty."""
+    """Remove a namespace and the rights in it. This empties the whole cache.
+
+    A namespace can only be removed together with all certificates of earlier epochs (succession.py, rule 5).
+    """
     gone = _namespace(config, name)
     if len(config.namespaces) == 1:
         raise fault("namespaces", f"{name} is the only one; add another first: quorumcache admin add-namespace")

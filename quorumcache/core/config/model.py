@@ -137,8 +137,7 @@ class Configuration:
 
     @cached_property
     def shards_of_groups(self) -> dict[bytes, tuple[int, ...]]:
-        """Return the numbers of each group's shards, ascending, by the group's id, in the order of their first
-        shards."""
+        """Return group id -> the numbers of its shards, ascending. The groups are ordered by their first shards."""
         found: dict[bytes, list[int]] = {}
         for shard, group in enumerate(self.shard_groups):
             found.setdefault(group.id, []).append(shard)

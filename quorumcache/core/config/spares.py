@@ -17,7 +17,7 @@ from quorumcache.core.config.rules import DIGEST_BYTES, check_range, fault
 from quorumcache.core.config.succession import check_distinct
 
 PLAN_TAG: Final = b"quorumcache spares 1\0"
-#: Each administrator signs each configuration of the tree.
+#: The most configurations in the tree. It is limited because each administrator has to sign all of them.
 SUCCESSORS_MAX: Final = 500
 SPARES_MAX: Final = 3
 DOWN_S_MAX: Final = 7 * 86_400

@@ -108,16 +108,17 @@ def check_distinct(draft: Configuration, after: Configuration | None = None) -> 
             )
     if after is not None and (taken := _taken(draft, after)) and shards_losing_quorum(draft, after):
         raise ConfigurationError(
-            f"configuration: the node that leaves {min(taken)} has to run until the joining nodes have its entries, so "
-            "none of them can begin there: give the new node another address"
+            f"configuration: the leaving node at {min(taken)} has to run until the joining nodes have its entries. "
+            "Give the new node another address"
         )
 
 
 def _holders(config: Configuration) -> dict[str, dict[str, str]]:
     """Return who has each address and each key, in words.
 
-    Nodes with one address are told apart by their keys, and holders of one key by its use. Other rules ensure that no
-    two nodes and no two writers share a key.
+    The result maps an address or key to its holders, each under an id that stays the same across epochs. For an
+    address, the id is the node's key. For a key, it is "node", "writer" or "administrator". That is enough, because no
+    two nodes and no two writers can share a key.
     """
     found: dict[str, dict[str, str]] = {}
     for node in config.nodes:
@@ -166,8 +167,9 @@ def check_link(signed: SignedConfiguration, after: Configuration, verify: Verify
     if not found.complete:
         raise fault(
             "signatures",
-            f"{len(found.signed)} count; {found.missing_before} more of the administrators of epoch {after.epoch} and "
-            f"{found.missing_own} more of its own are needed (one may be both): have it signed",
+            f"{len(found.signed)} are valid; {found.missing_before} more of the administrators of epoch {after.epoch} "
+            f"and {found.missing_own} more of the new epoch are needed (one signature can count for both): "
+            "have it signed",
         )
 
 
@@ -227,7 +229,7 @@ def changes(successor: Configuration, after: Configuration) -> tuple[str, ...]:
     for node in successor.nodes:
         old = after.node_by_key(node.key)
         if old is None:
-            first = ", once the one that leaves is stopped there" if node.address in taken else ""
+            first = ", once the leaving node at that address is stopped" if node.address in taken else ""
             where = node.address or "an unknown address"
             lines.append(f"node {node.name} ({node.key.hex()[:16]}) joins, at {where}{first}")
         elif (old.name, old.address, old.zone, old.weight) != (node.name, node.address, node.zone, node.weight):

@@ -379,8 +379,10 @@ class ShardList(Request, tag=22):
 
 
 class Named(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
-    """A key that a node holds: its slot, the digest that a read would report, and the time that is compared with
-    floors, in microseconds."""
+    """A key that a node holds, with the digest that a read would report.
+
+    `time_us` is the time of its stamp, or of its generation if the key has fields. Peers compare it with their floors.
+    """
 
     slot: SlotBytes
     digest: Hash

@@ -256,8 +256,9 @@ class ExactBatch(Operation):
             if change is None or size > m.TOGETHER_BYTES_MAX or len(change.value) > VALUE_BYTES_MAX:
                 return False
             item.replaced = item.known[0]
-            # A header that follows a guess gets cluster time, not an earlier one. The client can then tell whether it
-            # lost, even after many other writes.
+            # After a guess, the header gets cluster time instead of an early first ballot. Entries that have replaced
+            # the guessed one are then older than the header. So the client can tell that it lost, however many there
+            # are.
             time_us = first_ballot_us(context, 0 if item.is_guess else header_time(item.replaced), now_us)
             drafts.append(draft(context, item.slot, item.replaced, change, time_us, 0, now_us))
         self._vote(drafts, now_us)

@@ -60,7 +60,7 @@ class Row:
         """Return the outcome of each change, given the `outcome` of the whole row."""
         if not isinstance(outcome, Decided | Unchanged):
             return [outcome] * len(self._changes)
-        # The decided header comes from the last call, because a header is given up before the next one is made.
+        # `_made` belongs to the decided header: the row is called again only after its previous header has lost.
         told: list[Outcome] = []
         for made, header, salted in self._made:
             if made is None:

@@ -143,9 +143,11 @@ def change_of(changer: Changer, header: bytes, salted: bytes, cluster_us: int) -
 def first_ballot_us(context: Context, ballot_us: int, now_us: int) -> int:
     """Return the time for a new header and its first ballot.
 
-    `ballot_us` is the ballot time of the entry to replace, or 0. The result is just above it, and higher for a client
-    that asks sooner. So a later client stays below, and learns of the earlier one from the refusals. If that time would
-    be too old, the result is cluster time.
+    `ballot_us` is the ballot time of the entry to replace, or 0. The result is just above `ballot_us`. The sooner a
+    client proposes, the higher its result is. So a later client stays below an earlier one, and learns of that
+    rival from the nodes' refusals.
+
+    Without an entry, or if `ballot_us` is too old, the result is cluster time.
     """
     time_us = context.clock.next_us(now_us)
     if not ballot_us:

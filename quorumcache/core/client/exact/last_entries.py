@@ -11,8 +11,8 @@ from typing import Final
 
 ENTRIES_MAX: Final = 1024
 SALTED_BYTES_MAX: Final = 4096
-#: A guess is used for op_time / `_FRESH_PART`. If the epoch has ended or nodes have failed in that time, the change
-#: ends as unknown. After a read, it would have continued or failed without effect.
+#: A guess is used only for op_time / `_FRESH_PART`, because skipping the read has a risk. If the epoch has ended or
+#: nodes have failed meanwhile, the proposal ends as unknown. A read would notice that before anything is proposed.
 _FRESH_PART: Final = 64
 
 

@@ -24,8 +24,8 @@ from quorumcache.core.model import header_is_mark
 
 #: The most operations of one client that wait for one slot.
 WAITING_MAX: Final = 4096
-#: A row has the deadline of its first change. A later change joins only if that shortens its own time by op_time /
-#: `_LOST_PART` at most.
+#: A row has the deadline of its first change, so later changes lose time by joining it. A change joins only if it loses
+#: at most op_time / `_LOST_PART`.
 _LOST_PART: Final = 8
 #: A slot with rivals would delay a batch, so it stays out of batches for op_time / `_APART_PART`. The client remembers
 #: at most `_APART_MAX` such slots.

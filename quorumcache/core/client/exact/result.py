@@ -41,9 +41,11 @@ def verdict_of(mine: bytes, before: bytes, settled: bytes, ballot_us: int, gap_u
         return LOST  # Times rise along a line. So this one goes back far enough to name `mine`, had it won.
     if not lineage.is_whole:
         return BEYOND_LINE
-    # The line begins with an entry that replaced nothing. If `mine` was decided before that entry, it is older by more
-    # than the gap. If `mine` was decided after it, `mine` also replaced nothing, and is younger by more than the gap.
-    # The first entry's stamp tells when it was decided. If that entry is `settled`, its ballot does too.
+    # The line is whole, and does not name `mine`. Still, `mine` may have been decided in another line, if the nodes
+    # forgot the slot between the two lines. In that case the times differ by more than the gap:
+    # - `mine` came first: it is older than this line's first entry by more than the gap.
+    # - `mine` came afterwards: it replaced nothing, and is younger than that entry's decision by more than the gap.
+    # The time of that decision is the first entry's stamp, or `ballot_us` if the first entry is `settled`.
     first_us, mine_us = names[-1][1], header_time(mine)
     decided_us = first_us if lineage.line else max(first_us, ballot_us)
     return LOST if first_us - mine_us <= gap_us and (before or mine_us - decided_us <= gap_us) else FORGOTTEN

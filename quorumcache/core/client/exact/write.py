@@ -193,7 +193,8 @@ class ExactWrite(Operation):
         elif is_certain or self._change(b"", b"", self._context.clock.time_us(now_us)) is not None:
             self._begin(entry, now_us)
         else:
-            # Nodes refuse a proposal that follows from a wrong miss. But no node checks a result without a proposal.
+            # The miss is uncertain, and the change would propose nothing. Nodes would refuse a proposal that is based
+            # on a wrong miss, but nobody would check `Unchanged`. So read again.
             self._reason, self._reads_first = "the nodes did not agree in time whether the key exists", True
             self._pause(now_us)
         self._context.schedule(self)
@@ -530,8 +531,8 @@ class ExactWrite(Operation):
     def _is_nothing_signed(self) -> bool:
         """Return whether the proposal cannot have votes from an earlier round.
 
-        Each node has its own quotas. So some nodes may have locked a header that others refuse, and the next client
-        would finish it.
+        Only then do q refusals prove that the write has no effect. Quotas differ from node to node, so other nodes may
+        have locked the header in an earlier round. The next client would then finish it.
         """
         if not self._is_sent:
             return True

@@ -98,7 +98,10 @@ class Commit:
         return self._conflict(expired) if expired else None
 
     def _confirm_reads(self) -> Program[Conflict | Failed | None]:
-        """Validate a transaction without writes, if one of its keys is missing: that key may have existed meanwhile."""
+        """Validate a transaction without writes, if it read several keys and one of them is missing.
+
+        A missing key has no version that would show that it was created and deleted in the meantime.
+        """
         if len(self._before) == 1 or all(each.content is not None for each in self._before.values()):
             return None
         return (yield from self._validate(list(self._before)))
@@ -231,7 +234,10 @@ def _size(content: Content | None) -> int:
 
 
 def _without_effect(failed: Failed) -> Failed:
-    """Return the failure of a transaction that is never decided. A mark that arrives late changes no value."""
+    """Return `failed` for a transaction that will never be decided, as "nothing was written".
+
+    That holds even if a swap ended as unknown, because a mark without a decision changes no value.
+    """
     if failed.kind == NO_PERMISSION:
         return failed
     kind = UNAVAILABLE if failed.kind == UNKNOWN else failed.kind

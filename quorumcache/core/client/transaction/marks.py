@@ -104,7 +104,10 @@ class Seen(msgspec.Struct, frozen=True):
 
 
 def seen_in(header: bytes, salted: bytes, entry: Entry | None = None) -> Seen:
-    """Parse a live entry. An invalid mark counts as that of an undecided transaction in a slot without a value."""
+    """Parse a live entry.
+
+    An invalid mark is replaced by one that is undecided, and has neither an old nor a new value.
+    """
     expires_at_us = header_expires_at(header)
     if not header_is_mark(header):
         return Seen(header, Content(salted, expires_at_us), None, entry)
@@ -134,7 +137,10 @@ def last_expiry_us(contents: list[Content | None], least_us: int) -> int:
 
 
 def change_to(content: Content | None, *, may_delete: bool) -> Change:
-    """Return the change that stores `content` with its version. An expired value can stand for a tombstone."""
+    """Return the change that stores `content` with its version.
+
+    None becomes a tombstone. A client without the right to delete stores an expired value instead.
+    """
     if content is None:
         return Change(DELETE) if may_delete else Change(PUT, b"", 1)
     return Change(PUT, content.salted[SALT_BYTES:], content.expires_at_us, content.salted[:SALT_BYTES])

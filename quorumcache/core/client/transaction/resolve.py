@@ -129,7 +129,7 @@ def swap_all(actor: Actor, swaps: Swaps) -> Program[bool]:
     """Return whether all `swaps` are known to have won. Raises Stop if the client may not make them."""
     for slot in swaps.by_slot:
         if not actor.may(WRITE, slot):
-            raise Stop(Failed(NO_PERMISSION, "only a client that may write its keys can end it, by reading them"))
+            raise Stop(Failed(NO_PERMISSION, "to end the transaction, read its keys with a client that may write them"))
     have_won = True
     for wave in swaps.waves():
         outcomes = (yield wave).values()

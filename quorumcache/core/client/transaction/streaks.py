@@ -10,7 +10,7 @@ from typing import Final
 
 from quorumcache.core.client.transaction.steps import MARK_POLL_US_MAX
 
-#: The longest streak. It is shorter for `_RIVALRY_US` after a conflict.
+#: The longest streak. For `_RIVALRY_US` after a conflict, `_STREAK_AMONG_RIVALS_US` applies instead.
 _STREAK_US: Final = 1_000_000
 _STREAK_AMONG_RIVALS_US: Final = 200_000
 _RIVALRY_US: Final = 5_000_000
