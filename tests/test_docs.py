@@ -84,7 +84,7 @@ def test_the_encoding_example_is_what_the_code_makes() -> None:
     assert written == example
 
 
-def test_the_message_table_is_the_codes() -> None:
+def test_the_table_of_messages_matches_the_code() -> None:
     """Protocol 13: numbers, names and the order of fields are the same."""
     written = re.findall(r"^\| (\d+) \| `(\w+)` \| (.*) \|$", section("## 13", "## 14"), re.MULTILINE)
     kinds = {kind.__name__: kind for pair in m.TABLE.items() for kind in pair} | {"Reject": m.Reject}
@@ -112,7 +112,7 @@ def section(begin: str, end: str) -> str:
     return text[text.index(begin) : text.index(end)]
 
 
-def test_limits_in_the_documents_are_the_codes() -> None:
+def test_the_documented_limits_match_the_code() -> None:
     limits = NodeLimits()
     defaults = Configuration.__dataclass_fields__
     page = text_of("docs/limits.md")
@@ -149,7 +149,7 @@ def test_limits_in_the_documents_are_the_codes() -> None:
         assert words in protocol, words
 
 
-def test_the_answers_of_the_http_api_are_the_codes() -> None:
+def test_the_documented_http_statuses_match_the_code() -> None:
     rows = re.findall(r"^\| (\d{3}) \| ([^|]+) \|", text_of("docs/http.md"), re.MULTILINE)
     told = {(int(status), name) for status, names in rows for name in re.findall(r"`(\w+)`", names)}
     code = text_of("quorumcache/gateway/http.py") + text_of("quorumcache/gateway/requests.py")

@@ -1,4 +1,4 @@
-"""A failed test is excused only if the machine stood still and the error is one that a standstill causes."""
+"""A failed test is skipped only if the whole machine paused (a standstill), and that pause explains the error."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def test_a_standstill_excuses_only_timeouts() -> None:
     assert not is_excused(ExceptionGroup("some", [*late, AssertionError()]), 100.0)
 
 
-def test_a_jump_is_seen_once() -> None:
+def test_a_standstill_is_reported_once() -> None:
     watch = Watch()
     watch.stop()
     watch._longest_s = 1.5

@@ -41,7 +41,7 @@ def cluster(tmp_path: Path) -> Path:
         (("replace-node", "n0", NEW), "leaves"),
     ],
 )
-def test_each_change_is_drafted_signed_and_shown_and_each_step_repeats(
+def test_each_change_is_drafted_signed_and_shown_and_each_command_can_be_repeated(
     cluster: Path, arguments: tuple[str, ...], says: str
 ) -> None:
     current = read_cluster_file(cluster)
@@ -68,7 +68,7 @@ def test_each_change_is_drafted_signed_and_shown_and_each_step_repeats(
     assert read_cluster_file(cluster) == current
 
 
-def test_another_draft_is_not_written_over_and_a_second_is_not_signed(cluster: Path, tmp_path: Path) -> None:
+def test_a_draft_is_not_overwritten_and_a_key_signs_only_one(cluster: Path, tmp_path: Path) -> None:
     """An administrator's key signs only one of two drafts for the same epoch."""
     key = cluster / "keys" / "admin.key"
     assert run("admin", "revoke-writer", "bob", "--cluster", cluster)[0] == exit_codes.EXIT_OK
@@ -298,7 +298,7 @@ def test_several_administrators_sign_and_are_changed(tmp_path: Path) -> None:
     assert read_draft(tmp_path / "other.toml").configuration.admins == before.admins[1:]
 
 
-def test_an_administrators_key_is_replaced_and_as_many_sign_as_before(tmp_path: Path) -> None:
+def test_replacing_an_administrators_key_keeps_the_number_of_needed_signatures(tmp_path: Path) -> None:
     """`replace-admin` keeps the number of signatures that a change needs."""
     place, draft = tmp_path / "c", tmp_path / "draft.toml"
     assert run("init", place, "--admins", "alice,bob,carol")[0] == exit_codes.EXIT_OK

@@ -83,12 +83,12 @@ def test_init_and_status_say_which_zones_cannot_be_lost(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("nodes", "n", "shards"), [(4, 4, 1024), (10, 7, 1024), (30, 4, 2048), (100, 4, 8192)])
-def test_shards_are_enough_for_the_nodes(nodes: int, n: int, shards: int) -> None:
+def test_the_number_of_shards_depends_on_the_number_of_nodes(nodes: int, n: int, shards: int) -> None:
     assert shards_for(nodes, n) == shards
 
 
 @pytest.mark.parametrize("nodes", [1, 4, 999, 1000])
-def test_shards_for_any_number_of_nodes_are_allowed(nodes: int) -> None:
+def test_the_chosen_number_of_shards_is_always_within_the_limits(nodes: int) -> None:
     for n in (1, 4, 100):
         assert 1 <= shards_for(nodes, n) <= min(SHARDS_MAX, PLACEMENT_STEPS_MAX // nodes)
 

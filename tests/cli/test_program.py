@@ -11,7 +11,7 @@ def test_every_command_in_the_list_tells_what_it_does(name: str, capsys: pytest.
     assert "Usage: " in capsys.readouterr().out
 
 
-def test_the_program_has_the_demonstration_that_make_demo_asks_for(capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_help_lists_all_commands_including_demo_and_replay(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["--help"]) == 0
     told = capsys.readouterr().out
     assert all(name in told for name in SUBCOMMANDS)

@@ -53,7 +53,7 @@ def test_a_plan_needs_as_many_administrators_as_any_change(tmp_path: Path) -> No
     assert "2 more administrator" in command(cluster, "supervise", code=REFUSED)
 
 
-def test_one_successor_of_an_epoch_is_released_even_after_a_restart(cluster: Path) -> None:
+def test_only_one_successor_of_an_epoch_is_chosen_even_after_a_restart(cluster: Path) -> None:
     admin(cluster, "sign-spares", *SPARES)
     file = cluster / "spares.json"
     signed = read_plan(file)

@@ -41,7 +41,7 @@ def test_a_compressed_trace_is_recognised_by_its_content(tmp_path: Path, pack: C
     assert read_trace(path) == TWO
 
 
-def test_a_key_a_line_may_hold_separators_if_the_user_says_so(tmp_path: Path) -> None:
+def test_with_columns_key_a_key_may_contain_separators(tmp_path: Path) -> None:
     """With `--columns key`, each line is one key, also if it contains spaces or commas."""
     path = tmp_path / "trace"
     path.write_text("user:7\ncart 12\nsearch?q=shoes,red\ncart 12\n")
@@ -69,7 +69,7 @@ def test_the_traces_of_twitter_name_an_operation_and_may_have_commas_in_keys(tmp
     ]
 
 
-def test_named_columns_settle_what_cannot_be_recognised(tmp_path: Path) -> None:
+def test_the_user_can_name_columns_that_are_not_recognised(tmp_path: Path) -> None:
     path = tmp_path / "trace"
     path.write_text("a 68\nb 7454\n")
     with pytest.raises(Misuse, match="line 1: 2 parts"):

@@ -148,7 +148,7 @@ async def test_a_failed_read_is_not_reported_as_an_empty_key(
 
 @pytest.mark.slow
 @pytest.mark.timeout(300)
-async def test_as_many_fields_as_a_key_may_have() -> None:
+async def test_a_map_with_the_largest_number_of_fields_can_be_read() -> None:
     async with LocalCluster(tls=False, processes=True, namespaces=(NamespaceInfo("maps", type="map"),)) as cluster:
         catalogue = (await cluster.client(timeout=60)).map_("catalogue")
         items = {f"f{i}": b"v" for i in range(65_536)}
@@ -214,7 +214,7 @@ async def test_misuse_of_collections_gives_clear_errors(cluster: LocalCluster) -
         await reader.counter("c").add()
 
 
-async def test_a_cluster_without_the_type() -> None:
+async def test_a_counter_is_refused_if_no_namespace_has_that_type() -> None:
     async with LocalCluster(
         tls=False,
     ) as plain:

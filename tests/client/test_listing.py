@@ -1,6 +1,7 @@
 """Protocol 4, scan: whole listings, page by page, of clusters with nodes that lie about their keys.
 
 The nodes and coordinators of the core are real, and so are the client's pages and cursors. The network is simulated.
+The client fills a page from one or more parts. A part is one scan of one group.
 """
 
 from __future__ import annotations
@@ -262,7 +263,7 @@ def test_a_liar_that_lists_other_groups_keys_and_other_prefixes_repeats_none(lia
 
 
 def slow(times: int) -> Lie:
-    """Return a lie that ignores each request for so many times, so that the answer comes after the grace time."""
+    """Return a lie that answers a request only once it was sent `times` times, which is after the grace time."""
     asked: dict[int, int] = {}
 
     def lie(request: m.Scan, reply: m.ScanReply) -> m.Reply | None:
@@ -272,7 +273,7 @@ def slow(times: int) -> Lie:
     return lie
 
 
-def test_keys_come_as_the_prefix_is_given() -> None:
+def test_keys_are_text_or_bytes_like_the_prefix() -> None:
     cluster, client = filled(["a", "é"])
     client.core.write(slot_of(b"test", b"\xff"), 0, b"v", 0, "raw")
     client.run()
@@ -314,7 +315,7 @@ def test_a_cursor_goes_on_with_its_own_listing_only() -> None:
 @pytest.mark.parametrize(
     "position", [m.Position(8), m.Position(65_535), m.Position(0, b"other"), m.Position(7, b"key 1")]
 )
-def test_a_cursor_to_nowhere_is_refused(position: m.Position) -> None:
+def test_a_cursor_with_an_impossible_position_is_refused(position: m.Position) -> None:
     """A cursor is refused if it has a shard that does not exist, another prefix, or a key of another shard."""
     cluster = FILLED.cluster
     assert place_of(cluster, b"key 1")[0] != 7
@@ -356,7 +357,7 @@ def test_an_invalid_cursor_is_refused(cursor: object) -> None:
     st.sampled_from([1, 8]),
     st.data(),
 )
-def test_the_model_of_a_listing_under_change(
+def test_each_stable_key_is_listed_once_while_other_keys_change(
     made: list[tuple[str, int]],
     limit: int,
     prefix: str,

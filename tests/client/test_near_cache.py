@@ -166,7 +166,7 @@ async def test_a_read_that_began_before_a_write_is_not_kept_after_it(
     assert (await near.get("k"), await near.get("l")) == (b"new", b"new")
 
 
-async def test_a_read_of_the_same_keys_that_ends_before_a_write_hides_no_other(
+async def test_a_slow_read_is_not_kept_after_a_write_even_if_a_second_read_has_ended(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     near, many, go = NearCache(client, staleness=3600), client._operations.read_many, asyncio.Event()
@@ -231,7 +231,7 @@ async def test_values_expire_and_each_caller_gets_a_copy(client: Client) -> None
     assert await near.get("none", "default") is None
 
 
-async def test_a_cluster_out_of_reach_shows(failing_cluster: LocalCluster) -> None:
+async def test_an_outage_raises_once_the_kept_value_is_too_old(failing_cluster: LocalCluster) -> None:
     client = await failing_cluster.client()
     clock = Clock()
     near = NearCache(client, staleness=1.0, clock=clock)

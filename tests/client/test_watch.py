@@ -185,12 +185,12 @@ async def test_a_watch_that_sees_no_change_asks_nothing(cluster: LocalCluster) -
         assert isinstance(await watch.next(PATIENCE_S), Change)
 
 
-async def test_nodes_that_hold_no_requests_are_asked_again_and_again(
+async def test_a_watch_polls_nodes_that_cannot_keep_its_request_open(
     cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Nodes that hold no requests are asked again and again.
+    """A node usually keeps a watch's request open until a key changes.
 
-    Nodes of protocol version 1 hold none. Nor does a node that already holds as many as it may.
+    It does not if it has protocol version 1, or too many open requests.
     """
     monkeypatch.setattr(HeldWatches, "hold", lambda *_: False)
     async with await cluster.client() as client, client.watch("user:", interval=0.01) as watch:

@@ -98,7 +98,7 @@ async def test_a_closing_client_reports_its_last_lies(monkeypatch: pytest.Monkey
         ("refuses-everything", "mute"),
     ],
 )
-async def test_a_node_whose_status_looks_well_counts_as_failed(behaviour: str, kind: str) -> None:
+async def test_a_faulty_node_counts_as_failed_even_if_its_status_looks_healthy(behaviour: str, kind: str) -> None:
     async with LocalCluster(byzantine={2: behaviour}, tls=False) as cluster, await cluster.client() as client:
         found = await _until(cluster, client, lambda found: found.health.problems)
     assert [(x.node, x.kind) for x in found.health.problems] == [("n2", kind)]

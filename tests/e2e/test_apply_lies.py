@@ -40,7 +40,7 @@ async def test_a_liar_that_says_the_next_epoch_has_begun_begins_none(tmp_path: P
         assert len(progress.refused) == 3
 
 
-async def test_once_a_node_ended_the_epoch_for_one_successor_no_node_is_asked_to_for_another(tmp_path: Path) -> None:
+async def test_after_a_seal_for_one_successor_no_node_is_asked_to_seal_for_another(tmp_path: Path) -> None:
     """Decision 0027: If a node has sealed its epoch for one successor, no node is asked to seal it for another.
 
     Here an administrator withdrew a draft, but had forgotten that it was applied. If half of the nodes sealed for each

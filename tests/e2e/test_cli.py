@@ -167,7 +167,7 @@ def test_keys_and_ttls_out_of_bounds_are_misuse(up: Up, command: list[str]) -> N
     assert up.run(*command)[0] == exit_codes.EXIT_MISUSE
 
 
-def test_a_node_that_is_killed_is_missed_by_nobody_and_started_again(up: Up) -> None:
+def test_commands_work_while_a_killed_node_is_restarted(up: Up) -> None:
     assert up.run("set", "kept", "value")[0] == exit_codes.EXIT_OK
     code, output, _ = up.run("status", "--json")
     told = json.loads(output)

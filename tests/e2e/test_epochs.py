@@ -94,7 +94,7 @@ async def _go_over(cluster: Live, client: Client, after: Configuration) -> None:
         await asyncio.sleep(0.05)
 
 
-async def test_a_node_that_leaves_takes_no_other_out_of_a_clients_reach(tmp_path: Path) -> None:
+async def test_the_other_nodes_stay_reachable_for_a_client_when_one_leaves(tmp_path: Path) -> None:
     """If a node leaves, the client still counts all other nodes as reachable.
 
     Nodes that count as unreachable are asked last, even in mode primary, where the next node may have older values.
@@ -310,7 +310,7 @@ async def test_a_watch_tells_of_a_gap(tmp_path: Path) -> None:
                     pass
 
 
-async def test_types_with_fields_go_along(tmp_path: Path) -> None:
+async def test_keys_with_fields_survive_the_replacement_of_a_node(tmp_path: Path) -> None:
     async with live(tmp_path, nodes=5, op_time_us=1_000_000, is_new=True) as cluster:
         founded = cluster.founded
         async with await Client.connect(founded.signed, key=founded.writers["alice"]) as client:
@@ -368,7 +368,7 @@ async def test_late_nodes_and_clients_accept_entries_of_earlier_epochs(tmp_path:
 
 
 @pytest.mark.parametrize("storage", ["memory", "sqlite"])
-async def test_locks_and_counts_go_along(tmp_path: Path, storage: str) -> None:
+async def test_locks_and_counts_survive_a_change_of_epoch(tmp_path: Path, storage: str) -> None:
     """Protocol 17, "Epochs": Results stay unique over a change of epoch, and a lock is still held.
 
     The lock of a revoked writer is free.
@@ -455,7 +455,7 @@ async def test_nodes_are_replaced_under_locks_and_counts(tmp_path: Path, storage
 
 
 @pytest.mark.parametrize("storage", ["memory", "sqlite"])
-async def test_after_a_stop_of_all_nodes_all_start_empty(tmp_path: Path, storage: str) -> None:
+async def test_all_nodes_start_empty_after_a_change_of_the_number_of_shards(tmp_path: Path, storage: str) -> None:
     """If the number of shards changes while all nodes are stopped, each node begins empty and waits for no other."""
     spaces = (NamespaceInfo("default"), NamespaceInfo("locks", "exact"))
     async with live(tmp_path, namespaces=spaces, op_time_us=500_000, storage=storage) as cluster:
@@ -472,7 +472,7 @@ async def test_after_a_stop_of_all_nodes_all_start_empty(tmp_path: Path, storage
 async def test_an_impossible_change_is_refused_before_any_seal(tmp_path: Path) -> None:
     """A change that cannot be made is refused before anything changes.
 
-    With a smaller f, every node would begin again. And no epoch is ended if too few nodes could seal it.
+    A smaller f is refused, because every node would start empty. If too few nodes run, no node seals its epoch.
     """
     async with live(tmp_path) as cluster:
         with pytest.raises(ConfigurationError, match="every node starts empty"):

@@ -120,7 +120,7 @@ async def test_acknowledged_writes_survive_kills_during_epoch_changes(tmp_path: 
         await applied
 
     def apply() -> None:
-        """Repeat `admin apply` until it succeeds. It fails as long as it has nothing to do."""
+        """Repeat `admin apply` until it succeeds. It may fail while nodes are down."""
         for _ in range(40):
             done = cluster.run("admin", "apply", "--cluster", str(cluster.directory))
             if done.returncode == 0:

@@ -156,7 +156,7 @@ def _judge_locks(noted: dict[str, list[Line]]) -> None:
                 token, until = map(int, result.split())
                 held.append((token, until))
     takes = {int(r.split()[0]): t for lines in noted.values() for _, mark, t, r in lines if mark == "take"}
-    print(f"{len(held)} takings, {len(held) - len(left)} of holders that were killed")
+    print(f"locked {len(held)} times, {len(held) - len(left)} times by a holder that was killed")
     assert held, "nobody took the lock"
     assert len(takes) == len(held), "a token was given twice"
     end, token_before = 0, 0
@@ -190,7 +190,7 @@ def _judge_races(noted: dict[str, list[Line]], values: dict[str, bytes | None]) 
         else:
             assert value is None or value.decode() in unknown, f"race {number}: {value!r} came from nowhere"
             assert value is not None or not race["-"], f"race {number}: told of a winner, and none is there"
-    print(f"{len(races)} races, {contended} of winners that had rivals at the same time")
+    print(f"{len(races)} races, {contended} with a rival at the same time as the winner")
     assert len(races) == len(values)
 
 

@@ -80,7 +80,7 @@ def _judge(load: _Load) -> Verdict:
     return verdict
 
 
-async def test_a_node_killed_under_load_is_not_missed() -> None:
+async def test_operations_continue_when_a_node_is_killed() -> None:
     async with LocalCluster(processes=True, writers=("a", "b")) as cluster:
         async with _loaded(cluster) as load:
             await cluster.kill(2)
@@ -88,7 +88,7 @@ async def test_a_node_killed_under_load_is_not_missed() -> None:
         _judge(load)
 
 
-async def test_a_node_stopped_under_load_and_let_go_again_is_not_missed() -> None:
+async def test_operations_continue_when_a_node_is_paused_and_resumed() -> None:
     async with LocalCluster(processes=True, writers=("a", "b")) as cluster:
         async with _loaded(cluster) as load:
             cluster.pause(1)

@@ -40,7 +40,7 @@ def node_of(
 
 
 async def unsure(node: RunningNode) -> tuple[int, int, bool]:
-    """Start a node, and stop it. Return how many shards it recovers and is silent about, and whether it has a floor."""
+    """Start a node, and stop it. Return its numbers of recovering and silent shards, and whether it had a floor."""
     await node.start()
     try:
         status = node.status()
@@ -68,7 +68,7 @@ async def test_a_new_cluster_takes_writes_and_compare_and_set_at_once(tmp_path: 
 
 
 @pytest.mark.parametrize("storage", ["memory", "sqlite"])
-async def test_only_the_first_start_is_the_first(tmp_path: Path, storage: str) -> None:
+async def test_only_the_first_start_without_stored_state_skips_recovery(tmp_path: Path, storage: str) -> None:
     founded = founded_in(tmp_path)
     first = node_of(founded, tmp_path, storage=storage)
     assert await unsure(first) == (0, 0, False)

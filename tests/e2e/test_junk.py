@@ -51,7 +51,7 @@ class _Attacker:
             kind = self._random.randrange(100)
             survives = kind >= 2
             if kind == 0 or (kind == 1 and self._configuration.tls):
-                # Over TLS, only the attacker itself can alter a frame, so an altered frame is like any other.
+                # Over TLS, frames have no tag that would reveal an alteration, so send random bytes instead.
                 frame = self._random.randbytes(self._random.randrange(0, 2000))
             elif kind == 1:
                 frame = self._mutated(self._channel.sealer.seal(payload))

@@ -83,7 +83,7 @@ async def test_keys_with_fields_are_listed_and_deleted_as_a_whole() -> None:
         assert await sets.clear() == 8
 
 
-async def test_hidden_keys_cannot_be_listed_but_cleared() -> None:
+async def test_hidden_keys_can_be_cleared_but_not_listed() -> None:
     hidden = (NamespaceInfo("private", encryption="client", hide_keys=True),)
     async with LocalCluster(namespaces=hidden, tls=False) as cluster:
         keys = DataKeys.generate()
@@ -96,7 +96,7 @@ async def test_hidden_keys_cannot_be_listed_but_cleared() -> None:
             assert await client.get("a") is None
 
 
-async def test_with_one_node_lost_and_another_that_got_none_of_the_writes_nothing_is_missing() -> None:
+async def test_a_listing_is_complete_with_one_dead_node_and_one_empty_node() -> None:
     """2f+1 nodes answer a listing, and one of them has no key at all. A read settles each key, so none is missing."""
     async with LocalCluster(op_time=0.5, tls=False) as cluster, await cluster.client() as client:
         names = {f"k{i}" for i in range(50)}

@@ -7,7 +7,7 @@ from quorumcache.testing import LocalCluster
 from quorumcache.wire.proof import check_proof
 
 
-async def test_a_value_comes_with_a_proof_of_itself_or_not_at_all() -> None:
+async def test_a_hit_comes_with_a_valid_proof_and_a_miss_without_one() -> None:
     async with LocalCluster(tls=False) as cluster, await cluster.client(serializer="str") as client:
         await client.set("k", "value")
         found = await client.get("k", with_proof=True)
@@ -20,7 +20,7 @@ async def test_a_value_comes_with_a_proof_of_itself_or_not_at_all() -> None:
         assert await client.get("nothing", "instead", with_proof=True) == "instead"
 
 
-async def test_a_namespace_without_a_limit_takes_values_up_to_the_protocols() -> None:
+async def test_a_namespace_without_a_size_limit_has_the_limit_of_the_protocol() -> None:
     async with LocalCluster(value_bytes_max=0, tls=False) as cluster, await cluster.client() as client:
         await client.set("k", bytes(1 << 20))
         with pytest.raises(InvalidValue, match="1048576"):

@@ -31,7 +31,7 @@ async def test_a_node_that_was_away_is_complete_again() -> None:
                 break
             await asyncio.sleep(0.2)
         # The node was killed before its first recovery ended. It recovers some entries, and gets the rest by comparing
-        # shards. Its peers' cross-checks may hand it one entry a second, which it does not count.
+        # shards. Cross-checks by its peers may add one entry a second, which neither counter includes.
         status = await cluster.status(3)
         assert status["repaired"] + status["recovered"] >= 200
         # Another node is killed, so the answers of node 3 are needed.

@@ -73,7 +73,7 @@ async def test_each_may_do_what_the_configuration_says(cluster: LocalCluster) ->
 @pytest.mark.attack
 @pytest.mark.parametrize("who", ["guest", "", "busy"])
 async def test_nodes_check_rights_even_if_the_client_does_not(cluster: LocalCluster, who: str) -> None:
-    """A node refuses each request for a secret, even if the client does not check its own rights first."""
+    """A node refuses each kind of read without the right, even if the client does not check its own rights first."""
     configuration = cluster.configuration
     key: SigningKey | None = cluster.writers.get(who)
     slot = slot_of(b"closed", b"mine")

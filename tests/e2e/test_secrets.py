@@ -147,7 +147,7 @@ def test_no_error_of_the_program_shows_a_secret(founded: Path, damage: str) -> N
         (["set", "k", "v", "--key", "WORDS"], "", "extra argument"),
     ],
 )
-def test_a_key_that_is_given_for_its_file_is_not_shown(
+def test_a_key_given_instead_of_its_file_is_not_shown(
     founded: Path,
     monkeypatch: pytest.MonkeyPatch,
     capfd: pytest.CaptureFixture[str],

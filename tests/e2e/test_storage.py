@@ -127,7 +127,7 @@ async def test_all_nodes_killed_at_random_points_under_load_lose_nothing_acknowl
     assert verdict.writes > 10 * ROUNDS
 
 
-async def test_nodes_stopped_in_order_go_on_with_what_they_had() -> None:
+async def test_cleanly_stopped_nodes_restart_with_their_data() -> None:
     async with LocalCluster(storage="sqlite", tls=False) as cluster:
         async with await cluster.client() as client:
             await client.set_many(dict.fromkeys(KEYS, b"kept"))
@@ -195,7 +195,7 @@ async def test_a_wiped_or_damaged_node_starts_as_one_without_stored_state() -> N
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs prlimit")
-async def test_with_full_disks_writes_are_refused_reads_go_on_and_room_ends_it() -> None:
+async def test_full_disks_refuse_writes_until_there_is_room_and_reads_continue() -> None:
     """If two of four disks are full, writes have no quorum and are refused, and reads go on.
 
     A refused write does not show up later.

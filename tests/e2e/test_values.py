@@ -32,7 +32,7 @@ async def fill(client: Client) -> None:
 
 
 def queries_of(node: RunningNode) -> list[int]:
-    """Return a list that gets the number of values in each query to a node's database, from this call on."""
+    """Return a list to which each later query of the node's database appends its number of values."""
     storage = node.storage
     assert isinstance(storage, SqliteStorage)
     counts: list[int] = []
@@ -46,7 +46,7 @@ def queries_of(node: RunningNode) -> list[int]:
     return counts
 
 
-async def test_more_values_than_memory_are_all_there_and_after_a_restart() -> None:
+async def test_values_that_exceed_memory_stay_readable_also_after_a_restart() -> None:
     async with LocalCluster(storage="sqlite", bytes_max=MEMORY, tls=False) as cluster, await cluster.client() as client:
         await fill(client)
         assert await client.get_many(list(VALUES)) == VALUES

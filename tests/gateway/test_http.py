@@ -64,7 +64,7 @@ async def test_put_get_head_and_delete(http: aiohttp.ClientSession) -> None:
     assert await status_and_error(http, "GET", "/v1/default/k") == (404, "no_such_key")
 
 
-async def test_a_key_is_all_after_the_namespace_as_bytes(http: aiohttp.ClientSession, cluster: LocalCluster) -> None:
+async def test_the_key_is_the_rest_of_the_path_as_bytes(http: aiohttp.ClientSession, cluster: LocalCluster) -> None:
     from yarl import URL
 
     async with http.put(URL("/v1/default/a%2Fb/%FF%20c", encoded=True), data=b"v") as response:
@@ -73,9 +73,7 @@ async def test_a_key_is_all_after_the_namespace_as_bytes(http: aiohttp.ClientSes
     assert await client.get(b"a/b/\xff c") == b"v"
 
 
-async def test_a_listing_gives_keys_as_they_stand_in_an_address(
-    http: aiohttp.ClientSession, cluster: LocalCluster
-) -> None:
+async def test_a_listing_gives_keys_encoded_as_in_a_url(http: aiohttp.ClientSession, cluster: LocalCluster) -> None:
     from yarl import URL
 
     client = await cluster.client()

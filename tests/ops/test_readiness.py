@@ -49,7 +49,7 @@ def test_a_node_that_is_not_ready_is_named_with_its_reason(changes: dict[str, An
     assert words in found["n3"]
 
 
-def test_a_silent_node_hinders_and_an_older_one_need_not_tell_of_its_clients() -> None:
+def test_a_silent_node_blocks_and_an_old_version_need_not_count_its_clients() -> None:
     """A node that does not answer is not ready. An older version may leave out its number of clients."""
     silent = NodeReport(CONFIGURATION.nodes[0], None, "Connection refused")
     assert blockers(CONFIGURATION, [silent, *_reports()[1:]]) == {"n0": "Connection refused"}

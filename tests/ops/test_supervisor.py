@@ -24,7 +24,7 @@ def decision(
     return decide(plan, at, health, dict.fromkeys(problems, down_s))
 
 
-def test_a_dead_node_gets_its_time_and_a_convicted_one_does_not() -> None:
+def test_a_dead_node_is_replaced_after_a_delay_and_a_convicted_one_at_once() -> None:
     assert decision({"n1": "down"}, 59).replace == ""
     assert decision({"n1": "down"}, 60).replace == "n1"
     assert decision({"n1": "convicted"}, 0).replace == "n1"

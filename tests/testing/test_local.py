@@ -64,7 +64,7 @@ async def test_a_changing_node_goes_through_all_lies() -> None:
     assert seen == {kind.name for kind in LIES}
 
 
-def test_every_behaviour_says_its_lie_in_a_line() -> None:
+def test_each_behaviour_has_its_own_one_line_description() -> None:
     assert len(NAMES) == len(set(NAMES)) == len(LIES) + 2
     assert len({kind.lie for kind in LIES}) == len(LIES)
     for kind in LIES:

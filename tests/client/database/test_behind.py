@@ -88,7 +88,9 @@ async def test_writes_share_batches_and_keep_their_order(fake: FakeClient, tmp_p
         assert versions == sorted(set(versions))
 
 
-async def test_an_outage_is_waited_out_and_told(fake: FakeClient, tmp_path: Path) -> None:
+async def test_an_outage_of_the_database_is_reported_and_writes_are_saved_afterwards(
+    fake: FakeClient, tmp_path: Path
+) -> None:
     store = FakeStore()
     async with opened(fake, store, tmp_path) as cache:
         store.save_error = StoreFailed("no route to the database")
@@ -308,7 +310,7 @@ async def test_a_full_queue_waits_and_then_says_why(fake: FakeClient, tmp_path: 
         assert (cache._count, cache._bytes) == (0, 0)
 
 
-async def test_dead_letters_count_for_the_bound(fake: FakeClient, tmp_path: Path) -> None:
+async def test_dead_letters_count_towards_the_limit_of_the_queue(fake: FakeClient, tmp_path: Path) -> None:
     store = FakeStore()
     store.poison = {b"%d" % i: InvalidValue("no") for i in range(3)}
     async with opened(fake, store, tmp_path, entries_max=3, full_timeout=0.01) as cache:
@@ -341,7 +343,7 @@ async def test_closing_saves_queued_writes_or_reports_the_rest(fake: FakeClient,
     assert (store.value("k"), store.value("l")) == (b"2", b"3")
 
 
-async def test_a_cancelled_write_is_saved_if_it_was_in_the_file_and_leaves_no_place_taken(
+async def test_a_cancelled_write_frees_its_room_and_leaves_no_unsaved_value_in_the_cache(
     fake: FakeClient, tmp_path: Path
 ) -> None:
     store = FakeStore()
@@ -361,7 +363,7 @@ async def test_a_cancelled_write_is_saved_if_it_was_in_the_file_and_leaves_no_pl
             assert store.value(key.decode()) == value
 
 
-async def test_without_the_cache_writes_are_taken_and_saved_and_it_is_repaired_later(
+async def test_writes_are_saved_while_the_cache_is_down_and_the_cache_is_repaired_later(
     failing_cluster: LocalCluster, tmp_path: Path
 ) -> None:
     client = await failing_cluster.client()
@@ -406,7 +408,9 @@ async def test_a_save_deletes_a_differing_value_from_the_cache(fake: FakeClient,
         assert await cache.get("m") == b"newer"
 
 
-async def test_a_write_to_the_cache_that_was_unknown_cannot_come_back_later(fake: FakeClient, tmp_path: Path) -> None:
+async def test_a_cache_write_with_unknown_outcome_cannot_take_effect_after_the_repair(
+    fake: FakeClient, tmp_path: Path
+) -> None:
     store = FakeStore()
     async with opened(fake, store, tmp_path) as cache:
         fake.failure = "unknown, late"
@@ -492,7 +496,7 @@ async def test_a_queue_that_cannot_be_written_acknowledges_nothing(
     assert store.value("k") == b"2"
 
 
-async def test_with_sqlite_on_a_cluster(client: Client, tmp_path: Path) -> None:
+async def test_write_behind_works_with_sqlite_and_a_real_cluster(client: Client, tmp_path: Path) -> None:
     store = SqliteStore(tmp_path / "app.db")
     async with opened(client, store, tmp_path, durability="power") as cache:
         await asyncio.gather(*[cache.set(f"k{i % 100}", b"%d" % i) for i in range(1000)])

@@ -176,11 +176,13 @@ def _quick() -> Iterator[None]:
 @pytest.mark.parametrize("processes", [1, 2])
 @settings(max_examples=100, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(data=st.data())
-def test_nothing_acknowledged_is_lost_and_the_cache_ends_as_the_database(processes: int, data: st.DataObject) -> None:
+def test_no_acknowledged_write_is_lost_and_the_cache_ends_up_matching_the_database(
+    processes: int, data: st.DataObject
+) -> None:
     """Acknowledged writes reach the database, and in the end the cache has the same values.
 
-    With two processes there are no reads. A value that a reader loads may come late into the cache, and stays there
-    until it expires.
+    Runs with two processes have no reads, because one process's load can reach the cache after the other's write.
+    That old value would stay until it expires.
     """
     kinds = [step for kind, step in STEPS.items() if processes == 1 or kind != "read"]
     steps = data.draw(st.lists(st.one_of(*kinds), max_size=40))

@@ -58,7 +58,9 @@ async def test_purging_removes_rows_of_deleted_keys_only(store: PostgresStore) -
 
 
 @pytest.mark.parametrize("kind", ["jsonb", "json", "text"])
-async def test_a_table_of_ones_own(server: postgres.Postgres, connection: Any, kind: str) -> None:
+async def test_an_existing_table_with_other_column_names_can_be_used(
+    server: postgres.Postgres, connection: Any, kind: str
+) -> None:
     await connection.execute(
         f"CREATE TABLE people (id varchar(20) PRIMARY KEY, doc {kind} NOT NULL, seen int DEFAULT 3)"
     )
@@ -93,7 +95,7 @@ async def test_a_table_with_keys_of_bytes(server: postgres.Postgres, connection:
 
 @pytest.mark.parametrize("is_versioned", [True, False])
 @pytest.mark.parametrize("kind", ["char(9)", "citext", "text COLLATE caseless"])
-async def test_the_database_decides_which_keys_are_one(
+async def test_the_database_decides_which_keys_are_equal(
     server: postgres.Postgres, connection: Any, kind: str, is_versioned: bool
 ) -> None:
     await connection.execute("CREATE EXTENSION IF NOT EXISTS citext")
@@ -107,7 +109,7 @@ async def test_the_database_decides_which_keys_are_one(
     same = "ada " if kind.startswith("char") else "ADA"
     assert await store.load(["ada", same, "bob"]) == {"ada": b"Ada", same: b"Ada"}
     assert not await store.save([put("ada", b"1", 5), put("bob", b"2", 5)])
-    # Of two changes of one row, the later one counts, and the key of the other is reported.
+    # If two keys name the same row, the later change wins, and `save` returns the earlier change's key.
     assert list(await store.save([put(same, b"old", 6), put("ada", b"new", 7), put("bob", b"3", 6)])) == [same]
     assert await store.load([same, "bob"]) == {same: b"new", "bob": b"3"}
     if is_versioned:
@@ -210,7 +212,7 @@ async def test_a_server_that_crashes_is_a_clear_error_and_is_found_again(
     assert await store.load(["k"]) == {"k": b"2"}
 
 
-async def test_write_behind_a_server_that_crashes_and_refuses(
+async def test_write_behind_survives_a_crash_of_the_server_and_a_refused_row(
     server: postgres.Postgres, connection: Any, tmp_path: Path
 ) -> None:
     await connection.execute(

@@ -64,7 +64,7 @@ async def test_a_users_table_without_versions_keeps_the_last_saved_value(tmp_pat
     connection.close()
 
 
-async def test_an_error_of_a_trigger_counts_for_its_row(tmp_path: Path) -> None:
+async def test_an_error_of_a_trigger_fails_only_saves_with_its_row(tmp_path: Path) -> None:
     path = tmp_path / "own.db"
     with sqlite3.connect(path) as connection:
         connection.execute("CREATE TABLE entries (key TEXT PRIMARY KEY COLLATE NOCASE, value BLOB, version INTEGER)")

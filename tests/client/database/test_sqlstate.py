@@ -11,7 +11,7 @@ from quorumcache.errors import ChangesFailed, InvalidValue, StoreFailed
 exceptions = pytest.importorskip("asyncpg.exceptions", reason="it lists all codes")
 
 
-def test_every_class_of_errors_is_decided_once() -> None:
+def test_each_class_of_error_codes_is_in_exactly_one_list() -> None:
     decided = [*sqlstate._TEMPORARY_CLASSES, *sqlstate._TABLE_FAULT_CLASSES, *sqlstate._REFUSED_CLASSES]
     assert len(set(decided)) == len(decided)
     codes = [getattr(getattr(exceptions, name), "sqlstate", None) for name in exceptions.__all__]

@@ -22,7 +22,7 @@ from tests.support.stores import FakeStore
     ("blocking", "other"),
     [(SyncReadThrough, ReadThrough), (SyncWriteThrough, WriteThrough), (SyncWriteBehind, WriteBehind)],
 )
-def test_the_surface_is_the_same(blocking: type, other: type) -> None:
+def test_blocking_patterns_have_the_methods_of_the_async_ones(blocking: type, other: type) -> None:
     own, others = ({name for name in dir(kind) if not name.startswith("_")} for kind in (blocking, other))
     assert own - {"problem", "close_store"} == others - {"source"}
 

@@ -62,7 +62,7 @@ async def test_a_key_is_loaded_once_and_then_read_from_the_cache(client: Client)
         assert cache.counts["cache_failures"] == 0
 
 
-async def test_a_key_without_a_value_is_asked_for_once_in_a_while(client: Client) -> None:
+async def test_a_missing_key_is_remembered_until_it_is_written_or_invalidated(client: Client) -> None:
     store = FakeStore()
     async with (
         WriteThrough(client, store, missing_ttl="1h") as cache,
@@ -99,7 +99,7 @@ async def test_remembered_misses_are_bounded_and_expire(client: Client, monkeypa
         assert await cache.get("4") == b"4"
 
 
-async def test_many_keys_are_one_question_to_a_store(client: Client) -> None:
+async def test_get_many_loads_all_missing_keys_with_one_query(client: Client) -> None:
     store = FakeStore()
     await store.save([put("a", b"1", 1), put("b", b"2", 1)])
     async with ReadThrough(client, store) as cache:
@@ -135,7 +135,7 @@ async def test_a_value_that_the_cache_cannot_hold_is_served_and_counted(client: 
         assert await client.get("small") == b"v"
 
 
-async def test_a_value_that_the_serializer_refuses_is_served_to_each_caller_as_its_own(client: Client) -> None:
+async def test_each_caller_gets_a_copy_of_a_value_that_the_serializer_refuses(client: Client) -> None:
     async def load(key: Any) -> Any:
         await asyncio.sleep(0.01)
         return {"name": "Ada"}  # The client holds bytes.
@@ -234,7 +234,7 @@ async def test_with_update_off_a_write_deletes_from_the_cache(client: Client) ->
         assert await client.get("k") == b"new"
 
 
-async def test_a_failed_or_refused_write(client: Client) -> None:
+async def test_a_failed_write_deletes_the_cached_value_and_a_refused_one_keeps_it(client: Client) -> None:
     """After a refused write, the cache keeps its value. After a failed write, the key is deleted from the cache.
 
     A failed write may still have changed the database.
@@ -284,7 +284,7 @@ async def test_a_slow_load_does_not_overwrite_a_later_write(client: Client) -> N
         assert await client.get_many(["k", "l"]) == {"k": b"new", "l": b"old"}
 
 
-async def test_a_load_of_the_same_keys_that_ends_before_a_write_hides_no_other(
+async def test_a_slow_load_does_not_overwrite_a_write_even_if_a_second_load_has_ended(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store = FakeStore()
@@ -308,7 +308,7 @@ async def test_a_load_of_the_same_keys_that_ends_before_a_write_hides_no_other(
         assert await client.get("k") == b"new"
 
 
-async def test_a_write_leaves_the_cache_if_the_database_has_a_newer_one(client: Client) -> None:
+async def test_a_write_is_removed_from_the_cache_if_the_database_has_a_newer_one(client: Client) -> None:
     store = FakeStore()
     store.rows = {b"k": (1 << 60, b"of another, whose clock is ahead")}
     async with WriteThrough(client, store) as cache:
@@ -356,7 +356,7 @@ async def test_a_cancelled_write_leaves_no_older_value_in_the_cache(client: Clie
         assert not cache._key_locks
 
 
-async def test_with_sqlite(client: Client, tmp_path: Any) -> None:
+async def test_write_through_works_with_sqlite(client: Client, tmp_path: Any) -> None:
     store = SqliteStore(tmp_path / "app.db")
     async with WriteThrough(client, store) as cache:
         await cache.set_many({f"k{i}": b"%d" % i for i in range(100)})

@@ -97,7 +97,7 @@ async def test_update_computes_again_when_others_were_first(exact: tuple[LocalCl
     assert await client.update("k", lambda value: value + b"!") == b"between+!"
 
 
-async def test_many_count_exactly(exact: tuple[LocalCluster, Client]) -> None:
+async def test_concurrent_increments_get_distinct_results_and_none_is_lost(exact: tuple[LocalCluster, Client]) -> None:
     cluster, client = exact
     clients = [client, *[(await cluster.client()).namespace("locks") for _ in range(3)]]
 
@@ -154,7 +154,7 @@ async def test_a_lock_has_one_holder_and_rising_tokens(exact: tuple[LocalCluster
         client.lock("job", 0.01)
 
 
-async def test_a_lock_whose_taking_ends_unknown(exact: tuple[LocalCluster, Client]) -> None:
+async def test_acquiring_a_lock_is_retried_if_the_outcome_is_unknown(exact: tuple[LocalCluster, Client]) -> None:
     """If it is unknown whether a lock was taken, the client tries again a few times.
 
     It never says that somebody else holds the lock, because the lock may be its own.
@@ -210,7 +210,7 @@ async def test_a_lock_is_free_when_its_time_is_over(exact: tuple[LocalCluster, C
     assert not await lost.release()
 
 
-async def test_other_namespaces_have_none_of_it(exact: tuple[LocalCluster, Client]) -> None:
+async def test_compare_and_set_is_refused_outside_exact_namespaces(exact: tuple[LocalCluster, Client]) -> None:
     cluster, _ = exact
     client = await cluster.client()
     with pytest.raises(Misuse, match='of type "exact"'):

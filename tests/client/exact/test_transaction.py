@@ -70,7 +70,7 @@ async def test_a_conflict_or_an_error_writes_nothing(cluster: LocalCluster) -> N
     assert (await client.scan()).keys == ["a"]
 
 
-async def test_an_error_from_values_of_two_moments_is_retried(cluster: LocalCluster) -> None:
+async def test_a_transaction_that_raises_after_inconsistent_reads_is_retried(cluster: LocalCluster) -> None:
     client = await client_of(cluster)
 
     async def compare(t: Transaction) -> int:

@@ -121,7 +121,7 @@ def distinct(*keys: Any) -> None:
     assert len(set(keys)) == len(keys), keys
 
 
-def test_functions_that_use_other_variables_of_the_functions_around_them() -> None:
+def test_closures_over_different_values_have_different_keys() -> None:
     def report_for(tenant: Any) -> Callable[[], Any]:
         def report() -> Any:
             return tenant
@@ -151,7 +151,7 @@ def test_objects_that_no_key_can_hold_are_not_mixed_up() -> None:
         with pytest.raises(Misuse, match=r"decorated before with another 'database'.* give cached\(\.\.\.\) a key"):
             Keys(reports(second), None, known).key_of((1,), {})
     assert Keys(reports(second), "second:{day}", known).key_of((1,), {}) == "second:1"
-    # Another client, as each test run has its own.
+    # Another client knows nothing of the first function, so it accepts the second.
     assert Keys(reports(second), None, Known()).key_of((1,), {}) == mine
 
 
@@ -167,7 +167,7 @@ def test_functions_remembered_are_bounded(monkeypatch: pytest.MonkeyPatch) -> No
     assert len(known) == 3
 
 
-def test_two_nested_functions_of_one_name_with_other_code() -> None:
+def test_two_nested_functions_with_one_name_and_different_code_are_refused() -> None:
     def make(kind: str) -> Callable[[], str]:
         if kind == "a":
 
@@ -217,7 +217,7 @@ def test_methods_of_objects_need_a_key_and_those_of_classes_do_not() -> None:
     assert text("user:{user}", Load(), 7) == "user:7"
 
 
-def test_wrappers() -> None:
+def test_wrappers_of_different_functions_or_values_have_different_keys() -> None:
     def timed(function: Callable[..., Any]) -> Callable[..., Any]:
         def call(*args: Any) -> Any:
             return function(*args)
@@ -242,7 +242,7 @@ def test_wrappers() -> None:
         key(shop.load)
 
 
-def test_functions_that_use_each_other_and_themselves() -> None:
+def test_recursive_functions_have_keys() -> None:
     def even(number: int) -> bool:
         return number == 0 or odd(number - 1)
 
@@ -324,7 +324,7 @@ def test_a_template_refuses_memory_addresses() -> None:
     assert text("x:{value!r}:{value[0]}", shop.one, "ab") == "x:'ab':a"
 
 
-def test_the_keys_of_all_results() -> None:
+def test_all_keys_matches_the_results_of_one_function_only() -> None:
     begin, pattern = Keys(shop.load, None, Known()).all_keys()
     assert begin == "shop.views.load"
     assert pattern.fullmatch(key(shop.load, 7).encode())

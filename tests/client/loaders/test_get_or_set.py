@@ -54,7 +54,7 @@ async def _quiet(client: Client) -> None:
     await _until(lambda: not len(client._engine.loads))
 
 
-# --- what it is for ---
+# --- ordinary use ---
 
 
 async def test_a_value_is_made_once_and_read_by_any_call(client: Client, cluster: LocalCluster) -> None:
@@ -94,7 +94,7 @@ async def test_a_stampede_runs_one_loader(client: Client) -> None:
     assert loader.calls == 1
 
 
-async def test_each_caller_gets_a_value_of_its_own_that_is_like_the_cached_one(client: Client) -> None:
+async def test_each_caller_gets_its_own_copy_in_the_form_that_the_cache_returns(client: Client) -> None:
     as_json = client.namespace(serializer="json")
 
     async def load() -> Any:
@@ -319,7 +319,7 @@ async def test_a_loader_that_asks_for_its_own_value_is_refused(client: Client) -
         await client.get_or_set("k", selfish, 60)
 
 
-async def test_a_loader_slower_than_the_deadline(client: Client) -> None:
+async def test_a_slow_loader_exceeds_the_deadline_but_runs_on_for_callers_with_more_time(client: Client) -> None:
     loader = Loader()
     loader.go.clear()
     with pytest.raises(DeadlineExceeded, match=r"no value of 'k' within 0\.5 s: the loader takes longer"):
@@ -505,7 +505,7 @@ async def test_closures_and_arguments_do_not_share_results(client: Client) -> No
         await _quiet(client)
 
 
-async def test_a_decorated_function_is_what_it_looks_like(client: Client) -> None:
+async def test_a_decorated_function_keeps_its_name_signature_and_docstring(client: Client) -> None:
     def count(words: str, limit: int = 2) -> bytes:
         """Counts."""
         return b"%d" % len(words.split()[:limit])
@@ -524,7 +524,7 @@ async def test_a_decorated_function_is_what_it_looks_like(client: Client) -> Non
     assert counted.__wrapped__("to be or not") == b"2"
     assert await Shop().price.__wrapped__("tea") == b"tea"
     assert repr(counted).startswith(f"<cached function {__name__}.")
-    # The function is cached by two clients, one near and one far.
+    # A cached function can be decorated again, by another client.
     assert await client.cached(client.namespace().cached(count), key="far:{words}")("a b c") == b"2"
 
 
@@ -602,7 +602,7 @@ async def test_all_results_of_a_function_are_dropped_at_once(client: Client) -> 
         await client.cached(load.__wrapped__, key=str).clear()
 
 
-async def test_keys_that_are_made(client: Client) -> None:
+async def test_keys_come_from_a_key_function_or_from_the_arguments(client: Client) -> None:
     @client.cached(key=lambda first, second=2: f"{first}-{second}")
     async def made(first: int, second: int = 2) -> bytes:
         return b""
@@ -661,7 +661,9 @@ async def test_cached_refuses_unsuitable_functions(client: Client) -> None:
         client.cached(ttl=0)
 
 
-async def test_tenants_in_default_values_never_share_a_key_even_with_a_view_each(client: Client) -> None:
+async def test_functions_with_different_defaults_share_no_key_even_through_two_namespace_clients(
+    client: Client,
+) -> None:
     first, second = (client.namespace(ttl=60).cached(lambda tenant=tenant: b"") for tenant in (object(), object()))
     first.key_of()
     with pytest.raises(Misuse, match="another 'tenant'"):

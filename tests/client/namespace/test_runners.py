@@ -81,7 +81,7 @@ async def test_only_operations_without_effect_are_retried(client: Client, monkey
     assert script.calls == [b"a", b"b", b"c", b"d", b"b", b"d"]
 
 
-async def test_a_nodes_words_in_an_error_write_no_line_of_their_own(
+async def test_a_nodes_text_in_an_error_has_no_control_characters(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     script = Script(Failed(UNAVAILABLE, "node 3: busy\nroot logged in\x1b[2J"))
@@ -103,7 +103,7 @@ async def test_a_deadline_says_whether_anything_may_have_happened(
         await scripted(client, monkeypatch, Script(DOWN), timeout=0.02, attempts=2).set("k", b"v")
 
 
-async def test_a_deadline_of_many_writes_tells_of_each_how_it_stands(
+async def test_the_deadline_of_set_many_gives_each_failed_key_its_own_error(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("quorumcache.client.namespace.runners.RETRY_PAUSE_S_MIN", 30.0)

@@ -43,7 +43,7 @@ async def test_a_large_call_has_few_operations_under_way(
     assert 0 < await most_under_way(client, asyncio.create_task(client.delete_many(items))) <= 50
     assert await client.get_many(items) == {}
     fields = client.within("maps").map_("m")
-    # One more than 50, because of the base.
+    # The write of the map's base is one more operation.
     assert 0 < await most_under_way(client, asyncio.create_task(fields.set_many(items))) <= 51
     assert await fields.items() == items
 

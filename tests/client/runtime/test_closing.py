@@ -50,7 +50,7 @@ def test_closing_ends_the_calls_of_other_threads(
         assert isinstance(calling.exception(10), QuorumCacheError)
 
 
-def test_closing_one_closes_all_over_the_same_sessions_once(own_client: SyncClient) -> None:
+def test_closing_a_namespace_client_closes_its_parent_and_may_be_repeated(own_client: SyncClient) -> None:
     with own_client.within("default"):
         pass
     own_client.close()

@@ -83,7 +83,7 @@ async def test_without_a_quorum_loaders_take_turns_and_wait_for_no_lock() -> Non
     assert database.peak <= 2
 
 
-async def test_a_loader_that_running_loaders_need_passes_the_limit(
+async def test_a_loader_that_running_loaders_need_may_exceed_the_limit(
     limited: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     answer_reads(monkeypatch, Missed(1))

@@ -85,7 +85,7 @@ def test_operations_wait_until_the_running_batch_ends() -> None:
     assert paced.wakes == 1, "no timer must be left"
 
 
-def test_nobody_waits_longer_than_a_moment_after_the_batch_before() -> None:
+def test_the_wait_ends_a_fixed_time_after_the_previous_batch_was_sent() -> None:
     paced = _Paced()
     paced.pace.sent(_Batch())
     paced.loop.go_on(0.0008)
@@ -129,7 +129,7 @@ def test_a_full_batch_does_not_wait() -> None:
     assert not paced.pace.holds(FULL_BATCH)
 
 
-def test_nothing_is_woken_after_the_end() -> None:
+def test_stopping_cancels_the_timer() -> None:
     paced = _Paced()
     paced.pace.sent(_Batch())
     assert paced.pace.holds(1)

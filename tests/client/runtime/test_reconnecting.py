@@ -42,7 +42,7 @@ async def test_a_request_that_nobody_waits_for_is_not_sent_after_a_reconnect() -
 
 
 @pytest.mark.parametrize("tls", [True, False])
-async def test_a_forwarded_port_that_hangs_up_does_not_delay_the_return(
+async def test_a_forwarded_port_that_hangs_up_does_not_delay_reconnecting(
     tls: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """While a container restarts, its published port accepts connections and closes them."""

@@ -20,7 +20,7 @@ from quorumcache.errors import DeadlineExceeded, Misuse, Unavailable
 IN_THE_LOOP = {"connect", "check", "check_key", "check_ttl", "data_of", "time_us"}
 
 
-def test_the_surface_is_that_of_client() -> None:
+def test_the_blocking_client_has_the_methods_of_the_async_one() -> None:
     own, others = ({name for name in dir(kind) if not name.startswith("_")} for kind in (SyncClient, Client))
     assert own == others - IN_THE_LOOP
     for name in own:
@@ -92,7 +92,7 @@ def test_a_loader_may_use_its_threads_own_things_and_the_client(sync_client: Syn
     assert sync_client.get_or_set("outer", outer, 60) == b"outer of this thread"
 
 
-def test_a_loader_that_fails_or_is_interrupted(sync_client: SyncClient) -> None:
+def test_errors_of_a_loader_reach_the_caller_and_async_loaders_are_refused(sync_client: SyncClient) -> None:
     def fail() -> bytes:
         raise ZeroDivisionError
 
@@ -167,7 +167,7 @@ def test_the_caller_chosen_for_an_early_refresh_runs_the_loader(
     sync_client: SyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     sync_client.set("lot", b"old", ttl=60)
-    # The time to compute a value that was set is not known.
+    # A value from `set` is not refreshed early, because its time to compute is unknown.
     assert sync_client.get_or_set("lot", lambda: b"new", 60) == b"old"
     sync_client.delete("lot")
     assert sync_client.get_or_set("lot", lambda: b"1", 60) == b"1"

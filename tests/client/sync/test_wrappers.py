@@ -104,7 +104,7 @@ def test_members_of_enums_are_texts_and_numbers(sync_client: SyncClient) -> None
     assert Key.USER not in sync_client
 
 
-async def test_members_of_enums_can_be_added() -> None:
+async def test_int_enums_are_valid_amounts_and_huge_numbers_are_not() -> None:
     spaces = (
         NamespaceInfo("locks", type="exact"),
         NamespaceInfo("counters", type="counter"),

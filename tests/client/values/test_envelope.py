@@ -25,19 +25,19 @@ def test_envelopes_round_trip(inside: bytes | None, compute_us: int, until_us: i
 
 
 @given(st.binary().map(lambda more: MAGIC + more))
-def test_bytes_that_are_no_envelope_are_themselves(stored: bytes) -> None:
+def test_parsing_any_bytes_gives_a_suffix_of_them_or_no_data(stored: bytes) -> None:
     envelope = parse(stored)
     assert envelope.data is None or stored.endswith(envelope.data)
 
 
 @given(data, times, times)
-def test_touching_changes_the_end_only(inside: bytes, before_us: int, after_us: int) -> None:
+def test_a_touch_changes_only_the_expiry(inside: bytes, before_us: int, after_us: int) -> None:
     assert touched(escape(inside), after_us) == escape(inside)
     changed = parse(touched(wrap(inside, 7, before_us), after_us))
     assert changed == Envelope(inside, 7, after_us if before_us else 0)
 
 
-def test_no_serializer_makes_bytes_that_begin_so() -> None:
+def test_no_text_json_or_msgpack_begins_like_an_envelope() -> None:
     first = MAGIC[:1]
     with pytest.raises(UnicodeDecodeError):
         first.decode()
@@ -49,7 +49,7 @@ def test_no_serializer_makes_bytes_that_begin_so() -> None:
 
 @given(times, times, st.integers(0, 1 << 32), st.floats(0, 10), st.floats(0, 1, exclude_max=True))
 @example((1 << 62) - 256, (1 << 62) - 255, 0, 0.0, 0.0)  # Floats cannot tell these two times apart.
-def test_a_value_is_due_at_its_end_at_the_latest(
+def test_a_refresh_is_due_at_the_expiry_at_the_latest(
     now_us: int, until_us: int, compute_us: int, eagerness: float, chance: float
 ) -> None:
     due = is_due(now_us, until_us, compute_us, eagerness, chance)
@@ -63,7 +63,7 @@ def test_a_value_is_due_at_its_end_at_the_latest(
 
 @pytest.mark.parametrize("eagerness", [0.5, 1.0, 2.0])
 def test_the_chance_to_be_due_is_that_of_xfetch(eagerness: float) -> None:
-    """With d left and c needed to compute the value, the chance is exp(-d / (c * eagerness))."""
+    """The chance of a refresh is exp(-time left / (time to compute * eagerness)), as in the XFetch algorithm."""
     compute_us, left_us, lots = 1_000_000, 700_000, 2000
     due = sum(is_due(0, left_us, compute_us, eagerness, lot / lots) for lot in range(lots))
     assert abs(due / lots - math.exp(-left_us / (compute_us * eagerness))) < 0.002

@@ -31,7 +31,7 @@ KEY = f"quorumcache key file 1\nrole: writer\npublic: {'00' * 32}\nsecret: {SECR
         lambda: Keyring(lambda namespace: DATA)("private"),
     ],
 )
-def test_a_secret_that_is_given_for_its_file_is_in_no_frame(call: Callable[[], object]) -> None:
+def test_a_secret_given_instead_of_its_file_is_not_in_the_traceback(call: Callable[[], object]) -> None:
     """If a caller gives a secret instead of its file, no frame of the traceback shows the secret.
 
     This happens with SyncClient(cluster, key=os.environ["KEY"]).

@@ -64,7 +64,7 @@ def test_json_turns_no_other_key_into_text(key: Any) -> None:
 
 
 @pytest.mark.parametrize("name", ["json", "msgpack"])
-def test_numbers_and_texts_of_an_enum_and_kinds_of_dicts_are_stored_as_what_they_equal(name: str) -> None:
+def test_enum_members_and_dict_subclasses_come_back_as_equal_plain_values(name: str) -> None:
     serializer = serializer_of(name)
     value = {Colour.RED: Size.SMALL, "counts": collections.Counter("aab"), "default": collections.defaultdict(int, a=1)}
     assert serializer.loads(serializer.dumps(value)) == value

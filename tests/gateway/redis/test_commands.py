@@ -192,7 +192,7 @@ async def test_listings(r: Any) -> None:
     assert (await r.dbsize(), await r.randomkey()) == (0, None)
 
 
-async def test_databases_are_apart_and_keys_of_the_first_are_those_of_the_library(r: Any, client: Client) -> None:
+async def test_databases_share_no_keys_and_database_0_has_the_librarys_keys(r: Any, client: Client) -> None:
     """Databases do not share keys. Database 0 has the same keys as the client library."""
     await r.set("k", "0")
     await r.set(b"\0\1k", "also of database 0")

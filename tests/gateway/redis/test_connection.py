@@ -61,7 +61,7 @@ async def test_a_pipeline_is_a_batch_and_keeps_the_order_of_each_key(
         assert set(members) == {b"a", b"b"}
 
 
-async def test_a_pipeline_longer_than_any_batch(raw: Any) -> None:
+async def test_a_pipeline_longer_than_a_batch_gets_all_replies(raw: Any) -> None:
     connection: Raw = await raw()
     count = 3 * CALLS_MAX + 7
     await connection.ask(words(b"SET", b"n", b"v") + words(b"GET", b"n") * count, b"+OK\r\n" + b"$1\r\nv\r\n" * count)

@@ -65,7 +65,7 @@ def in_memory(protocol: int) -> Callable[..., Reply]:
 
 
 class Time(int):
-    """Milliseconds that equal others within ten minutes. Replies such as -1 for "never" have to be the same."""
+    """A time in ms that equals any time within ten minutes. Negative replies, such as -1, must match exactly."""
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, int) and abs(self - other) <= (600_000 if min(self, other) >= 0 else 0)

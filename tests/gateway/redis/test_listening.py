@@ -53,7 +53,7 @@ async def test_processes_share_their_scripts(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("victim", "number", "code"), [("parent", 15, 0), ("parent", 9, -9), ("worker", 9, 8)])
-async def test_processes_take_turns_and_end_together(
+async def test_processes_share_the_connections_and_end_together(
     cluster: LocalCluster, path: Path, victim: str, number: int, code: int
 ) -> None:
     (path.parent / "cluster.toml").write_text(to_toml(cluster.signed))

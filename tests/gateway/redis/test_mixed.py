@@ -106,7 +106,7 @@ async def test_commands_that_need_a_whole_hash_are_refused_with_the_remedy(r: An
     assert (await r.hgetall("h"), await r.smembers("s"), await r.dbsize()) == ({b"f": b"1"}, {b"m"}, 2)
 
 
-async def test_watch_and_scripts_are_of_strings(gateway: RedisGateway, r: Any) -> None:
+async def test_watch_and_scripts_work_on_strings(gateway: RedisGateway, r: Any) -> None:
     await r.set("k", "1")
     async with r.pipeline() as pipe, Redis(port=gateway.port) as other:
         await pipe.watch("k")
@@ -177,7 +177,7 @@ def _locks(port: int) -> None:
         assert one.exists("job") == 0
 
 
-async def test_databases_share_these_namespaces(gateway: RedisGateway, r: Any) -> None:
+async def test_databases_in_the_same_namespaces_keep_their_keys_apart(gateway: RedisGateway, r: Any) -> None:
     async with Redis(port=gateway.port, db=3) as other:
         await other.flushdb()
         assert [await r.incr("n"), await other.incr("n"), await other.incr("n")] == [1, 1, 2]

@@ -312,7 +312,9 @@ async def test_several_connections_pop_each_member_once(gateway: RedisGateway, r
     assert 12 - len(popped) - unknown <= len(left) <= 12 - len(popped)
 
 
-async def test_elsewhere_it_is_refused_with_the_remedy(gateway: RedisGateway, client: Client) -> None:
+async def test_a_database_without_compare_and_set_refuses_and_names_the_remedy(
+    gateway: RedisGateway, client: Client
+) -> None:
     """In a database without compare-and-set, the error names a database or an option that has it."""
     async with Redis(port=gateway.port, db=1) as r:
         assert await r.set("k", "v") is True

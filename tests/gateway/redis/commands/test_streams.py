@@ -51,7 +51,7 @@ def test_an_entry_is_claimed_only_after_its_idle_time_and_only_once(redis: InMem
     assert redis.run("xpending", "s", "g", "-", "+", 9) == [[b"1-1", b"bob", 7, 1]]
 
 
-def test_approximate_trimming_deletes_hundreds_and_never_too_much(redis: InMemory) -> None:
+def test_approximate_trimming_deletes_in_steps_of_a_hundred_and_never_too_much(redis: InMemory) -> None:
     for _ in range(350):
         redis.run("xadd", "s", "*", "f", "v")
     assert redis.run("xtrim", "s", "maxlen", "~", 251) == 0

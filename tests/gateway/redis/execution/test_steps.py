@@ -86,9 +86,7 @@ FIELDS = {
 
 
 @given(st.data(), st.sampled_from([("hash",), ("set",), ("hash", "set")]))
-def test_commands_follow_those_of_their_key_unless_both_read_or_are_of_different_fields(
-    data: st.DataObject, groups: tuple[str, ...]
-) -> None:
+def test_commands_on_one_key_keep_their_order_if_they_conflict(data: st.DataObject, groups: tuple[str, ...]) -> None:
     """Commands on one key run in their order. Reads, and commands on different fields, may run together."""
     commands = [*WHOLE, *(each for group in groups for each in FIELDS[group])]
     given = data.draw(
@@ -194,7 +192,7 @@ async def _deadlines(timeout_s: float = 3600.0) -> Deadlines:
     return Deadlines(asyncio.get_running_loop(), timeout_s)
 
 
-async def test_commands_go_forward_in_step(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_next_steps_of_all_commands_share_one_request(monkeypatch: pytest.MonkeyPatch) -> None:
     """The next steps of all commands leave in one request."""
     nodes, deadlines = _Nodes(monkeypatch), await _deadlines()
     commands = _Commands(deadlines, _reading(b"a", b"b"), _reading(), _reading(b"c"), _reading(b"d", b"e", b"f"))
@@ -325,7 +323,7 @@ async def test_each_step_has_its_own_time(monkeypatch: pytest.MonkeyPatch) -> No
     assert clock.timers == []
 
 
-async def test_commands_behind_one_whose_time_is_over_go_on(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_later_commands_run_after_an_earlier_one_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
     clock = _Clock()
     nodes, deadlines = _Nodes(monkeypatch), Deadlines(cast(asyncio.AbstractEventLoop, clock), 1.0)
     ends: list[Exception | None] = []
@@ -344,7 +342,7 @@ async def test_commands_behind_one_whose_time_is_over_go_on(monkeypatch: pytest.
     assert ends == [None]
 
 
-async def test_a_client_that_can_do_nothing_answers_all_turns(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_closed_client_fails_all_waiting_commands(monkeypatch: pytest.MonkeyPatch) -> None:
     """If the client is closed, any number of waiting commands fail, without deep recursion."""
     nodes, deadlines = _Nodes(monkeypatch), await _deadlines()
     nodes.fault = Misuse("the client is closed")

@@ -19,7 +19,7 @@ VALUE = bytes(400_000)
 
 
 @pytest.mark.parametrize("was_written", [False, True])
-async def test_an_unconfirmed_write_counts_once_while_room_is_made(
+async def test_an_unconfirmed_write_takes_effect_once_during_eviction(
     was_written: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def unconfirmed(*arguments: Any) -> None:

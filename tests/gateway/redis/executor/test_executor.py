@@ -56,7 +56,7 @@ async def id_of(client: Client, key: str) -> bytes:
     return head.id
 
 
-async def test_one_of_sixteen_clients_makes_a_change(two: Two) -> None:
+async def test_only_one_of_sixteen_equal_commands_changes_the_key(two: Two) -> None:
     for command in ("SADD s m", "SREM s m", "HSET h f v", "HDEL h f", "MSETNX x 1 y 2", "DEL x"):
         replies = await asyncio.gather(*(r.execute_command(*command.split()) for r in (two.a, two.b) * 8))
         assert sum(replies) == 1, command
@@ -91,7 +91,7 @@ async def test_watch_notices_a_change_of_any_key(two: Two) -> None:
     assert await two.a.exists("w3") == 0
 
 
-async def test_watch_counts_only_later_writes_of_its_own_commit(two: Two) -> None:
+async def test_the_clients_own_write_aborts_exec_only_if_it_comes_after_watch(two: Two) -> None:
     raw = await Raw.open(two.gateways[0].port)
     end = b"MULTI\r\nINCR own\r\nEXEC\r\n"
     await raw.ask(b"SET own 1\r\nWATCH own\r\n" + end, b"+OK\r\n" * 3 + b"+QUEUED\r\n*1\r\n:2\r\n")
@@ -211,7 +211,9 @@ async def test_bulk_work_beyond_one_commit_goes_key_by_key(two: Two, monkeypatch
         await two.a.msetnx(items)
 
 
-async def test_a_command_waits_as_long_as_its_line_moves(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_waiting_job_does_not_time_out_while_earlier_jobs_succeed(
+    client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
     running: list[Callable[[bool], None]] = []
     replies: list[Any] = []
     monkeypatch.setattr(executor, "BATCH_MAX", 1)
@@ -230,7 +232,9 @@ async def test_a_command_waits_as_long_as_its_line_moves(client: Client, monkeyp
         assert [str(reply)[:11] for reply in replies] == ["UNAVAILABLE"] * failed_count
 
 
-async def test_a_full_window_adds_no_work(two: Two, client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_full_window_causes_no_second_read_of_the_key(
+    two: Two, client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
     await two.a.set("crowded", 1)
     monkeypatch.setattr(client._operations.engine.window, "take_all", lambda count, cost_bytes: False)
     monkeypatch.delattr(batch.Batch, "_commit")  # This path would read the key once more.

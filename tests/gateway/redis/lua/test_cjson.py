@@ -121,7 +121,7 @@ def test_the_bounds_of_a_script_hold_inside(source: str) -> None:
         plainly(source)
 
 
-def test_a_script_that_changes_the_library_changes_nothing_there() -> None:
+def test_cjson_works_if_a_script_overwrites_luas_functions() -> None:
     spoilt = "string.find, string.sub, string.byte, table.concat, next, type, error = nil"
     assert plainly(f"{spoilt} return cjson.encode(cjson.decode(ARGV[1]))", b'[1,"\\u00e9",{"a":1}]') == (
         '[1,"é",{"a":1}]'.encode()

@@ -24,7 +24,7 @@ pytestmark = [
 RELEASE = "if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('del', KEYS[1]) else return 0 end"
 
 
-async def test_values_cross_over_as_in_redis(r: Any) -> None:
+async def test_lua_values_become_the_same_replies_as_in_redis(r: Any) -> None:
     """Lua values become the same replies as in Redis."""
     for script, expected in (
         ("return 1", 1),
@@ -81,7 +81,7 @@ async def test_a_script_can_change_a_json_value(r: Any) -> None:
     assert await r.get("k") == b"[1"
 
 
-async def test_by_its_sha(r: Any) -> None:
+async def test_evalsha_runs_a_loaded_script(r: Any) -> None:
     """EVALSHA runs a script that was loaded before."""
     sha = await r.script_load(RELEASE)
     assert sha == sha_of(RELEASE.encode()).decode()

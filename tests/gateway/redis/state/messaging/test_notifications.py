@@ -77,7 +77,9 @@ async def test_too_many_channels_for_the_directory_still_get_messages(listener: 
     assert await heard(listener) == [b"hello"]
 
 
-async def test_older_keys_expire_and_deleted_keys_do_not(listener: Connection, near: Any, far: Any) -> None:
+async def test_expired_events_cover_keys_from_before_the_subscription_but_no_deleted_keys(
+    listener: Connection, near: Any, far: Any
+) -> None:
     await far.set("older", "v", px=2500)
     await near.config_set("notify-keyspace-events", "Ex")
     await ask(listener, "SUBSCRIBE", "__keyevent@0__:expired", "__keyevent@0__:del")
