@@ -114,9 +114,7 @@ def test_a_client_takes_any_reply_from_a_liar_and_every_operation_ends(data: st.
 @settings(max_examples=60)
 @given(st.lists(st.tuples(st.integers(0, 3), SPEECH.replies, st.integers(0, S)), max_size=40), st.booleans())
 @example([(1, m.Reject(0, 0, m.SEALED), 0)], True)
-def test_a_client_among_liars_only_ends_every_operation_all_the_same(
-    replies: list[tuple[int, m.Reply, int]], full: bool
-) -> None:
+def test_every_operation_ends_even_with_more_than_f_liars(replies: list[tuple[int, m.Reply, int]], full: bool) -> None:
     """With more than f liars, values may be wrong. Still no exception leaves the client, and every operation ends."""
     cluster = Cluster()
     client = cluster.client()

@@ -43,7 +43,7 @@ def leaves_of(count: int) -> list[bytes]:
 
 
 @pytest.mark.parametrize("count", [*range(1, 35), 63, 64, 65, 127, 1000, 1023, 1024])
-def test_root_and_paths_are_those_of_the_twin(count: int) -> None:
+def test_root_and_paths_match_the_recursive_version(count: int) -> None:
     """Protocol 2: Roots and paths have the shape of RFC 6962, and the root also covers the count."""
     leaves = leaves_of(count)
     joined = b"".join(leaves)
@@ -57,7 +57,7 @@ def test_root_and_paths_are_those_of_the_twin(count: int) -> None:
 
 @given(st.integers(1, 1024))
 @settings(max_examples=60)
-def test_paths_from_the_upper_part_are_the_same(count: int) -> None:
+def test_paths_are_the_same_with_precomputed_upper_levels(count: int) -> None:
     joined = b"".join(leaves_of(count))
     upper = merkle.upper_of(joined)
     assert len(upper) == merkle.upper_bytes(count)
@@ -67,7 +67,7 @@ def test_paths_from_the_upper_part_are_the_same(count: int) -> None:
 
 @given(st.integers(1, 70), st.data())
 @settings(max_examples=150)
-def test_a_path_leads_nowhere_else(count: int, data: st.DataObject) -> None:
+def test_a_path_is_valid_for_one_leaf_position_and_count(count: int, data: st.DataObject) -> None:
     """Protocol 2: A path is valid for one leaf, one position and one count only."""
     leaves = leaves_of(count)
     joined = b"".join(leaves)
@@ -102,14 +102,14 @@ def test_inner_nodes_are_no_leaves() -> None:
 
 
 @pytest.mark.parametrize("leaves", [b"", bytes(31), bytes(33)])
-def test_leaves_are_whole(leaves: bytes) -> None:
+def test_partial_leaves_are_refused(leaves: bytes) -> None:
     """Bytes that are not whole leaves raise ValueError."""
     with pytest.raises(ValueError):
         merkle.root_of(leaves)
 
 
 @pytest.mark.parametrize("position", [-1, 2])
-def test_paths_of_leaves_that_exist(position: int) -> None:
+def test_a_position_outside_of_the_batch_has_no_path(position: int) -> None:
     """A position outside of the batch raises ValueError."""
     with pytest.raises(ValueError):
         merkle.path_of(bytes(64), position)

@@ -77,7 +77,7 @@ def test_headers_round_trip(raw: bytes) -> None:
 
 
 @given(some.headers, st.data())
-def test_a_header_has_exactly_its_bytes(raw: bytes, data: st.DataObject) -> None:
+def test_a_truncated_or_extended_header_is_malformed(raw: bytes, data: st.DataObject) -> None:
     """Protocol 2: A header that is cut short or followed by more bytes is malformed."""
     for wrong in (raw + b"\0", raw[: data.draw(st.integers(0, len(raw) - 1))]):
         with pytest.raises(Malformed):

@@ -55,7 +55,7 @@ def clusters(draw: st.DrawFn) -> tuple[list[bytes], list[int], list[str], int]:
 
 
 @given(clusters())
-def test_order_and_groups_are_those_of_the_dumb_twin(
+def test_order_and_groups_match_the_simple_version(
     case: tuple[list[bytes], list[int], list[str], int],
 ) -> None:
     keys, weights, zones, n = case
@@ -103,7 +103,7 @@ def test_a_new_node_takes_at_most_one_place_per_group(number: int, weight: int, 
         assert len(kept) >= 3
 
 
-def test_floats_decide_nothing_that_integers_decide_otherwise(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_floats_and_exact_integers_give_the_same_order(monkeypatch: pytest.MonkeyPatch) -> None:
     keys = [key(i) for i in range(12)]
     weights = [1 + i % 5 for i in range(12)]
     by_float = list(orders(keys, weights, 200))
@@ -122,7 +122,7 @@ def test_equal_scores_are_settled_by_key() -> None:
     assert placement._by_draw([half, quarter, half], [b"c", b"b", b"a"]) == [2, 0, 1]
 
 
-def test_weights_are_shares() -> None:
+def test_a_nodes_share_of_the_shards_is_proportional_to_its_weight() -> None:
     keys = [key(i) for i in range(8)]
     weights = [1, 1, 1, 1, 3, 3, 3, 3]
     firsts = Counter(group[0] for group in groups_for(keys, weights, [""] * 8, shards=8000, n=1))

@@ -342,7 +342,7 @@ def test_a_primary_that_lies_is_passed_over() -> None:
     assert client.core.counts["lies_rejected"] == 1
 
 
-def test_denials_and_silence_end_with_their_errors() -> None:
+def test_a_denied_write_has_no_permission_and_an_unanswered_one_is_unknown() -> None:
     cluster = clustered()
     stranger = cluster.client("stranger")
     token = stranger.write("k", b"v")
@@ -426,7 +426,7 @@ def test_a_node_that_is_asked_again_for_another_write_of_its_batch_counts_once(c
     assert [type(finish(client, token)) for token in tokens] == [Written, Written]
 
 
-def test_the_first_passes_on_a_write_that_it_got_only_when_it_was_asked_again() -> None:
+def test_the_first_node_forwards_a_write_even_if_only_a_repeated_request_reached_it() -> None:
     """Protocol 10, forward: The first node forwards a write, even if only a repeated request reached it."""
     cluster = clustered(ack=2)
     client = cluster.client()
@@ -450,7 +450,7 @@ def test_a_write_that_all_rejected_may_have_taken_effect() -> None:
     assert outcome.kind == UNKNOWN
 
 
-def test_a_read_asks_the_third_at_once_if_the_first_is_silent_and_the_second_behind() -> None:
+def test_a_read_asks_the_third_node_at_once_if_the_first_is_silent_and_the_second_is_behind() -> None:
     cluster = clustered()
     client = cluster.client()
     order = order_of(cluster, "k")
@@ -493,7 +493,7 @@ def test_types_with_fields_and_unreachable_acks_are_refused_by_the_configuration
 
 @settings(max_examples=60, deadline=None)
 @given(st.integers(0, 1 << 30))
-def test_in_the_end_all_nodes_hold_the_same_and_the_highest(seed: int) -> None:
+def test_in_the_end_all_nodes_hold_the_highest_entry_of_each_key(seed: int) -> None:
     """In the end all nodes hold the same entries, and for each key the highest one.
 
     Writers race, equivocate and use one stamp twice. Nodes are away, lose batches and get them in any order.
@@ -533,7 +533,7 @@ def test_in_the_end_all_nodes_hold_the_same_and_the_highest(seed: int) -> None:
         assert len(states) == 1, key
 
 
-def test_a_certificate_with_grants_is_none_of_this_mode() -> None:
+def test_a_certificate_with_grants_is_refused_in_mode_primary() -> None:
     cluster = clustered()
     certificate: Certificate = Draft(cluster.configuration).put("k").certificate()
     with pytest.raises(Malformed, match="no grants"):

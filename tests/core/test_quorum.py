@@ -23,7 +23,7 @@ def test_quorums_intersect_in_a_correct_node(f: int) -> None:
 
 
 @given(values, st.integers(1, 13))
-def test_nth(numbers: list[int], n: int) -> None:
+def test_the_nth_highest_value_is_reached_by_n_values(numbers: list[int], n: int) -> None:
     """The n-th highest value is the highest one that at least n values reach."""
     highest, lowest = quorum.nth_highest(numbers, n), quorum.nth_lowest(numbers, n)
     if len(numbers) < n:
@@ -57,7 +57,7 @@ def test_median_of_nothing() -> None:
 
 
 @given(st.integers(1, 1024).flatmap(lambda n: st.tuples(st.just(n), st.sets(st.integers(0, n - 1)))))
-def test_bitmaps(drawn: tuple[int, set[int]]) -> None:
+def test_a_bitmap_has_an_exact_length_and_its_spare_bits_are_zero(drawn: tuple[int, set[int]]) -> None:
     """Protocol 2: A bitmap has exactly ceil(count/8) bytes, and its spare bits are zero."""
     count, bits = drawn
     bitmap = quorum.bitmap_of(bits, count)

@@ -58,8 +58,7 @@ def test_the_f_slowest_nodes_do_not_decide_when_an_answer_is_late(taken: list[tu
 
 
 @given(st.lists(st.integers(0, 50), max_size=200))
-def test_hedges_are_one_in_ten_requests_and_ten_at_once(gaps: list[int]) -> None:
-    """In any sequence of requests, the number of hedges is at most a tenth of the requests plus ten."""
+def test_hedges_are_limited_to_a_tenth_of_the_requests_plus_ten(gaps: list[int]) -> None:
     budget, count, taken = HedgeBudget(1000), 1000, []
     for gap in gaps:
         count += gap

@@ -1,4 +1,4 @@
-"""Testimonies are signed, bounded and ageing, and liars alone cannot accuse a node."""
+"""Testimonies are signed, have a limited size, and expire. Liars alone cannot accuse a node."""
 
 import itertools
 
@@ -69,7 +69,7 @@ def test_neither_a_flood_nor_a_replay_removes_a_testimony() -> None:
     assert not board.current(START_US + 2 * t.ACCUSATION_LIFE_US)
 
 
-def test_the_log_counts_a_minute_and_fits_into_a_testimony() -> None:
+def test_the_log_counts_the_lies_of_the_last_minute_and_fits_into_a_testimony() -> None:
     log = t.LieLog()
     news = [log.note(bytes(32), t.FALSE_READ, second * 1_000_000, 2) for second in range(100)]
     assert news == [True] + 99 * [False]

@@ -52,7 +52,7 @@ def test_the_turn_is_that_of_the_operation_that_began_first() -> None:
     assert line.wait_us(b"other", third, NOW_US) == 0
 
 
-def test_an_earlier_operation_lets_one_end_that_has_its_votes() -> None:
+def test_an_earlier_operation_waits_briefly_for_a_later_one_that_has_its_votes() -> None:
     line = turns()
     early, late = ballot(1, NOW_US - 300_000), ballot(2, NOW_US)
     assert line.wait_us(SLOT, late, NOW_US) == 0

@@ -147,7 +147,7 @@ def test_each_sibling_is_shown_or_seen_by_a_shown_one(history: list[FieldEntry])
 
 
 @given(sibling_histories(), st.integers(0, 1 << 20))
-def test_dropping_what_is_replaced_changes_nothing(history: list[FieldEntry], seed: int) -> None:
+def test_dropping_replaced_siblings_does_not_change_the_value(history: list[FieldEntry], seed: int) -> None:
     """Nodes drop replaced siblings as they come, in any order. Readers see the same value all the same."""
     draw = random.Random(seed)
     kind = Siblings()
@@ -163,7 +163,7 @@ def test_dropping_what_is_replaced_changes_nothing(history: list[FieldEntry], se
 
 
 @given(st.dictionaries(st.binary(min_size=40, max_size=40), st.integers(1, 1 << 60), max_size=SEEN_MAX + 5))
-def test_vectors_come_back_as_they_were(seen: dict[bytes, int]) -> None:
+def test_version_vectors_round_trip(seen: dict[bytes, int]) -> None:
     raw, _ = entry(bytes(16), 1 << 61, details=encode_seen(seen))
     found = seen_of(raw)
     assert len(found) == min(len(seen), SEEN_MAX)
@@ -173,7 +173,7 @@ def test_vectors_come_back_as_they_were(seen: dict[bytes, int]) -> None:
         assert min(found.values()) >= max(time_us for author, time_us in seen.items() if author not in found)
 
 
-def test_parts_of_slots_and_headers() -> None:
+def test_base_field_generation_and_rank_are_read_from_slots_and_headers() -> None:
     slot = field_slot(BASE, b"=name")
     assert base_slot_of(slot) == base_slot_of(BASE) == BASE
     assert is_base_slot(BASE)
@@ -215,7 +215,7 @@ def test_parts_of_slots_and_headers() -> None:
         ),
     ],
 )
-def test_forms_that_no_node_promises(kind: str, bad: dict[str, Any]) -> None:
+def test_a_field_that_does_not_fit_its_type_is_refused(kind: str, bad: dict[str, Any]) -> None:
     """Protocol 6, prepare rule 1: A node refuses a field whose form does not fit its type."""
     made = header(**{"time_us": 5, **bad})
     assert FIELD_TYPES[kind].fault(made)
@@ -233,11 +233,11 @@ def test_forms_that_no_node_promises(kind: str, bad: dict[str, Any]) -> None:
         ),
     ],
 )
-def test_forms_that_nodes_promise(kind: str, good: dict[str, Any]) -> None:
+def test_a_field_that_fits_its_type_is_accepted(kind: str, good: dict[str, Any]) -> None:
     assert not FIELD_TYPES[kind].fault(header(**{"time_us": 5, **good}))
 
 
-def test_forms_of_bases() -> None:
+def test_a_base_is_refused_if_it_has_a_value_or_names_an_invalid_generation() -> None:
     def base(time_us: int, kind: int = PUT, metadata: bytes = b"", size: int = 0) -> Header:
         stamp = stamp_of(time_us, WRITERS[0], 0)
         return parse_header(encode_header(BASE, stamp, kind, bytes(32), size, 0, metadata))
@@ -272,7 +272,7 @@ def test_totals_of_a_counter_never_go_down() -> None:
 
 
 @given(st.lists(st.lists(st.integers(-(1 << 46), 1 << 46), min_size=1, max_size=5), max_size=8))
-def test_a_tally_counts_what_was_confirmed(writes: list[list[int]]) -> None:
+def test_counter_totals_sum_the_confirmed_amounts_of_one_generation(writes: list[list[int]]) -> None:
     tally = CounterTotals(WRITERS[0] + bytes(8))
     for amounts in writes:
         tally.begin(amounts)

@@ -1,6 +1,7 @@
 """A server works on large requests in pieces and answers other clients in between (protocol 3).
 
-It never confirms a piece that storage has refused.
+A *slice* is the time for which it works on one session without a pause. The server never confirms a piece that storage
+has refused.
 """
 
 from __future__ import annotations
@@ -163,12 +164,11 @@ def test_a_small_request_waits_for_at_most_one_slice_of_a_large_one(handler: Han
     assert [type(reply) for reply in heavy.replies] == [m.PrepareReply, m.CommitReply]
     assert len(light.replies) == 20
     assert handler.pieces_count > 3 * len(draft.headers) // pieces.PIECE_COUNT
-    assert max(light.began) > 10 * PIECES_A_SLICE, "it asked before or after, and not meanwhile"
+    assert max(light.began) > 10 * PIECES_A_SLICE, "the small requests must arrive during the large one"
     assert max(light.waited) <= PIECES_A_SLICE
 
 
-def test_many_sessions_of_one_key_take_turns_of_pieces(handler: Handler) -> None:
-    """All sessions of one key share that key's part of the node's time."""
+def test_all_sessions_of_one_key_share_that_keys_time(handler: Handler) -> None:
     server = server_of(handler)
     heavy = [Session(server, b"heavy", [[large(nonce=i).prepare()]], handler) for i in range(8)]
     light = Session(server, b"light", [[m.Ping(i, CONFIGURATION.digest)] for i in range(40)], handler)
@@ -201,7 +201,7 @@ def test_a_piece_that_storage_refused_is_not_granted(fails_at: int, monkeypatch:
     assert isinstance(prepared, m.PrepareReply)
     assert isinstance(committed, m.CommitReply)
     assert not prepared.refusals
-    assert handler.whole_count == 1, "storage failed after the requests, and not in between"
+    assert handler.whole_count == 1, "the request must be handled again as a whole, exactly once"
     assert committed.codes == bytes(len(draft.headers))
     assert len(handler.node.slots.current) == len(draft.headers)
     assert not handler.node.slots.promises

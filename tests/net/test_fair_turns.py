@@ -1,4 +1,7 @@
-"""A node shares its time, its sessions and its connections fairly between clients' keys."""
+"""A node shares its time, its sessions and its connections fairly between clients' keys.
+
+A key is *heavy* while it uses more than a small share of the node's time, and otherwise *light*. To *rest* is to wait.
+"""
 
 from __future__ import annotations
 
@@ -126,7 +129,7 @@ async def test_a_heavy_key_waits_out_its_rest_and_a_light_and_an_exempt_one_go_f
         await turn
 
 
-def test_strangers_get_half_of_the_sessions_a_key_a_quarter_and_nodes_theirs() -> None:
+def test_strangers_get_half_of_the_sessions_each_key_a_quarter_and_nodes_are_always_accepted() -> None:
     """Clients without a key may use half of a node's sessions, and each key a quarter. Nodes are always accepted."""
     admission = Admission(8, frozenset({b"node"}))
     for key, count in ((b"", 4), (b"w", 2), (b"x", 2)):
@@ -142,8 +145,7 @@ def test_strangers_get_half_of_the_sessions_a_key_a_quarter_and_nodes_theirs() -
 
 
 @pytest.mark.parametrize("ends_first", [True, False])
-def test_the_oldest_of_too_many_openings_is_given_up(ends_first: bool) -> None:
-    """If too many connections are still opening, the oldest of them is closed."""
+def test_the_oldest_connection_is_closed_if_too_many_are_opening(ends_first: bool) -> None:
     admission, given_up = Admission(8, frozenset(), openings_max=2), []
     admission.begin_handshake("a", lambda: given_up.append("a"))
     admission.begin_handshake("b", lambda: given_up.append("b"))

@@ -81,7 +81,7 @@ async def test_a_client_follows_no_redirect() -> None:
             assert set(asked) == {"node"}
 
 
-async def test_a_node_that_allows_much_and_answers_nothing_costs_no_memory(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_waiting_requests_are_limited_even_if_a_silent_node_allows_more(monkeypatch: pytest.MonkeyPatch) -> None:
     """The client limits the requests that wait for a node, even if the node allows more."""
     monkeypatch.setattr("quorumcache.net.server.CREDIT_BYTES", 1 << 30)
     monkeypatch.setattr("quorumcache.net.link.BACKLOG_BYTES_MAX", 100_000)

@@ -201,7 +201,7 @@ async def test_a_server_with_a_wrong_key_is_sent_nothing() -> None:
         assert report.status is None
         assert STRANGER.public.hex() in report.problem
     assert impostor.connections >= 2
-    assert not impostor.told, "a client spoke before it knew to whom"
+    assert not impostor.told, "the client sent bytes before it had checked the server's key"
 
 
 @pytest.mark.attack
@@ -212,17 +212,18 @@ async def test_a_node_at_another_nodes_address_is_not_that_node() -> None:
         between.port = own.nodes[1].server.port
         problem = await own.problem()
         assert f"it showed the key {own.signed.configuration.nodes[1].key.hex()}" in problem
-        assert own.nodes[1].server.sessions_refused_count == 0, "it did not even come to a session"
+        assert own.nodes[1].server.sessions_refused_count == 0, "the client must not ask the wrong node for a session"
 
 
-async def test_a_pin_that_the_library_forgets_is_checked_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The client checks the node's key itself, in case the HTTP library does not."""
+async def test_the_client_checks_the_nodes_key_even_if_the_http_library_does_not(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(NodePin, "check", lambda *_: None)
     between = Between()
     async with listening(between.serve) as port, own_cluster(port) as own:
         between.port = own.nodes[1].server.port
         assert "it showed the key" in await own.problem()
-        assert own.nodes[1].server.sessions_refused_count == 0, "it was told the client's key"
+        assert own.nodes[1].server.sessions_refused_count == 0, "the client must not send its key to the wrong node"
 
 
 def _elliptic(_: SigningKey, directory: Path) -> ssl.SSLContext:

@@ -15,8 +15,8 @@ from tests.support.slot_steps import OPERATIONS, apply, new_slots
 IDENTITY: Final = Identity("test", b"c" * 32, b"k" * 32)
 #: Storage does not keep how often keys were used, so a restarted node would evict other entries. Avoid evictions.
 _ROOM_BYTES: Final = 1 << 24
-#: After this many frames the log begins again, over its old frames. A half-written frame then ends with an old one's
-#: bytes.
+#: After this many calls of `frame`, SQLite overwrites its log from the start. A kill then leaves old bytes behind a
+#: half-written transaction.
 RESTART: Final = 20
 
 

@@ -17,7 +17,7 @@ from quorumcache.storage.database import connect, create_private
 _WRITE = "import sqlite3, sys; sqlite3.connect(sys.argv[1], timeout=0).execute('BEGIN IMMEDIATE')"
 
 
-def test_a_file_that_is_there_keeps_the_locks_of_its_process(tmp_path: Path) -> None:
+def test_create_private_does_not_release_the_locks_on_an_existing_file(tmp_path: Path) -> None:
     """`create_private` must not open an existing file.
 
     A process that closes any descriptor of a file loses its POSIX locks.

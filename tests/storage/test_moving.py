@@ -172,7 +172,7 @@ def test_storage_matches_the_node_after_a_move(
         assert found["entries"] == len(new.current)
         assert found["batches"] == len({id(held.batch) for held in new.current.values()})
         assert found["shards"] == after.shards
-        assert loaded(moved, FIRST) is None, "it is of another configuration now"
+        assert loaded(moved, FIRST) is None, "the stored state must no longer count for the first epoch"
 
 
 class Faulty:
@@ -248,7 +248,7 @@ def test_a_move_that_fails_at_any_statement_keeps_the_old_epoch(tmp_path: Path) 
         finally:
             storage._stop_threads()
             storage._release()
-    raise AssertionError("it never came to an end")
+    raise AssertionError("the move did not succeed within 100 statements")
 
 
 # --- nodes ---
@@ -349,7 +349,7 @@ def test_a_start_moves_stored_state_of_an_earlier_epoch(tmp_path: Path) -> None:
     home.storage.close()
 
 
-def test_votes_go_with_their_namespace(tmp_path: Path) -> None:
+def test_votes_are_deleted_if_their_namespace_is_no_longer_exact(tmp_path: Path) -> None:
     """Votes are deleted if their namespace no longer uses compare-and-set.
 
     Otherwise the next start would find votes for an ordinary namespace, and reject the database as damaged.
@@ -370,8 +370,7 @@ def test_votes_go_with_their_namespace(tmp_path: Path) -> None:
     assert loaded(tmp_path, after) == picture(new)
 
 
-def test_an_epoch_that_led_nowhere_does_not_count(tmp_path: Path) -> None:
-    """State of a configuration that is not in the cluster's chain is set aside."""
+def test_state_of_a_configuration_outside_the_chain_is_set_aside(tmp_path: Path) -> None:
     home = Home(tmp_path / "a")
     home.put(1)
     home.storage.close()
@@ -422,7 +421,7 @@ def test_shards_that_a_node_left_stay_readable_until_forgotten(tmp_path: Path) -
     left = old.slots.current
     assert left
     assert {old.slots.shard(where).number for where in left} == {2, 3}
-    assert not any(held.salted for held in left.values()), "memory is for what it serves"
+    assert not any(held.salted for held in left.values()), "values of shards that the node left must not stay in memory"
     assert old.slots.values is not None
     for request in (m.Report(1, FIRST.digest, number, b"") for number in (2, 3)):
         reply = old.handle(request, home.now_us)

@@ -1,4 +1,4 @@
-"""SQLite storage returns everything that was written, or has the node start empty (protocol 3 and 7)."""
+"""SQLite storage returns everything that was written, or makes the node start empty (protocol 3 and 7)."""
 
 from __future__ import annotations
 
@@ -107,7 +107,9 @@ def test_a_batch_or_prepare_is_deleted_with_its_last_row() -> None:
 
 
 @pytest.mark.parametrize(("durability", "counts"), [("process", False), ("power", True)])
-def test_after_the_machine_went_down_only_power_counts(tmp_path: Path, durability: str, counts: bool) -> None:
+def test_after_a_machine_crash_stored_state_is_valid_only_with_durability_power(
+    tmp_path: Path, durability: str, counts: bool
+) -> None:
     """Protocol 7: after a crash of the machine, stored state is valid only with the durability "power"."""
     kept = Kept(tmp_path / "a", durability=durability)
     kept.frame(SOME[0])
@@ -123,8 +125,7 @@ def test_after_the_machine_went_down_only_power_counts(tmp_path: Path, durabilit
         assert loaded(left, durability="power", boot="boot 2") is None
 
 
-def test_a_machine_that_does_not_tell_its_boots_apart_counts_as_another(tmp_path: Path) -> None:
-    """If the machine has no boot id, only a clean stop keeps the stored state valid."""
+def test_without_a_boot_id_only_a_clean_stop_keeps_stored_state_valid(tmp_path: Path) -> None:
     kept = Kept(tmp_path / "a", boot="")
     left = killed(tmp_path / "a", tmp_path / "b")
     kept.storage.close()
@@ -147,7 +148,7 @@ def test_a_database_without_its_mark_does_not_count(tmp_path: Path) -> None:
     assert loaded(tmp_path) is None
 
 
-def test_a_directory_has_one_user_and_one_node(tmp_path: Path) -> None:
+def test_a_data_directory_belongs_to_one_process_and_one_node(tmp_path: Path) -> None:
     """A data directory is refused if another process uses it, or if it belongs to another node."""
     kept = Kept(tmp_path)
     with pytest.raises(Misuse, match="another process"):
@@ -165,8 +166,7 @@ def test_another_configuration_does_not_count_and_is_set_aside(tmp_path: Path) -
     assert (tmp_path / "entries.sqlite.other-configuration-1").exists()
 
 
-def test_a_place_that_cannot_be_used_is_told(tmp_path: Path) -> None:
-    """An unusable directory or an unknown durability gives a clear error."""
+def test_an_unusable_directory_or_unknown_durability_gives_a_clear_error(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     with pytest.raises(DiskFailed, match="cannot be used"):
         Kept(tmp_path / "file")
@@ -390,7 +390,7 @@ def test_the_test_above_notices_a_disk_that_does_not_sync() -> None:
     assert lost
 
 
-async def test_a_sync_that_fails_is_told_to_all_who_wait(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_failed_sync_raises_in_every_waiter(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     kept = Kept(tmp_path, durability="power")
     assert kept.storage._syncer is not None
 
@@ -410,14 +410,14 @@ async def test_a_sync_that_fails_is_told_to_all_who_wait(tmp_path: Path, monkeyp
     with pytest.raises(OSError, match="Input/output"):
         await third
     kept.storage.close()
-    assert loaded(tmp_path, durability="power") is None, "what is stored cannot be told any more"
+    assert loaded(tmp_path, durability="power") is None, "after a failed sync, the stored state must not count"
 
 
 # --- the log ---
 
 
 @pytest.mark.parametrize("slow_s", [0.0, 0.3])
-def test_the_log_stays_short_and_nothing_is_lost_on_its_way(
+def test_the_log_stays_short_and_checkpoints_lose_nothing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, slow_s: float
 ) -> None:
     """The log is moved into the database in the background. If that is too slow, writes wait for it."""
@@ -442,7 +442,7 @@ def test_the_log_stays_short_and_nothing_is_lost_on_its_way(
     assert loaded(left) == picture(kept.slots)
 
 
-def test_a_log_that_cannot_be_moved_is_told_and_costs_nothing(
+def test_a_failed_checkpoint_logs_a_warning_and_loses_nothing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """If the log cannot be moved into the database, storage logs a warning and keeps working."""

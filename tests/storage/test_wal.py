@@ -1,4 +1,7 @@
-"""A log is valid if only its last transaction is half-written. It is damaged if it lost a stored transaction."""
+"""A log is valid if only its last transaction is half-written. It is damaged if it lost a stored transaction.
+
+The log is SQLite's write-ahead log. A *frame* is here one page in that log, with its header.
+"""
 
 from __future__ import annotations
 
@@ -109,7 +112,7 @@ def test_a_log_that_ends_at_any_byte_of_its_last_transactions_is_read_up_to_the_
 def test_a_changed_byte_is_damage_unless_it_is_in_the_last_frame(images: Images) -> None:
     """A changed byte in the last frame may come from a half-written frame.
 
-    Any earlier frame was complete, so it is damaged.
+    Every earlier frame was complete, so a change there is damage.
     """
     last = images.files[2]
     for at in images.places():

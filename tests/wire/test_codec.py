@@ -145,7 +145,7 @@ def over_bounds() -> dict[str, m.Request | m.Reply]:
 
 
 @pytest.mark.parametrize("bound", sorted(over_bounds()))
-def test_bounds(bound: str) -> None:
+def test_a_message_that_exceeds_a_limit_is_refused(bound: str) -> None:
     """Protocol 2: a message that exceeds a limit is refused."""
     payload = codec.join([codec.encode(over_bounds()[bound])])
     with pytest.raises(Unreadable):
@@ -179,7 +179,7 @@ def test_the_table_is_complete() -> None:
     assert sorted(numbers) == [*range(1, 28), *range(30, 39), *range(40, 52)]
 
 
-def test_whole_values_are_canonical() -> None:
+def test_an_entry_has_only_one_valid_encoding() -> None:
     """Protocol 2: an entry has only one valid encoding."""
     entry = Draft(configuration_of()).put().entry()
     data = codec.encode_whole(entry)

@@ -35,15 +35,14 @@ def asked(monkeypatch: pytest.MonkeyPatch) -> list[str]:
 def test_on_a_mac_the_drive_has_to_write_too(tmp_path: Path, asked: list[str]) -> None:
     """On macOS, only a full sync makes the drive write its own cache."""
     replace_file(tmp_path / "file", "text")
-    assert asked == ["full", "full"], "the file and its name"
+    assert asked == ["full", "full"], "both the file and its directory must be synced"
     assert (tmp_path / "file").read_text() == "text"
 
 
 @pytest.mark.parametrize(("number", "expected"), [(errno.ENOTSUP, ["fsync", "fsync"]), (errno.EIO, None)])
-def test_a_drive_without_a_full_sync_gets_a_plain_one_and_a_fault_is_told(
+def test_a_drive_without_a_full_sync_gets_a_plain_one_and_other_errors_are_raised(
     tmp_path: Path, asked: list[str], monkeypatch: pytest.MonkeyPatch, number: int, expected: list[str] | None
 ) -> None:
-    """A drive that does not support a full sync gets a plain one. Any other error is raised."""
 
     def fail(*_: int) -> None:
         raise OSError(number, os.strerror(number))

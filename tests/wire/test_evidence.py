@@ -55,7 +55,7 @@ def double_grant() -> DoubleGrant:
     return DoubleGrant(CONFIGURATION.digest, key_of("node 2").public, parts[0], parts[1])
 
 
-def test_a_node_has_its_proofs_back_but_for_those_that_are_damaged(
+def test_a_restarted_node_loads_its_proofs_and_ignores_damaged_ones(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Protocol 16: a node that restarts checks each stored proof, and ignores damaged and false ones."""
@@ -106,7 +106,7 @@ def test_any_bit_flipped_in_a_file_is_refused(at: int, bit: int) -> None:
 
 @settings(max_examples=100, deadline=None)
 @given(st.binary(max_size=300) | st.integers(0, len(DATA)).map(lambda n: DATA[:n]) | st.just(DATA + b"\0"))
-def test_arbitrary_bytes_are_told_to_be_no_evidence(data: bytes) -> None:
+def test_arbitrary_bytes_are_refused_as_evidence(data: bytes) -> None:
     if data != DATA:
         with pytest.raises(InvalidProof):
             check_evidence(data)

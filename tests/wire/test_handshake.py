@@ -163,8 +163,7 @@ def test_a_clients_key_has_32_bytes_or_none(length: int) -> None:
         handshake.read_hello(opening(client=bytes(length)).hello)
 
 
-def test_a_refusal_is_told() -> None:
-    """A node that refuses a session sends a reason of limited length."""
+def test_a_refused_session_gets_a_reason_of_limited_length() -> None:
     refused = opening().finish(handshake.refusal(handshake.OTHER_CLUSTER, "this is cluster other" + "!" * 500))
     assert isinstance(refused, Refused)
     assert refused.code == handshake.OTHER_CLUSTER

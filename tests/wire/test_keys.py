@@ -214,7 +214,9 @@ def test_a_key_file_that_an_editor_saved_still_holds_the_key(tmp_path: Path, con
 
 
 @given(st.binary(max_size=300))
-def test_no_content_gets_anything_but_a_clear_error(tmp_path_factory: pytest.TempPathFactory, content: bytes) -> None:
+def test_arbitrary_content_raises_only_key_file_errors(
+    tmp_path_factory: pytest.TempPathFactory, content: bytes
+) -> None:
     path = tmp_path_factory.mktemp("keys") / "a.key"
     path.write_bytes(content)
     path.chmod(0o600)

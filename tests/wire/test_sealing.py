@@ -1,4 +1,4 @@
-"""A sealed (encrypted) value opens only for the same key of the cache, the same write, and with the right data key."""
+"""A sealed (encrypted) value can be decrypted only with its data key, and only for its own cache key and write."""
 
 import os
 from pathlib import Path
@@ -95,7 +95,7 @@ def test_rotation_overlaps() -> None:
     assert {keys.hidden_name(b"k") for keys in (KEYS, learnt, turned, ended)} == {KEYS.hidden_name(b"k")}
 
 
-def test_the_form_stays() -> None:
+def test_the_format_of_sealed_values_has_not_changed() -> None:
     """Values that another version or implementation has sealed must open (docs/decisions/0013)."""
     sealed = bytes.fromhex(
         "014fa42b7a2e679cc6000102030405060708090a0b0c0d0e0f1011121314151617ea3de76334bfabfb16ad96c9c6dc995855785ce2c0"

@@ -43,7 +43,7 @@ def record(tmp_path: Path, *, begun: bool = True) -> SealRecord:
     return made
 
 
-def test_a_key_without_its_record_does_not_go_on(tmp_path: Path) -> None:
+def test_a_key_without_its_record_is_refused(tmp_path: Path) -> None:
     """Decision 0016, 7: a record may be started only by a user who knows that the key was never used."""
     lost = record(tmp_path, begun=False)
     assert lost.directory == tmp_path / "node-n0.seals"
@@ -80,7 +80,7 @@ def test_a_key_is_unused_until_a_node_notes_its_configuration(tmp_path: Path) ->
         assert not kept.is_unused()
 
 
-def test_a_record_that_was_begun_later_than_its_key_says_nothing_of_a_first_start(tmp_path: Path) -> None:
+def test_a_key_counts_as_unused_only_if_its_record_was_made_with_it(tmp_path: Path) -> None:
     """Protocol 7, first start: a key counts as unused only if its record was made together with the key."""
     later = record(tmp_path)
     later.begin(is_new=True)
@@ -98,7 +98,7 @@ def test_a_record_that_was_begun_later_than_its_key_says_nothing_of_a_first_star
 
 
 @pytest.mark.parametrize("made", ["", "soon", "9" * 5000, "-1", str(1 << 40)])
-def test_a_copy_from_before_the_first_start_counts_for_a_while_only(tmp_path: Path, made: str) -> None:
+def test_an_old_copy_of_the_record_does_not_make_a_key_look_unused(tmp_path: Path, made: str) -> None:
     """Protocol 7, first start: an old copy of the record must not make a used key look unused, so that mark expires."""
     kept = record(tmp_path, begun=False)
     kept.begin(is_new=True)
@@ -180,7 +180,7 @@ def test_a_damaged_record_is_said_to_be_so(tmp_path: Path, damage: str) -> None:
         kept.check()
 
 
-def test_a_record_that_another_epochs_step_was_put_into_does_not_count(tmp_path: Path) -> None:
+def test_a_record_with_the_step_of_another_epoch_is_refused(tmp_path: Path) -> None:
     """Everything in the record is signed. A changed file can stop the node, but not mislead it."""
     kept = record(tmp_path)
     kept.remember(FIRST, SECOND)

@@ -109,7 +109,7 @@ def pipe_with(content: str) -> int:
     return ours
 
 
-def test_a_descriptor_is_read_once_and_its_number_not_taken_for_it() -> None:
+def test_a_descriptors_number_is_refused_the_second_time() -> None:
     """The system may reuse a closed descriptor's number for another file, so the number is refused the second time."""
     number = pipe_with(SIGNING)
     assert read_key_file(f"fd:{number}").public == KEY.public

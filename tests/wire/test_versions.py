@@ -14,7 +14,7 @@ from tests.support.exact import exact_configuration
 PLAIN = exact_configuration()
 
 
-def test_a_client_without_the_header_is_served_until_the_configuration_needs_more() -> None:
+def test_a_client_without_the_version_header_is_served_until_a_newer_protocol_is_needed() -> None:
     assert mismatch(protocols_in(None), PLAIN) == ""
     assert "upgrade the client" in mismatch(protocols_in(None), amend.accept_loss(PLAIN))
     assert mismatch(protocols_in(OWN_PROTOCOLS), amend.accept_loss(PLAIN)) == ""

@@ -38,7 +38,7 @@ def test_cluster_time_never_runs_backwards_and_stamps_never_repeat(reports: list
         before_us += 1
 
 
-def test_the_guess_counts_until_q_nodes_reported() -> None:
+def test_the_first_guess_of_cluster_time_is_used_until_q_nodes_have_reported() -> None:
     clock = ClusterClock(3, 7)
     clock.report(0, 100, 0)
     clock.report(1, 100, 0)

@@ -110,7 +110,7 @@ def test_read_2_no_good_set_among_all_answers_is_a_miss() -> None:
     assert client.outcomes[token] == Missed(3)
 
 
-def test_read_2_the_write_back_of_the_only_good_set_may_fail_and_the_read_ends_all_the_same() -> None:
+def test_read_2_a_read_ends_even_if_the_write_back_of_the_only_good_set_fails() -> None:
     """Protocol 11: A read ends before op_time, even if the entry of the only good set cannot be written back."""
     cluster = Cluster()
     client = cluster.client()
@@ -185,7 +185,9 @@ def answers(*given: tuple[int | None, int]) -> dict[int, Answer]:
         ([(None, 9), (3, 0), (3, 0), (3, 0)], [3]),
     ],
 )
-def test_good_sets(given: list[tuple[int | None, int]], expected: list[int]) -> None:
+def test_a_good_set_needs_an_entry_above_the_floor_of_each_absent_answer(
+    given: list[tuple[int | None, int]], expected: list[int]
+) -> None:
     """Protocol 4, read rule 2: q answers are good if their highest entry is above the floor of each absent answer."""
     assert [entry.time_us for entry, _ in good_entries(answers(*given), 3)] == expected
 
@@ -202,7 +204,7 @@ def test_read_2_no_good_set_is_a_miss_as_soon_as_all_have_answered() -> None:
     assert client.outcomes[token] == Missed(2)
 
 
-def test_read_2_q_absent_end_a_full_read_too() -> None:
+def test_read_2_q_absent_answers_end_a_full_read_as_a_miss() -> None:
     cluster = Cluster()
     cluster.down = {3}
     client = cluster.client()

@@ -96,7 +96,7 @@ def test_a_false_list_of_fields_neither_hides_the_key_nor_keeps_the_reader_busy(
     assert value_of(cluster.client("w2"), "map") == {b"%d" % i: b"new" if i < 2 else b"old" for i in range(700)}
 
 
-def test_a_node_that_changes_its_outline_under_a_listing_does_not_break_its_reader() -> None:
+def test_a_liar_that_changes_its_outline_during_a_listing_does_not_break_the_reader() -> None:
     """A liar that changes its outline during a listing does not break the reader.
 
     It first claims to lack the base, and is given it. Asked again, it shows a small key, and then it answers the old

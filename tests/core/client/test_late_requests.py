@@ -37,7 +37,7 @@ def test_a_client_is_not_refused_for_its_own_late_requests() -> None:
     assert len(cluster.nodes[0].slots.open) == 0
 
 
-def test_nothing_else_is_promised_under_the_stamp_of_a_promise_that_gave_way() -> None:
+def test_a_promise_that_a_later_write_replaced_is_refused_without_raising_the_shards_floor() -> None:
     cluster = Cluster()
     client = cluster.client()
     late = write_in_vain(client, 6)
@@ -53,7 +53,7 @@ def test_nothing_else_is_promised_under_the_stamp_of_a_promise_that_gave_way() -
 
 
 def test_other_clients_of_the_key_keep_their_promises() -> None:
-    """A client's promise gives way only to later writes of the same client.
+    """A node drops a client's promise to make room only for later writes of the same client.
 
     The limit counts all clients of a writer.
     """

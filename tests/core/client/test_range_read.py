@@ -62,7 +62,7 @@ def size(client: Client) -> int:
 ALL = {slot_at("map", b"%d" % i): b"v%d" % i for i in range(300)}
 
 
-def test_slots_of_ranges() -> None:
+def test_a_range_is_encoded_as_a_slot_that_no_field_has() -> None:
     assert range_of(COUNT.slot(BASE)) == COUNT
     assert range_of(Range(3, 9).slot(BASE)) == Range(3, 9)
     for field in (b"=\0\0\1", b"\0\0\0\0\0", b"\0\2\0\1", b"\0\0\2\1", bytes(40), name_field(b"\0\0\0\1")):

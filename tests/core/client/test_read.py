@@ -17,7 +17,7 @@ from tests.support.steps import finish
 
 
 @FS
-def test_read_1_q_equal_answers_end_it_and_q_less_one_do_not(f: int) -> None:
+def test_read_1_a_fast_read_needs_exactly_q_equal_answers(f: int) -> None:
     cluster = Cluster(f)
     client = cluster.client()
     client.set("a", b"v")
@@ -45,7 +45,7 @@ def test_read_1_asks_one_node_for_the_value(f: int) -> None:
 
 
 @FS
-def test_read_1_q_absent_is_a_miss_that_q_vouch_for(f: int) -> None:
+def test_read_1_q_absent_answers_are_a_vouched_miss(f: int) -> None:
     cluster = Cluster(f)
     client = cluster.client()
     assert read(client, "a") == Missed(2 * f + 1)
@@ -147,7 +147,7 @@ def test_read_1_values_left_out_for_size_are_fetched_and_are_no_lie() -> None:
 
 
 @pytest.mark.parametrize("digests", [b"", bytes(31), bytes(33), bytes(64)])
-def test_read_1_answers_of_another_shape_do_not_count(digests: bytes) -> None:
+def test_read_1_answers_with_digests_of_the_wrong_length_do_not_count(digests: bytes) -> None:
     cluster = Cluster()
     client = cluster.client()
     client.set("a", b"v")
@@ -155,7 +155,7 @@ def test_read_1_answers_of_another_shape_do_not_count(digests: bytes) -> None:
     assert value(read(client, "a")) == b"v"
 
 
-def test_a_read_joins_another_only_before_that_is_sent() -> None:
+def test_two_reads_of_a_key_share_a_request_only_if_it_was_not_sent_yet() -> None:
     cluster = Cluster()
     client = cluster.client()
     first, second = client.read("a"), client.read("a")
@@ -173,7 +173,7 @@ def test_a_read_joins_another_only_before_that_is_sent() -> None:
 # --- time ---
 
 
-def test_read_2_equality_that_is_late_is_read_in_full_after_the_hedge() -> None:
+def test_read_2_a_full_read_begins_after_the_hedge_if_the_last_equal_answer_is_late() -> None:
     cluster = Cluster()
     client = cluster.client()
     client.set("a", b"v")
@@ -188,7 +188,7 @@ def test_read_2_equality_that_is_late_is_read_in_full_after_the_hedge() -> None:
     assert read(client, "a") is not None
 
 
-def test_read_2_equality_out_of_reach_is_read_in_full_at_once() -> None:
+def test_read_2_a_full_read_begins_at_once_if_q_equal_answers_are_impossible() -> None:
     cluster = Cluster()
     client = cluster.client()
     client.set("a", b"v")

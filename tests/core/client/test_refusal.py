@@ -18,7 +18,7 @@ FS = pytest.mark.parametrize("f", [1, 2, 3])
 
 
 @FS
-def test_stale_nodes_make_the_next_attempt_exceed_what_they_proved(f: int) -> None:
+def test_after_stale_the_next_stamp_is_above_the_proven_entry(f: int) -> None:
     cluster = Cluster(f)
     other, client = cluster.client("w2"), cluster.client("w1")
     cluster.now_us += 500_000
@@ -49,7 +49,7 @@ def test_unproven_stale_is_ignored_and_costs_nothing_but_another_attempt() -> No
 
 
 @pytest.mark.parametrize("what", ["another slot", "a lower stamp", "no certificate"])
-def test_a_stale_proof_that_proves_nothing_is_a_lie(what: str) -> None:
+def test_a_stale_refusal_with_an_invalid_proof_counts_as_a_lie(what: str) -> None:
     cluster = Cluster()
     configuration = cluster.configuration
     crafted = craft.craft("b" if what == "another slot" else "a", START_US + (S if what != "a lower stamp" else -S))
@@ -72,7 +72,7 @@ def test_a_stale_proof_that_proves_nothing_is_a_lie(what: str) -> None:
 
 
 @FS
-def test_f_plus_1_floors_are_believed_up_to_the_f_plus_1st(f: int) -> None:
+def test_the_next_stamp_is_just_above_the_floor_that_f_plus_1_nodes_claim(f: int) -> None:
     """Protocol 4, write rule 2: The next stamp is just above the (f+1)-th highest claimed floor."""
     cluster = Cluster(f)
     for node in range(f + 1):
@@ -107,7 +107,7 @@ def test_a_high_floor_at_one_node_and_a_liar_delay_a_write_but_do_not_stop_it(cl
     assert value_of(client, "a") == b"v"
 
 
-def test_beside_a_liar_a_slow_clock_is_waited_for_with_the_stamp_that_there_is() -> None:
+def test_a_stamp_that_only_a_slow_clock_refuses_is_sent_again_despite_a_liar() -> None:
     """Protocol 4, write rule 2d: If only a slow clock refuses a stamp, the client sends the same stamp again.
 
     It knows cluster time only to a round trip, so its stamp may be slightly more than `max_skew` ahead of a correct
@@ -128,7 +128,7 @@ def test_beside_a_liar_a_slow_clock_is_waited_for_with_the_stamp_that_there_is()
     assert cluster.now_us < START_US + S // 10
 
 
-def test_ahead_alone_waits_and_sends_the_same_bytes_again() -> None:
+def test_if_nodes_answer_only_ahead_the_client_waits_and_sends_the_same_bytes() -> None:
     """Protocol 4, write rule 2: If nodes only answer AHEAD, the client waits and sends the same bytes again."""
     cluster = Cluster()
     client = cluster.client()
@@ -170,7 +170,7 @@ def test_busy_waits_longer_each_time_and_leaves_no_promises_behind() -> None:
 
 
 @FS
-def test_f_plus_1_denied_fail_and_f_do_not(f: int) -> None:
+def test_a_write_fails_if_f_plus_1_nodes_deny_it_but_not_if_f_do(f: int) -> None:
     """Protocol 4, write rule 2: f+1 nodes that answer DENIED fail a write, and f do not."""
 
     def deny(request: m.Request, reply: m.Reply) -> m.Reply:
@@ -317,7 +317,7 @@ def test_new_attempts_have_new_salts_and_stamps() -> None:
     assert header_stamp(headers[0]) < header_stamp(headers[1])
 
 
-def test_f_denied_do_not_fail_a_write_that_others_refuse_for_better_reasons() -> None:
+def test_f_denials_do_not_fail_a_write_that_other_nodes_refuse_for_other_reasons() -> None:
     """Protocol 4, write rule 2: f nodes that answer DENIED do not fail a write that others refuse for other reasons."""
     cluster = Cluster()
     raise_floor(cluster, 2, "a", START_US + 10)
@@ -366,7 +366,7 @@ def test_a_liar_does_not_make_a_write_that_is_ahead_try_one_stamp_after_another(
     assert client.core.counts["write_attempts"] == before + 1
 
 
-def test_a_write_below_what_the_first_answers_showed_is_not_overtaken() -> None:
+def test_a_write_is_not_overtaken_if_the_first_answers_showed_a_higher_stamp() -> None:
     """Protocol 4, write rule 3: A write is not overtaken if the first answers showed something above its stamp.
 
     The other entry may have been complete when this write began.

@@ -14,7 +14,7 @@ from tests.support.cluster import Client, Cluster
 from tests.support.reads import withhold
 
 MS = 1000
-#: A full read of a slot costs a node so many times more than a fast one.
+#: The cost of a full read of a slot at a node, as a multiple of the cost of a fast read.
 FULL_COST = 50
 
 
@@ -99,7 +99,7 @@ def network_of(keys: list[str], *way_ms: float, each_us: int = 1) -> Network:
     return Network(cluster.client(), way_ms, each_us)
 
 
-def test_many_keys_again_and_again_on_busy_nodes() -> None:
+def test_requests_to_busy_nodes_are_sent_once_and_cause_no_full_reads() -> None:
     """On busy nodes, requests wait for a second behind each other.
 
     The client sends them once, and reads nothing in full.
@@ -114,7 +114,7 @@ def test_many_keys_again_and_again_on_busy_nodes() -> None:
 
 
 @pytest.mark.parametrize("busy", [1, 4])
-def test_small_reads_while_nodes_become_slow(busy: int) -> None:
+def test_nodes_that_become_slow_get_more_time_and_no_extra_load(busy: int) -> None:
     """If one node or all nodes become 200 times slower, time limits rise with the answers, and the load does not."""
     keys = [f"k{i}" for i in range(64)]
     network = network_of(keys, 0.3, 0.3, 0.3, 0.3)

@@ -49,7 +49,7 @@ class Twin:
 
 
 @pytest.mark.parametrize(("count", "needed"), [(1, 1), (4, 1), (4, 2), (4, 3), (7, 5)])
-def test_the_tally_agrees_with_its_twin(count: int, needed: int) -> None:
+def test_the_tally_agrees_with_a_simple_model(count: int, needed: int) -> None:
     results = set()
     for seed in range(100):
         draw = random.Random(seed)

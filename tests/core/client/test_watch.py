@@ -119,7 +119,7 @@ def test_only_watched_keys_are_reported(subject: Subject, expected: set[str]) ->
     assert {told.slot for told in watcher.poll()} == {slot(key) for key in expected}
 
 
-def test_a_write_that_one_correct_node_alone_can_tell_of_is_told_after_a_read() -> None:
+def test_a_write_that_only_one_node_names_is_reported_after_a_read() -> None:
     """A complete write that only one node names is reported after a read. One other node hides it, and one is down."""
     cluster = Cluster()
     writer = cluster.client()
@@ -137,7 +137,7 @@ def test_a_write_that_one_correct_node_alone_can_tell_of_is_told_after_a_read() 
     assert (watcher.reads, watcher.gaps) == (1, 0)
 
 
-def test_a_deletion_that_one_node_alone_can_tell_of_is_told_without_its_stamp() -> None:
+def test_a_deletion_that_only_one_node_names_is_reported_without_its_stamp() -> None:
     cluster = Cluster()
     writer = cluster.client()
     writer.set("k", b"v")
@@ -158,7 +158,7 @@ def _forged(cluster: Cluster, key: str) -> bytes:
 
 
 def test_a_liar_invents_no_change_and_causes_ever_fewer_reads() -> None:
-    """A liar that names changes without a writer's signature causes no news, and fewer and fewer reads."""
+    """A liar that names changes without a writer's signature causes no reports, and fewer and fewer reads."""
     cluster = Cluster()
     writer = cluster.client()
     stamp_of_write(writer, "there")
@@ -257,7 +257,7 @@ def test_a_watch_fails_if_too_few_nodes_are_reachable() -> None:
     assert "2 of 4 nodes of a group are silent" in outcome.detail
 
 
-def test_more_than_a_node_keeps_is_a_gap(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_more_changes_than_a_feed_keeps_cause_a_gap(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(feeds, "KEPT_MAX", 16)
     cluster = Cluster()
     writer = cluster.client()
@@ -321,7 +321,7 @@ def test_a_resumed_watch_reports_changes_that_were_doubtful() -> None:
     assert later.newest("k") == stamp
 
 
-def test_a_key_that_is_empty_or_a_number_that_no_feed_has_harms_nobody() -> None:
+def test_an_empty_key_is_rejected_and_an_unknown_feed_is_answered_as_lost() -> None:
     cluster = Cluster()
     node, digest = cluster.nodes[0], cluster.configuration.digest
     reply = node.handle(m.Changes(1, digest, b"test", b"", True, 1, 0), cluster.now_us)
@@ -398,4 +398,6 @@ def test_each_complete_write_is_reported_or_a_newer_one_or_a_gap(seed: int) -> N
     for told in watcher.told:
         if told.header is not None:
             assert header_slot(told.header) == told.slot
-            assert header_stamp(told.header) in written or told.header in real, "a change that nobody made"
+            assert header_stamp(told.header) in written or told.header in real, (
+                "the watch reported a change that nobody made"
+            )

@@ -261,7 +261,7 @@ def test_writes_behind_one_in_flight_collapse_into_the_newest() -> None:
     assert client.core.counts["write_attempts"] == 2
 
 
-def test_a_write_behind_one_that_fails_is_sent_all_the_same() -> None:
+def test_a_queued_write_is_sent_even_if_the_write_before_it_fails() -> None:
     cluster = Cluster()
     cluster.down = {0, 1}
     client = cluster.client()

@@ -295,7 +295,7 @@ def test_bad_text_gets_a_clear_error(text: str, message: str) -> None:
 
 
 @given(st.text(max_size=200))
-def test_no_text_gets_anything_but_a_clear_error(text: str) -> None:
+def test_arbitrary_text_raises_only_configuration_errors(text: str) -> None:
     with pytest.raises(ConfigurationError):
         parse_toml(text)
 
@@ -306,7 +306,7 @@ def test_sizes_follow_from_f() -> None:
         assert (config.n, config.q) == (3 * f + 1, 2 * f + 1)
 
 
-def test_fields_that_came_later_do_not_change_the_digests_of_those_that_do_not_use_them() -> None:
+def test_optional_fields_change_the_digest_only_if_they_differ_from_their_defaults() -> None:
     plain = document()
     later = document(tls=True)
     later["namespaces"][0] |= {"encryption": "none", "hide_keys": False}
@@ -343,7 +343,7 @@ def test_groups_are_consistent(nodes: int) -> None:
         assert len(orders) == 24, "the shards of one group must use all orders, to spread the load"
 
 
-def test_group_ids_and_placement_do_not_depend_on_the_listing() -> None:
+def test_group_ids_and_placement_do_not_depend_on_the_order_of_the_nodes() -> None:
     plain = document(nodes=9)
     mixed = {**plain, "nodes": plain["nodes"][::-1]}
     first, second = from_document(plain), from_document(mixed)
@@ -351,7 +351,7 @@ def test_group_ids_and_placement_do_not_depend_on_the_listing() -> None:
     assert [group.id for group in first.shard_groups] == [group.id for group in second.shard_groups]
 
 
-def test_rights() -> None:
+def test_only_active_writers_that_a_namespace_allows_may_write_to_it() -> None:
     config = from_document(document())
     may = {
         (name, namespace)
@@ -395,7 +395,7 @@ def test_enough_distinct_administrators_must_sign_this_very_configuration() -> N
         SignedConfiguration(other, (a, b)).verify(check)
 
 
-def test_warnings() -> None:
+def test_f_0_and_too_few_zones_cause_warnings() -> None:
     assert warnings_of(from_document(document())) == []
     assert "f = 0" in warnings_of(from_document(document(f=0)))[0]
     two_zones = document(nodes=6)

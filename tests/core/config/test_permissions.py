@@ -37,7 +37,7 @@ access = st.fixed_dictionaries(
         "rights": st.lists(rights, max_size=4).map(tuple),
     }
 )
-#: All other fields that a successor may change, and the order of their items.
+#: Random values for all other fields that a successor may change, with lists in random order.
 others = st.fixed_dictionaries(
     {
         "writers": st.tuples(
@@ -88,7 +88,7 @@ def test_the_summary_of_changed_rights_matches_the_nodes_checks(one: dict[str, A
 
 @settings(max_examples=200, deadline=None)
 @given(access, access, others, others, st.booleans(), st.booleans())
-def test_two_configurations_that_differ_are_never_told_as_the_same(
+def test_the_summary_never_calls_two_different_configurations_the_same(
     one: dict[str, Any], two: dict[str, Any], rest: dict[str, Any], new_rest: dict[str, Any], same: bool, alike: bool
 ) -> None:
     """If two configurations differ at all, even in the order of a list, the summary says so.
@@ -169,7 +169,7 @@ def test_each_change_of_rights_and_limits_says_exactly_what_changes(after: Confi
     assert list(changes(after, CLOSED)) == lines
 
 
-def test_a_right_that_would_stay_by_another_way_is_not_taken_away_in_silence() -> None:
+def test_removing_a_right_is_refused_if_the_writer_would_keep_it_in_another_way() -> None:
     """Removing a right is refused if the writer would still have the right in another way.
 
     An administrator who removes a right wants it to be gone.

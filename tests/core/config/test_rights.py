@@ -75,7 +75,7 @@ def test_permissions_follow_from_writers_readers_and_rights() -> None:
     assert from_document(to_document(config)) == config
 
 
-def test_prefixes_add_up_and_those_for_every_writer_are_for_writers_only() -> None:
+def test_rights_to_prefixes_add_up_and_the_wildcard_excludes_clients_that_are_not_writers() -> None:
     rights = (
         RightInfo(("w1",), "closed", (WRITE,), "a/"),
         RightInfo(("*",), "closed", (READ, WRITE), "all/"),
@@ -282,7 +282,7 @@ def test_reports_are_for_nodes() -> None:
 
 
 @pytest.mark.parametrize("junk", [b"", b"\xff", b"\x04test", b"\x06closed\xff\xff", bytes(7)])
-def test_junk_in_place_of_a_slot_is_refused_and_no_more(junk: bytes) -> None:
+def test_a_read_of_a_malformed_slot_is_rejected_without_an_exception(junk: bytes) -> None:
     cluster = Cluster(configuration=configuration())
     assert isinstance(ask(cluster, "w2", m.ReadFull(1, cluster.configuration.digest, [junk])), m.Reject)
 
@@ -385,7 +385,7 @@ def test_promises_count_towards_a_writers_limits() -> None:
         assert len(node.slots.current) == 5
 
 
-def test_a_rate_delays_writes_and_fails_none_that_it_allows_in_time() -> None:
+def test_a_rate_limit_delays_writes_without_failing_them() -> None:
     cluster = Cluster(configuration=configuration(w1=Limits(writes_per_s=10)))
     client = cluster.client("w1")
     start_us = cluster.now_us

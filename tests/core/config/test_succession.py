@@ -50,7 +50,9 @@ def test_each_change_is_a_successor_that_says_what_it_changes(name: str) -> None
 
 @settings(max_examples=40, deadline=None)
 @given(st.lists(st.sampled_from(sorted(CHANGES)), max_size=8), st.data())
-def test_a_chain_holds_as_it_is_and_no_other_way(names: list[str], data: st.DataObject) -> None:
+def test_a_chain_is_invalid_if_a_link_is_missing_doubled_swapped_or_unsigned(
+    names: list[str], data: st.DataObject
+) -> None:
     """Each chain of changes is valid. It is not if a link is missing, doubled, swapped or not signed.
 
     A key that was revoked stays revoked.
@@ -135,7 +137,7 @@ def test_an_invalid_successor_is_refused_and_the_field_named(name: str) -> None:
         check_successor(config, after)
 
 
-def test_oldest_epoch_never_falls_and_what_no_longer_counts_may_be_forgotten() -> None:
+def test_oldest_epoch_never_falls_and_raising_it_allows_dropping_revoked_keys() -> None:
     """If nothing that was certified earlier counts, revoked keys and old namespaces may be left out."""
     third = amend.successor_of(NEXT, oldest_epoch=3, writers=NEXT.writers[1:], namespaces=NEXT.namespaces[:1])
     check_successor(third, NEXT)
@@ -143,7 +145,7 @@ def test_oldest_epoch_never_falls_and_what_no_longer_counts_may_be_forgotten() -
         check_successor(amend.successor_of(third, oldest_epoch=2), third)
 
 
-def test_signatures_of_strangers_doubles_and_others_messages_do_not_count() -> None:
+def test_only_distinct_administrators_signatures_over_this_successor_count() -> None:
     """A successor needs valid signatures of m different administrators over this very configuration."""
     stranger = key("stranger")
     one = signed(NEXT, ADMINS[0])

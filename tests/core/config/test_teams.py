@@ -58,7 +58,7 @@ def test_the_file_keeps_the_teams() -> None:
         amend.set_node(config, "n1", team=-1)
 
 
-def test_each_member_is_the_primary_of_as_many_shards() -> None:
+def test_each_member_is_the_primary_of_the_same_number_of_shards() -> None:
     config = cluster("aaaa")
     assert Counter(config.order_of_shard(shard)[0] for shard in range(64)) == {0: 16, 1: 16, 2: 16, 3: 16}
 

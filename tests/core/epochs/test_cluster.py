@@ -136,7 +136,7 @@ def test_a_client_of_the_previous_epoch_reads_no_replaced_value() -> None:
     assert _read_in_both(seals=2) == [b"before"]
 
 
-def test_a_hoard_released_after_the_revocation_appears_nowhere() -> None:
+def test_certificates_that_a_revoked_writer_held_back_are_never_read() -> None:
     """Decision 0016, point 4: Certificates that a revoked writer held back are never read in the next epoch."""
     writers = tuple(replace(w, status="revoked") if w.name == "w3" else w for w in FIRST.writers)
     move = Move(amend.successor_of(FIRST, writers=writers))

@@ -27,7 +27,7 @@ from tests.support.membership import Person, World, harmless, order
 FIRST = exact_configuration()
 
 
-def test_counts_go_on_over_epochs() -> None:
+def test_increments_continue_with_rising_stamps_across_epochs() -> None:
     world = World(FIRST)
     one, two = Person(world, "w1"), Person(world, "w2")
     configuration, tokens = FIRST, []
@@ -204,7 +204,7 @@ def test_a_revoked_writers_lock_is_dropped_and_binds_nobody() -> None:
     )
 
 
-def test_a_hoarded_certificate_of_a_revoked_writer_comes_to_nothing() -> None:
+def test_a_certificate_that_a_revoked_writer_held_back_is_refused() -> None:
     world = World(FIRST)
     bad = Person(world, "w3")
     (commit, *_) = dies_before_its_commit(world, bad, add(b"hoarded"))
@@ -222,7 +222,7 @@ def test_a_hoarded_certificate_of_a_revoked_writer_comes_to_nothing() -> None:
 
 
 def test_a_node_votes_for_one_header_in_a_ballot_over_epochs() -> None:
-    """I0: A node keeps its votes in the next epoch. So no ballot gets two lock certificates, one in each epoch."""
+    """Protocol 17, I0: A node keeps its votes in the next epoch, so no ballot gets a second lock there."""
     world = World(FIRST)
     person = Person(world, "w1")
     votes = without(world, LOCKS)
@@ -241,7 +241,7 @@ def test_a_node_votes_for_one_header_in_a_ballot_over_epochs() -> None:
         assert (after.promised, after.voted) == (before[key].promised, before[key].voted)
 
 
-def test_a_node_that_is_silent_stays_so() -> None:
+def test_a_node_that_lost_its_state_stays_silent_in_the_next_epoch() -> None:
     world = World(FIRST)
     key = FIRST.nodes[3].key
     world.start(key, FIRST, started_us=world.now_us)
@@ -253,7 +253,7 @@ def test_a_node_that_is_silent_stays_so() -> None:
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_counting_under_change(seed: int) -> None:
+def test_increments_have_unique_results_while_epochs_change(seed: int) -> None:
     """While messages are lost and epochs change, each increment has its own result.
 
     No number is skipped, except for increments whose outcome is unknown.

@@ -139,7 +139,7 @@ def test_an_entry_locked_in_another_group_stays_verifiable() -> None:
     assert Verifier(verify, chain).check_entry(held.entry()).slot == lock_slot()
 
 
-def test_a_lock_that_nobody_can_check_any_more_silences_one_slot_alone(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_lock_too_old_to_verify_silences_a_joining_node_in_that_slot_only(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(certificate, "EPOCHS_BACK", 4)
     world = World(FIRST)
     dies_before_its_commit(world, Person(world, "w1"), add(b"dead"))
@@ -196,7 +196,7 @@ def test_a_node_that_rejoins_learns_the_locks_again() -> None:
     assert fresh.slots.shards[0].floor_us >= world.now_us + 2 * FIRST.max_skew_us
 
 
-def test_a_start_with_stored_state_knows_what_it_joined() -> None:
+def test_a_joining_node_continues_to_join_after_a_restart_with_stored_state() -> None:
     """After a start with stored state, a joining node still knows what it joined, and continues to ask.
 
     For a start without state, see tests/core/node/upkeep/test_joined_and_lost.py.
@@ -212,7 +212,7 @@ def test_a_start_with_stored_state_knows_what_it_joined() -> None:
     assert slots.state_of(slots.shards[0]) & 6 == 0
 
 
-def test_a_joining_nodes_floor_confirms_nothing_before_its_reports() -> None:
+def test_a_joining_node_answers_recovering_below_its_floor_until_it_has_its_reports() -> None:
     """Until a joining node has its reports, it answers RECOVERING to commits below its floor, not EVICTED.
 
     It may still take an older entry from nodes that lagged, so such a commit is not complete there.

@@ -49,7 +49,7 @@ def test_a_node_that_starts_long_before_the_others_learns_earlier_epochs() -> No
     assert [each.digest for each in world.nodes[key].known] == [world.first.digest]
 
 
-def test_a_node_whose_next_epoch_comes_meanwhile_learns_earlier_epochs() -> None:
+def test_a_node_learns_earlier_epochs_even_if_the_next_one_begins_first() -> None:
     world = World(configuration_of())
     second = moved(world, 1)
     key = begin_anew(world, second)

@@ -88,7 +88,7 @@ def test_a_committed_base_keeps_its_stamp_in_the_next_epoch() -> None:
     assert again.stamp == b""
 
 
-def test_a_certificate_that_was_sent_stands_over_two_epochs() -> None:
+def test_a_write_whose_commit_was_sent_is_not_proposed_again_two_epochs_later() -> None:
     """Decision 0016, point 3: After a commit was sent, the client proposes nothing else, however many epochs pass."""
     world = World(configuration_of())
     writer = Person(world)

@@ -38,7 +38,7 @@ def rounds_of(far: Client, token: object, between: object, *, rounds_max: int = 
 
 
 @pytest.mark.parametrize("f", [1, 2])
-def test_a_field_is_before_the_deletion_that_its_write_met(f: int) -> None:
+def test_a_field_write_counts_as_done_before_a_concurrent_deletion(f: int) -> None:
     """Protocol 6, overtaken: A write ends even if its key is deleted each time before its prepare arrives.
 
     The write counts as done just before the first deletion that was not complete when the write began.
@@ -61,7 +61,7 @@ def test_a_field_is_before_the_deletion_that_its_write_met(f: int) -> None:
     assert value_of(near, "map") is None
 
 
-def test_a_field_is_not_before_a_deletion_that_was_there() -> None:
+def test_a_field_write_after_a_complete_deletion_goes_into_the_next_generation() -> None:
     """Protocol 6, overtaken: A deletion that was complete when a write began does not end the write.
 
     The client knew only the old generation. It writes the field in the next one.
@@ -132,7 +132,7 @@ def test_a_generation_that_only_one_node_shows_is_not_adopted() -> None:
 
 
 def switching_liar() -> object:
-    """Return a liar that refuses all fields. It shows the key to every other reader, and hides it from the rest."""
+    """Return a liar that refuses all fields. It hides the key from every second read."""
     told: list[int] = []
 
     def lie(request: m.Request, reply: m.Reply) -> m.Reply | None:
@@ -147,7 +147,7 @@ def switching_liar() -> object:
     return lie
 
 
-def test_a_liar_that_switches_stories_does_not_hold_a_key() -> None:
+def test_a_liar_that_shows_and_hides_a_key_in_turn_cannot_block_it() -> None:
     """Protocol 6, writer: A liar that shows a key to some reads and hides it from others cannot block the key.
 
     One correct node has evicted the key. If a read finds the key, no quorum accepts a field. If a read misses it, the
@@ -168,7 +168,7 @@ def test_a_liar_that_switches_stories_does_not_hold_a_key() -> None:
     assert set(value_of(other, "map")) == {b"x", b"y", b"z"}  # type: ignore[call-overload]
 
 
-def test_a_base_that_waits_for_another_looks_often_enough() -> None:
+def test_a_base_refused_as_busy_is_retried_within_a_tenth_of_op_time() -> None:
     """Protocol 6, prepare: A base that is refused as BUSY is tried again after at most a tenth of `op_time`."""
     configuration = cluster_of().configuration
     waits = [backoff_us(tries, configuration) for tries in range(20)]

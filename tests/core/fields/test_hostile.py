@@ -149,7 +149,7 @@ def test_a_committed_write_is_not_proposed_again_in_its_generation() -> None:
     assert is_quiet(client)
 
 
-def test_a_delete_is_not_lost_to_a_new_time_to_live_behind_it() -> None:
+def test_a_queued_delete_is_sent_even_if_a_touch_follows_it() -> None:
     """Protocol 4: If a deletion and a later new time to live queue up for one key, the deletion is sent.
 
     A key that was deleted before it got a new time to live does not exist.
@@ -201,7 +201,7 @@ def test_a_delete_is_not_overtaken_by_a_base_that_continues_its_generation() -> 
 # --- one liar among the nodes does not keep writes from ending ---
 
 
-def test_a_liars_word_for_another_generation_does_not_starve_a_writer() -> None:
+def test_a_liar_that_claims_another_generation_does_not_starve_a_writer() -> None:
     """Protocol 4, write rules 2 and 3: A writer raises its stamp above each certified entry, whatever a liar claims.
 
     A Byzantine writer keeps the field ahead of all clocks, and a liar claims another generation. Without a higher
@@ -220,7 +220,7 @@ def test_a_liars_word_for_another_generation_does_not_starve_a_writer() -> None:
     assert isinstance(client.outcomes.get(token), Written)
 
 
-def test_a_liar_does_not_keep_racing_creators_racing() -> None:
+def test_two_clients_that_create_a_key_at_once_both_succeed_despite_a_liar() -> None:
     """Protocol 6: If two clients begin a key at once, one waits for the other, whatever f liars answer."""
     for code in (m.GENERATION, m.DENIED, m.STALE, m.BELOW_FLOOR):
         cluster = cluster_of()
@@ -260,7 +260,7 @@ def test_fields_go_on_when_their_base_runs_out_of_time() -> None:
     assert isinstance(finish(client, late, S), Written)
 
 
-def test_a_context_that_names_a_time_to_come_does_not_silence_its_reader() -> None:
+def test_a_sibling_that_claims_to_have_seen_a_future_write_does_not_suppress_that_write() -> None:
     """Siblings: a Byzantine writer claims to have seen a future write of another client. That client can still write.
 
     Its next write is not refused, and does not count as replaced.
@@ -384,7 +384,7 @@ def granted(cluster: Cluster, draft: Draft) -> bool:
     return not reply.refusals
 
 
-def test_nobody_writes_into_anothers_sibling() -> None:
+def test_a_writer_cannot_overwrite_another_writers_sibling() -> None:
     """Protocol 6, siblings: A writer may write only fields that begin with its own key.
 
     Otherwise a Byzantine writer could replace a value that it has not seen, just with a higher stamp.
@@ -403,7 +403,7 @@ def test_nobody_writes_into_anothers_sibling() -> None:
 def test_one_writer_does_not_fill_a_key_with_siblings() -> None:
     """Protocol 6, siblings: One writer gets only a part of a key's siblings, so that other writers have room.
 
-    A sibling with a full vector can never be replaced.
+    A sibling whose version vector has the largest allowed size can never be replaced.
     """
     cluster = cluster_of()
     client = cluster.client("w1")

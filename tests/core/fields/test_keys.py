@@ -108,7 +108,7 @@ def test_evicted_never_counts_for_a_field() -> None:
     assert value_of(client, "set") == {b"b"}
 
 
-def test_an_unvouched_miss_is_waited_for() -> None:
+def test_an_uncertain_miss_does_not_make_a_writer_give_up_the_generation() -> None:
     """A client does not give up a generation because nodes are slow. It needs a miss that f+1 nodes vouch for."""
     cluster = cluster_of()
     client = cluster.client()
@@ -145,7 +145,7 @@ def test_a_read_of_differing_nodes_takes_the_highest_of_each_field(count: int) -
     assert value_of(cluster.client("w3"), "map") == expected
 
 
-def test_one_field_of_differing_nodes() -> None:
+def test_a_read_of_one_field_returns_the_latest_value_if_nodes_differ() -> None:
     cluster = cluster_of()
     client = cluster.client()
     finish(client, put(client, "map", b"a", b"1"))
@@ -160,7 +160,7 @@ def test_one_field_of_differing_nodes() -> None:
     assert found.fields[0][1][16:] == b"3"
 
 
-def test_an_absent_field_of_a_key_that_is_there() -> None:
+def test_a_read_of_an_absent_field_finds_the_key_without_fields() -> None:
     cluster = cluster_of()
     client = cluster.client()
     assert isinstance(read(client, slot_at("map", b"a")), Missed)
@@ -170,7 +170,7 @@ def test_an_absent_field_of_a_key_that_is_there() -> None:
     assert found.fields == []
 
 
-def test_a_new_time_to_live_goes_on_with_the_generation() -> None:
+def test_a_new_time_to_live_keeps_the_generation() -> None:
     cluster = cluster_of()
     client = cluster.client()
     finish(client, put(client, "set", b"a"))

@@ -56,7 +56,7 @@ def store(node: Node, crafted: craft.Crafted, now_us: int = START_US) -> None:
     assert reply.codes == bytes((m.OK,)), reply
 
 
-def test_prepare_rule_1_limits_and_a_limit_of_0_is_none() -> None:
+def test_prepare_rule_1_limits_the_size_of_values_unless_the_limit_is_0() -> None:
     bounded = node_of(configuration_of(namespaces=(NamespaceInfo("test", value_bytes_max=4),)))
     assert code_of(bounded, craft.craft("a", START_US, b"1234")) == 0
     assert code_of(bounded, craft.craft("b", START_US, b"12345")) == m.DENIED

@@ -21,7 +21,7 @@ def raise_floor(alone: Alone, floor_us: int, key: str = "k") -> None:
 
 
 @pytest.mark.parametrize("f", [1, 2, 3])
-def test_rule_5_store(f: int) -> None:
+def test_rule_5_stores_the_entry_and_drops_promises_up_to_its_stamp(f: int) -> None:
     """Protocol 3, commit rule 5: The entry is stored. Promises up to its stamp are dropped, and later ones stay."""
     alone = Alone(configuration_of(f))
     for at_us in (START_US - 1, START_US, START_US + 1):
@@ -51,7 +51,7 @@ def test_rule_5_a_newer_one_replaces() -> None:
     assert entry.header[2] == DELETE
 
 
-def test_rule_1_current_itself() -> None:
+def test_rule_1_the_current_entry_is_confirmed_again() -> None:
     """Protocol 3, commit rule 1: The entry that is already current is answered with OK, however often it comes."""
     alone = Alone()
     draft = alone.draft().put()
@@ -69,7 +69,7 @@ def test_rule_2_revoked() -> None:
     assert alone.floor() == 0
 
 
-def test_rule_2_a_retired_writer_stands() -> None:
+def test_rule_2_entries_of_a_retired_writer_are_accepted() -> None:
     """Protocol 5.5: Certified entries of a retired writer are still accepted."""
     before = configuration_of()
     writers = tuple(dataclasses.replace(w, status="retired") for w in before.writers)
@@ -196,7 +196,7 @@ def test_order_rule_3_before_4() -> None:
     assert alone.commit(alone.draft().put()) == ["OK"]
 
 
-def test_many_entries_have_each_their_code() -> None:
+def test_each_entry_of_a_commit_gets_its_own_code() -> None:
     """Protocol 3: Each entry of a commit gets its own code. The floor beside a code is 0 unless the code is EVICTED."""
     alone = Alone()
     shard_of = alone.configuration.shard_of
@@ -279,7 +279,7 @@ def test_damaged_commits_are_rejected(damage: str, promised: bool) -> None:
     assert alone.commit(draft) == ["OK", "OK"], "the good commit must succeed after a rejection"
 
 
-def test_uneven_grants_certify_only_what_q_promise() -> None:
+def test_a_header_is_certified_only_if_q_grants_cover_it() -> None:
     """Protocol 2: A header is certified only if q grants of different nodes have its bit set."""
     alone = Alone()
     draft = alone.draft().put("a").put("b")
@@ -380,7 +380,7 @@ def test_read_stays_within_a_reply(monkeypatch: pytest.MonkeyPatch) -> None:
     assert reply.values == [draft.headers[0], draft.salted[0], b"", b""]
 
 
-def test_read_full_of_absent_has_the_floor() -> None:
+def test_a_full_read_of_an_absent_slot_reports_the_floor() -> None:
     """Protocol 3, read: An absent slot is reported with the floor. Bytes that are no slot are rejected."""
     alone = Alone()
     raise_floor(alone, START_US)
@@ -405,7 +405,7 @@ def test_ping_and_every_reply_carry_the_clock() -> None:
     assert alone.rejected(m.Ping(5, bytes(32))).clock_us == alone.now_us
 
 
-def test_another_slot_is_another_slot() -> None:
+def test_different_namespaces_keys_and_fields_give_different_slots() -> None:
     """Protocol 2: Two different combinations of namespace, key and field never give the same slot."""
     names = {slot_of(b"a", b"bc"), slot_of(b"ab", b"c"), slot_of(b"a", b"b", b"c"), slot_of(b"a", b"b\0", b"c")}
     assert len(names) == 4

@@ -1,4 +1,7 @@
-"""The rules of one node for compare-and-set (protocol 17): vote, lock, commit, what it forgets, and how it starts."""
+"""The rules of one node for compare-and-set (protocol 17): vote, lock, commit, what it forgets, and how it starts.
+
+`life` and `gap` are times that protocol 17 defines. A *dead* entry is one that was deleted or has expired.
+"""
 
 from __future__ import annotations
 
@@ -62,7 +65,7 @@ def test_a_lock_holds_until_a_later_one_is_shown() -> None:
     assert code_of(cluster, one.vote(at[6])) == "OK"
 
 
-def test_it_grants_nothing_below_its_promise() -> None:
+def test_a_node_refuses_a_lock_below_the_ballot_of_its_latest_vote() -> None:
     cluster = cluster_of()
     one, other = (Hand(cluster.configuration, START_US, value=value) for value in (b"1", b"2"))
     at = [one.ballot(START_US + i) for i in range(10)]
@@ -106,7 +109,7 @@ def test_a_header_has_to_replace_the_current_entry() -> None:
     assert code_of(cluster, second.vote()) == "OK"
 
 
-def test_lines_have_one_form() -> None:
+def test_a_line_names_at_most_32_entries_and_malformed_lines_are_refused() -> None:
     header = b""
     for i in range(36):
         header = Hand(exact_configuration(), START_US + i, after=header).header
@@ -120,7 +123,7 @@ def test_lines_have_one_form() -> None:
             lineage_of(bad)
 
 
-def test_headers_and_ballots_below_the_floor() -> None:
+def test_below_floor_tells_whether_the_header_or_the_ballot_is_too_low() -> None:
     """Vote rules 2 and 3: The refusal BELOW_FLOOR tells whether the header or the ballot is too low."""
     cluster = cluster_of()
     slots = cluster.nodes[0].slots
@@ -150,7 +153,7 @@ def test_a_ballot_lives_for_op_time() -> None:
     assert code_of(cluster, hand.vote(hand.ballot(cluster.now_us))) == "OK"
 
 
-def test_rights_of_the_writer_and_of_the_proposer() -> None:
+def test_a_vote_needs_the_rights_of_both_the_writer_and_the_proposer() -> None:
     configuration = exact_configuration(revoked=("w2",))
     cluster = Cluster(configuration=configuration)
     assert code_of(cluster, Hand(configuration, START_US, name="w2").vote()) == "DENIED"
@@ -204,7 +207,7 @@ def _sent(client: Client, kind: type[m.Request]) -> list[tuple[int, m.Request]]:
             return sent
 
 
-def test_forms_that_no_client_sends() -> None:
+def test_malformed_requests_for_a_vote_are_rejected() -> None:
     cluster = cluster_of()
     hand = Hand(cluster.configuration, START_US)
     replace = msgspec.structs.replace
@@ -399,7 +402,7 @@ def test_a_slot_is_doubtful_if_a_reporter_may_have_forgotten_it() -> None:
     assert header_stamp(mine.current[lock_slot("a")].header) == doubtful.stamp
 
 
-def test_a_lock_in_doubt_is_not_taken() -> None:
+def test_a_recovered_node_stays_silent_if_a_reporter_may_have_forgotten_a_lock() -> None:
     cluster = cluster_of()
     hand = Hand(cluster.configuration, START_US)
     assert code_of(cluster, hand.lock(), 1) == "OK"

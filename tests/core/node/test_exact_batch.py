@@ -142,8 +142,7 @@ def test_the_bytes_of_values_in_one_request_are_bounded() -> None:
     assert all(isinstance(client.outcomes[token], Decided) for token in tokens)
 
 
-def test_anothers_header_cannot_hide_among_them() -> None:
-    """All headers of a request must be of the writer who signed it."""
+def test_all_headers_of_a_request_must_be_of_the_writer_who_signed_it() -> None:
     cluster = cluster_of()
     mine = hands(cluster)
     foreign = Hand(cluster.configuration, START_US, key="x", name="w2")
@@ -329,7 +328,7 @@ def test_a_node_that_gave_wrong_values_is_not_asked_for_values_again(names_it: b
     assert apart == 1
 
 
-def test_one_that_nodes_reject_fails_nobody_else() -> None:
+def test_a_rejected_header_does_not_fail_the_other_changes_of_its_request() -> None:
     """If nodes reject a request because of one header, the other changes succeed at once, each alone.
 
     Here the bad header has an expiry time beyond the valid range.

@@ -1,6 +1,6 @@
 """Keys with fields at one node: it never promises two headers under one stamp (protocol 5.2 and 5.7).
 
-So it never signs evidence against itself. Also, what it can be made to hold is bounded (protocol 6).
+So it never signs evidence against itself. The promises that it keeps for a key are bounded (protocol 6).
 """
 
 from __future__ import annotations
@@ -215,7 +215,7 @@ def test_a_key_that_is_not_there_yet_bounds_its_promises_too() -> None:
     raise AssertionError("all was promised")
 
 
-def test_a_large_key_is_not_packed_for_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_key_too_large_for_a_reply_is_left_out_without_being_packed(monkeypatch: pytest.MonkeyPatch) -> None:
     """A key that is too large for a reply is left out without being packed, however often one read names it."""
     node = alone()
     generation = stamp(NOW - 1000)
@@ -244,7 +244,7 @@ def test_a_large_key_is_not_packed_for_nothing(monkeypatch: pytest.MonkeyPatch) 
 
 
 @pytest.mark.parametrize("is_there", [False, True], ids=["no-key", "key-of-another-generation"])
-def test_totals_of_a_generation_to_come_do_not_go_back_either(is_there: bool) -> None:
+def test_counter_totals_never_fall_even_in_a_generation_that_the_node_does_not_know_yet(is_there: bool) -> None:
     """Protocol 6, counter: A writer's totals never go back, even in a generation that the node does not know yet."""
     node = alone()
     if is_there:

@@ -47,7 +47,7 @@ class Held:
         return {held.asker for held in due}
 
 
-def test_only_those_are_answered_whose_keys_changed() -> None:
+def test_a_held_request_is_answered_early_only_if_its_keys_changed() -> None:
     held = Held()
     for asker, prefix, whole in (("all", b"", False), ("a", b"a", False), ("ab", b"ab", True), ("abc", b"abc", False)):
         assert held.ask(asker, prefix, whole=whole)

@@ -103,7 +103,7 @@ def test_a_write_that_times_out_at_the_rate_limit_names_the_limit() -> None:
     ("kind", "limits"),
     [("test", Limits(keys_max=1)), ("test", Limits(bytes_max=200)), ("map", Limits(keys_max=1, fields_max=1))],
 )
-def test_a_write_that_is_proposed_again_does_not_wait_for_itself(kind: str, limits: Limits) -> None:
+def test_a_write_that_is_proposed_again_counts_once_towards_the_limit(kind: str, limits: Limits) -> None:
     """A write that is proposed again does not use up its writer's limit twice.
 
     Two nodes promise the first proposal. The second has to be above the floor of a restarted node, and the last node is

@@ -85,7 +85,7 @@ def test_a_deleted_key_is_listed_again_after_a_put() -> None:
     assert asked(alone).keys == [b"k"]
 
 
-def test_a_listing_is_no_use_of_a_key() -> None:
+def test_a_listing_does_not_count_as_a_use_of_its_keys() -> None:
     """docs/eviction.md: A listing does not count as a use of the keys, or it would keep all of them in memory."""
     alone = filled(b"k")
     place = alone.node.slots.memory.pools[0].policy.places[slot_of(b"test", b"k")]
@@ -107,7 +107,7 @@ def test_a_list_stops_within_a_shard_only_if_it_is_full(monkeypatch: pytest.Monk
     assert (reply.keys, reply.stop) == ([b"key 00", b"key 01", b"key 02"], m.Position(0, b"key 02"))
 
 
-def test_it_stops_at_the_end_of_a_shard_when_it_has_looked_at_enough(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_listing_stops_at_the_end_of_a_shard_after_examining_enough_slots(monkeypatch: pytest.MonkeyPatch) -> None:
     alone = filled(*[b"key %02d" % i for i in range(100)])
     monkeypatch.setattr(listing, "EXAMINED_SLOTS_MAX", 20)
     reply = asked(alone, b"nothing begins so")
@@ -138,7 +138,7 @@ def test_it_lists_the_shards_of_a_group_that_it_serves_and_no_others() -> None:
     st.integers(1, 30),
     st.sampled_from([1, 3, 8]),
 )
-def test_part_by_part_each_key_comes_once_in_order(
+def test_the_parts_of_a_listing_name_each_key_once_in_order(
     keys: set[bytes], prefix: bytes, count: int, budget: int, shards: int
 ) -> None:
     """However small the parts are, together they are the sorted keys."""

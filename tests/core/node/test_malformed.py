@@ -79,7 +79,7 @@ def test_commit_takes_entries_certified_in_an_earlier_epoch_that_counts() -> Non
     assert reply.codes == bytes((m.OK,))
 
 
-def test_commit_to_a_full_node_of_young_entries_is_full() -> None:
+def test_a_commit_is_answered_full_if_all_entries_are_too_young_to_evict() -> None:
     node = node_of(bytes_max=4000)
     big = [craft.entry(node.configuration, craft.craft(k, START_US, b"v" * 1000)) for k in ("a", "b")]
     assert commit(node, *big) == bytes((m.OK, m.COMMIT_FULL))

@@ -26,7 +26,7 @@ from tests.support.membership import Person, World, harmless, order, signed
 KEYS = [f"k{i}" for i in range(6)]
 
 
-def test_one_node_that_seals_brings_all_of_them_over() -> None:
+def test_all_nodes_move_to_the_next_epoch_if_one_of_them_seals() -> None:
     """Decision 0016, point 5: If one node seals its epoch, all nodes move to the next one without further help."""
     world = World()
     reply = order(world, harmless())
@@ -140,7 +140,7 @@ def test_a_field_whose_commit_was_sent_stays_in_its_generation() -> None:
     assert before.generation == after.generation != b""
 
 
-def test_a_node_that_was_away_catches_up_when_it_looks() -> None:
+def test_a_node_that_was_away_catches_up_when_it_asks_for_the_next_epoch() -> None:
     world = World()
     Person(world).set("k", b"v")
     away = FIRST.nodes[4].key
@@ -242,7 +242,7 @@ def test_a_second_successor_is_refused_permanently() -> None:
     assert "has begun" in reply.detail
 
 
-def test_a_node_that_cannot_remember_does_not_seal() -> None:
+def test_a_node_that_cannot_write_its_record_does_not_seal() -> None:
     world = World()
     world.records[FIRST.nodes[0].key].fails = True
     reply = order(world, harmless())
@@ -316,7 +316,7 @@ def test_a_write_of_a_writer_that_is_revoked_meanwhile_does_not_count() -> None:
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_epoch_after_epoch_under_load(seed: int) -> None:
+def test_no_acknowledged_write_is_lost_over_several_epochs_with_lost_messages(seed: int) -> None:
     """No acknowledged write is lost while the epoch changes several times and messages are lost."""
     draw = random.Random(f"membership {seed}")
     world = World(configuration_of())

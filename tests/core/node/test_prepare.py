@@ -348,7 +348,7 @@ CODES = {1: m.DENIED, 2: m.STALE, 4: m.EQUIVOCATION, 5: m.BELOW_FLOOR, 6: m.AHEA
 
 
 @pytest.mark.parametrize("first", list(CODES))
-def test_precedence_alone(first: int) -> None:
+def test_each_rule_alone_gives_its_own_refusal(first: int) -> None:
     """Protocol 3, prepare: Each rule alone gives its own refusal."""
     alone, draft = world({first})
     assert alone.refusal(draft).code == CODES[first]
@@ -357,13 +357,13 @@ def test_precedence_alone(first: int) -> None:
 @pytest.mark.parametrize(
     ("first", "second"), [(a, b) for a in CODES for b in CODES if a < b], ids=lambda rule: f"rule{rule}"
 )
-def test_precedence_of_two(first: int, second: int) -> None:
+def test_the_first_of_two_rules_that_apply_decides(first: int, second: int) -> None:
     """Protocol 3, prepare: If two rules apply, the first one decides."""
     alone, draft = world({first, second})
     assert alone.refusal(draft).code == CODES[first]
 
 
-def test_precedence_of_all() -> None:
+def test_the_first_of_all_rules_that_apply_decides() -> None:
     """Protocol 3, prepare: If all rules apply, the first one decides. The test removes them one by one."""
     rules = dict.fromkeys(CODES)
     for first in CODES:

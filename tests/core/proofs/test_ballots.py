@@ -67,8 +67,9 @@ def test_any_flipped_bit_makes_a_proof_invalid(place: tuple[int, int], bit: int)
 
 @settings(max_examples=150, deadline=None)
 @given(places, st.integers(0, (1 << 16) - 1), st.integers(0, (1 << 16) - 1))
-def test_a_path_is_of_one_count_and_place(place: tuple[int, int], other_count: int, other_place: int) -> None:
-    """A proof is valid for exactly one position in a tree of exactly one size."""
+def test_a_proof_is_valid_for_one_position_in_a_tree_of_one_size(
+    place: tuple[int, int], other_count: int, other_place: int
+) -> None:
     count, at = place
     proof = PROOFS[count][at]
     for numbers in ((other_count, other_place), (other_count, at), (count, other_place), (count + 1, at)):
@@ -168,7 +169,7 @@ def test_a_single_vote_in_a_frame_gets_a_plain_signature() -> None:
     assert again.signature == same.signature == reply.signature
 
 
-def test_outside_of_frames_each_is_signed_at_once() -> None:
+def test_a_vote_outside_of_a_frame_is_signed_at_once() -> None:
     cluster = Shared()
     one, two = hands(cluster, 2)
     assert cluster.frame(0, [one.vote()])[0].signature
@@ -177,7 +178,7 @@ def test_outside_of_frames_each_is_signed_at_once() -> None:
     assert reply.signature == two.signed(two.stamp, (0,))[0].signature
 
 
-def test_votes_and_grants_of_a_frame_go_all_the_way() -> None:
+def test_votes_and_grants_that_were_signed_together_lead_to_a_commit() -> None:
     """Votes and grants that were signed together carry a header from the vote to the commit.
 
     A node does not verify its own signatures again.
@@ -206,7 +207,7 @@ def bundle_with(commit: m.Commit, certificate: object) -> m.Bundle:
     return msgspec.structs.replace(commit.bundles[0], certificate=certificate)
 
 
-def test_a_vote_under_a_tree_is_no_grant_and_none_for_another() -> None:
+def test_the_proof_of_a_vote_is_valid_neither_as_a_grant_nor_for_another_header() -> None:
     cluster = Shared()
     proposed = hands(cluster, 3)
     signed = votes(cluster, proposed)
@@ -222,7 +223,7 @@ def test_a_vote_under_a_tree_is_no_grant_and_none_for_another() -> None:
         assert "did not make" in refused.detail
 
 
-def test_elsewhere_a_signature_has_64_bytes() -> None:
+def test_a_certificate_without_a_ballot_needs_plain_signatures() -> None:
     """A certificate without a ballot must have plain signatures of 64 bytes. A proof is refused there."""
     cluster = Shared()
     (hand,) = hands(cluster, 1)
@@ -235,7 +236,7 @@ def test_elsewhere_a_signature_has_64_bytes() -> None:
         cluster.nodes[0].verifier.check_certificate(plain)
 
 
-def test_more_than_256_are_several_trees() -> None:
+def test_more_than_256_votes_are_signed_in_several_trees() -> None:
     signed: list[bytes] = []
 
     def sign(message: bytes) -> bytes:

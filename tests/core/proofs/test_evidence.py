@@ -146,7 +146,7 @@ def test_proofs_come_page_by_page() -> None:
     assert (found, first) == (m.EVIDENCE_PROOFS_MAX + 3, 0)
 
 
-def test_a_client_keeps_what_two_verified_entries_prove() -> None:
+def test_a_client_keeps_the_proof_from_two_certified_entries_under_one_stamp() -> None:
     """Protocol 16: A client keeps the proofs that two certified entries under one stamp give.
 
     This takes more than f liars.
@@ -217,7 +217,7 @@ def test_less_than_two_grants_convicts_no_node(second: GrantedHeader) -> None:
         proves(DoubleGrant(CONFIGURATION.digest, NODE, granted(ONE), second), CHAIN)
 
 
-def test_a_key_that_is_no_nodes_is_not_convicted_as_a_node() -> None:
+def test_a_writers_key_cannot_be_convicted_as_a_node() -> None:
     with pytest.raises(Malformed, match="no node"):
         proves(DoubleGrant(CONFIGURATION.digest, key_of("w1").public, granted(ONE), granted(TWO)), CHAIN)
 
@@ -363,7 +363,7 @@ class Intents:
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_a_writer_signs_one_header_a_stamp_whatever_nodes_answer(seed: int) -> None:
+def test_a_writer_signs_one_header_for_each_stamp_whatever_nodes_answer(seed: int) -> None:
     """Protocol 5.7: A writer signs only one header for each stamp, whatever the nodes answer.
 
     Some nodes, or even all, lie about floors, clocks and refusals. Two clients use the same key.
@@ -398,7 +398,7 @@ def test_a_writer_signs_one_header_a_stamp_whatever_nodes_answer(seed: int) -> N
     assert len(intents.seen) >= 20
 
 
-def test_a_writer_that_forgets_what_it_proposed_within_a_batch_uses_no_stamp_twice() -> None:
+def test_no_stamp_is_used_twice_if_a_client_forgets_a_slots_stamp_time_within_a_batch() -> None:
     """Protocol 4: A client never uses a stamp twice, even if it forgets the stamp time of a slot within a batch.
 
     Noting the stamp time of one slot may push out that of another, just when cluster time reaches it.

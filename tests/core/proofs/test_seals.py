@@ -142,7 +142,7 @@ def test_a_node_seals_once_and_remembers_it_first() -> None:
         (signed(amend.successor_of(FIRST, f=0), *ADMINS[:2]), "every node starts empty"),
     ],
 )
-def test_nothing_is_sealed_that_may_not_be_moved_to(wrong: SignedConfiguration, says: str) -> None:
+def test_a_node_seals_only_for_a_valid_and_fully_signed_successor(wrong: SignedConfiguration, says: str) -> None:
     """Decision 0016, point 5: A node seals only for a successor that is fully signed and may follow its epoch."""
     life = Life(0)
     with pytest.raises(ConfigurationError, match=says):

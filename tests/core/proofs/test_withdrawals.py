@@ -77,9 +77,9 @@ def steps(world: World, needed: int, drafts: list[bytes], takes_back: bool) -> I
 
 
 def canonical(world: World) -> World:
-    """Return one form for all states that are alike for these rules.
+    """Return the same state for all states that the rules of signing cannot tell apart.
 
-    The administrators are interchangeable. Of the drafts that one signed, only the last decides what it may sign next.
+    The administrators are interchangeable. Only a key's last signed draft decides what the key may sign next.
     """
     return tuple(sorted(world, key=lambda x: (x[0].signed, sorted(x[0].withdrawn), sorted(x[1]))))
 
@@ -111,7 +111,9 @@ CASES = [
 
 
 @pytest.mark.parametrize(("n", "m", "drafts", "takes_back"), [*CASES, (3, 2, 3, False)])
-def test_never_two_complete_successors_and_always_a_way_on(n: int, m: int, drafts: int, takes_back: bool) -> None:
+def test_at_most_one_successor_is_complete_and_administrators_are_never_stuck(
+    n: int, m: int, drafts: int, takes_back: bool
+) -> None:
     """In all orders of signing and withdrawing, at most one successor is complete.
 
     If no absent administrator could complete a draft, the others can always go on, with the commands that the tool

@@ -72,7 +72,7 @@ def test_queued_changes_share_a_proposal_and_get_their_own_results() -> None:
     assert [told(client.outcomes[token]) for token in (first, *later)] == list(range(112, 163))
 
 
-def test_other_operations_keep_their_places_between_them() -> None:
+def test_puts_and_deletes_keep_their_order_among_combined_additions() -> None:
     cluster = Cluster(configuration=exact_configuration())
     client = cluster.client()
     changes = (counting(1), counting(1), put(b"40"), counting(1), counting(1), delete(), counting(7))
@@ -112,7 +112,7 @@ def test_additions_fail_together_and_leave_text_unchanged() -> None:
     assert all(isinstance(outcome, Failed) and outcome.kind == UNKNOWN for outcome in outcomes)
 
 
-def test_one_that_is_denied_fails_nobody_else() -> None:
+def test_a_denied_change_fails_only_its_own_caller() -> None:
     """If one of several changes is denied, only its caller fails. The others are done in order.
 
     Behind a gateway, the changes may come from different users.
@@ -141,7 +141,7 @@ def test_the_queue_of_a_key_is_bounded() -> None:
 
 
 def busy_with(cluster: Cluster, rival: Hand) -> None:
-    """Let all nodes vote for a rival in a ballot ahead of time.
+    """Let all nodes vote for a rival in a ballot that is half a second ahead of the clocks.
 
     Another client has to wait or to use a higher ballot.
     """
@@ -255,7 +255,7 @@ def _line(what: int) -> Changer:
 
 
 @given(st.lists(st.integers(0, 200), min_size=1, max_size=12), st.booleans())
-def test_a_row_of_any_changes_is_one_after_another(whats: list[int], there: bool) -> None:
+def test_a_row_of_changes_gives_the_same_results_as_single_changes(whats: list[int], there: bool) -> None:
     """Any changes that go together have the same results as one after another, even if values expire or are deleted."""
     hand = Hand(exact_configuration(), START_US)
     start = (hand.header, SALT + b"v") if there else (b"", b"")

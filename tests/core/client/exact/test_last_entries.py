@@ -1,4 +1,7 @@
-"""Protocol 17, "Without a read": a change may follow the entry that its client has just decided."""
+"""Protocol 17, "Without a read": a change may follow the entry that its client has just decided.
+
+The client *guesses* that this entry is still current. The guess is wrong if another client has written since.
+"""
 
 from __future__ import annotations
 
@@ -46,7 +49,7 @@ def test_only_a_change_that_follows_soon_skips_the_read(pause_us: int, rounds: l
 
 
 @pytest.mark.parametrize("writes", [1, 40])
-def test_a_wrong_guess_loses_even_if_the_line_no_longer_names_it(writes: int) -> None:
+def test_a_change_after_a_wrong_guess_is_applied_once_however_many_writes_came_between(writes: int) -> None:
     cluster = Cluster(configuration=exact_configuration())
     client, other = cluster.client(), cluster.client("w2")
     run(client, plus())
@@ -80,7 +83,7 @@ def test_no_result_depends_on_a_wrong_guess() -> None:
     assert outcome.salted[16:] == b"theirs"
 
 
-def test_a_denial_that_follows_from_a_wrong_guess_fails_nothing() -> None:
+def test_a_change_that_is_denied_only_because_of_a_wrong_guess_still_succeeds() -> None:
     spaces = (NamespaceInfo("test"), NamespaceInfo("locks", "exact", value_bytes_max=3))
     cluster = Cluster(configuration=configuration_of(1, namespaces=spaces, shards=1))
     client = cluster.client()

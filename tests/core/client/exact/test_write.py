@@ -77,7 +77,7 @@ def test_each_change_sees_the_result_of_the_previous_one() -> None:
     assert tokens == sorted(set(tokens))
 
 
-def test_a_chain_names_those_before_it() -> None:
+def test_each_of_twelve_increments_in_sequence_returns_its_count() -> None:
     cluster = cluster_of()
     client = cluster.client()
     for count in range(1, 13):
@@ -146,7 +146,7 @@ def test_the_next_client_finishes_a_dead_clients_lock() -> None:
     assert outcome.salted[16:] == b"42"
 
 
-def test_one_lock_that_is_hidden_by_a_liar_is_found_at_its_other_node() -> None:
+def test_a_lock_that_a_liar_hides_is_found_at_the_other_nodes() -> None:
     cluster = cluster_of()
     dead = Hand(cluster.configuration, cluster.now_us, value=b"41", name="w2")
     for node in (0, 1, 2):
@@ -244,8 +244,8 @@ def test_a_change_fails_at_once_if_all_nodes_are_full() -> None:
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_many_count_at_once_and_each_result_is_its_own(seed: int) -> None:
-    """I2: If many clients increment at once, each result is unique, and the last one is the count.
+def test_concurrent_increments_each_get_a_unique_result(seed: int) -> None:
+    """Protocol 17, I2: If many clients increment at once, each result is unique, and the last one is the count.
 
     Messages arrive in any order, some twice and some never.
     """
@@ -332,7 +332,7 @@ def test_a_settled_entry_shows_which_header_won() -> None:
 
 @pytest.mark.parametrize(("apart_us", "verdict"), [(0, LOST), (GAP_US, LOST), (GAP_US + 1, FORGOTTEN)])
 def test_a_new_line_proves_a_loss_only_within_the_gap(apart_us: int, verdict: str) -> None:
-    """I2: If a slot's line of entries begins again within `gap` of the client's header, the client has lost.
+    """Protocol 17, I2: If a slot's line begins again within `gap` of the client's header, the client has lost.
 
     If it begins later, nodes may have forgotten the header.
     """

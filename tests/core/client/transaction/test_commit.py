@@ -84,7 +84,7 @@ def test_marks_keep_to_the_limits_of_the_namespace() -> None:
     assert value_of(client, "a") is None
 
 
-def test_full_nodes_refuse_a_transaction_but_end_others_and_take_deletions() -> None:
+def test_full_nodes_refuse_a_new_transaction_but_finish_stalled_ones_and_accept_deletions() -> None:
     cluster = Cluster(configuration=exact_configuration())
     for index in range(4):
         cluster.start(index, floor_us=0, limits=NodeLimits(bytes_max=100_000))

@@ -127,7 +127,7 @@ def test_evict_only_what_is_old() -> None:
     assert alone.node.slots.evicted_count > 0
 
 
-def test_evict_to_the_microsecond() -> None:
+def test_the_age_limit_for_eviction_is_exact_to_the_microsecond() -> None:
     """Protocol 7: The age limit for eviction is exact to the microsecond."""
     for age_us, code in ((AGE_US, "FULL"), (AGE_US + 1, "OK")):
         alone = filled(1)
@@ -225,7 +225,7 @@ def test_reaping_an_overwritten_entry_keeps_its_replacement() -> None:
     assert (alone.value(), alone.floor()) == (b"stays", 0)
 
 
-def test_overwritten_tombstones_pile_up_nowhere() -> None:
+def test_overwritten_tombstones_do_not_pile_up() -> None:
     """The list of entries to reap stays bounded, even if a tombstone is overwritten thousands of times."""
     alone = Alone()
     for i in range(3000):
@@ -239,7 +239,7 @@ def test_overwritten_tombstones_pile_up_nowhere() -> None:
 # --- starts ---
 
 
-def test_start_without_state() -> None:
+def test_a_node_without_state_starts_recovering_with_floors_ahead_of_its_clock() -> None:
     """Protocol 7: A node without stored state starts with all shards recovering, and floors at now + 2 `max_skew`."""
     alone = Alone(fresh=True)
     for shard in alone.node.slots.shards:

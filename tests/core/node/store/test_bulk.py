@@ -105,7 +105,7 @@ def test_most_of_a_batch_that_is_stored_takes_the_fast_path() -> None:
             assert node.commit(draft) == ["OK"] * 100
 
 
-def test_a_header_for_which_room_is_made_is_not_granted_below_the_floor_that_this_raised() -> None:
+def test_the_fast_path_checks_a_header_against_the_floor_that_its_eviction_raised() -> None:
     """Prepare rule 5 holds on the fast path too: if making room raises the floor, the header is checked against it."""
     configuration = configuration_of(shards=1)
     node = Alone(configuration, limits=NodeLimits(bytes_max=2500))

@@ -53,7 +53,7 @@ def test_one_use_is_not_enough_to_stay_and_two_are() -> None:
     assert b"twice" not in gone
 
 
-def test_a_key_that_comes_back_soon_after_it_went_stays() -> None:
+def test_a_key_that_returns_soon_after_its_eviction_enters_the_main_queue() -> None:
     policy = Policy()
     gone = fill(policy, (name(i) for i in range(101)), 100)
     assert gone == [name(0)]
@@ -63,7 +63,7 @@ def test_a_key_that_comes_back_soon_after_it_went_stays() -> None:
     assert policy.places[name(0)].in_main
 
 
-def test_a_flood_of_reads_does_not_outlive_the_reads() -> None:
+def test_a_much_read_key_is_evicted_after_three_rounds_without_a_read() -> None:
     """A key that was read thousands of times still goes after three rounds of the main queue without a read."""
     policy = Policy()
     fill(policy, [b"flooded"], 100)
@@ -90,7 +90,7 @@ def test_a_skipped_victim_hides_no_others_and_is_offered_again() -> None:
     assert set(offered) == set(policy.places)
 
 
-def test_victims_are_bounded_work_when_everything_is_used() -> None:
+def test_a_search_for_a_victim_is_bounded_even_if_all_keys_were_used() -> None:
     """If all keys were used, a search for a victim still looks at a bounded number of them.
 
     Otherwise the first eviction of a large node would pass over every key three times.
@@ -145,7 +145,7 @@ STEPS = st.lists(
 
 
 @given(STEPS)
-def test_the_sums_are_those_of_a_dumb_twin_and_every_key_is_offered(steps: list[tuple[str, int]]) -> None:
+def test_the_sums_match_a_simple_model_and_every_key_is_offered_for_eviction(steps: list[tuple[str, int]]) -> None:
     policy = Policy()
     costs: dict[bytes, int] = {}
     for what, number in steps:

@@ -70,7 +70,7 @@ def test_the_journal_names_every_change(before: list[Any], after: list[Any]) -> 
 
 
 @given(steps)
-def test_batches_that_nothing_shares_any_more_are_named(some: list[Any]) -> None:
+def test_the_journal_names_batches_whose_last_entry_was_dropped(some: list[Any]) -> None:
     slots = new_slots()
     journal = slots.journal
     assert journal is not None

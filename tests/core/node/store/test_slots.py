@@ -37,7 +37,7 @@ def keys(slots: Slots) -> set[str]:
     return {name.decode()[7:-2] for name in slots.current}
 
 
-def test_eviction_finds_the_old_behind_any_number_of_busy_slots() -> None:
+def test_busy_slots_do_not_hide_an_older_slot_from_eviction() -> None:
     """Slots that are overwritten all the time must not hide an older slot that may be evicted."""
     slots = slots_of()
     for i in range(40):

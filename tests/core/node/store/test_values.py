@@ -1,6 +1,4 @@
-"""Values that only storage has (core/node/store/values.py): the node loads what an answer lacks, and drops what nobody
-uses.
-"""
+"""A node drops unused values from memory, and loads them from storage if an answer needs them."""
 
 from __future__ import annotations
 
@@ -71,7 +69,7 @@ def name_of(held: Held) -> bytes:
     return header_slot(held.header)[7:-2]
 
 
-def test_with_room_on_the_disk_values_go_and_no_entry_does() -> None:
+def test_values_leave_memory_and_no_entry_is_evicted_while_the_disk_has_room() -> None:
     kept = Kept(QUOTA)
     for number in range(20):
         assert kept.put(f"k{number}", START_US + number, 8000)
@@ -239,7 +237,7 @@ def test_sums_hold_and_no_value_is_lost_whatever_happens(steps: list[tuple[str, 
         )
 
 
-def test_bases_and_tombstones_never_leave() -> None:
+def test_bases_and_tombstones_always_stay_in_memory() -> None:
     """Bases and tombstones always stay in memory, because refusals show them as proof and cannot wait."""
     alone = Alone(configuration_of(namespaces=(NamespaceInfo("test"), NamespaceInfo("set", "set"))))
     alone.node.leave_values_to_storage(kept_bytes_max=SALT_BYTES)

@@ -198,7 +198,7 @@ def test_the_budget_bounds_what_is_asked_for() -> None:
     assert agree(cluster.nodes[3], cluster.nodes[0])
 
 
-def test_shards_that_recover_are_left_to_that() -> None:
+def test_anti_entropy_skips_recovering_shards() -> None:
     """Anti-entropy leaves out shards that recover.
 
     A wiped node lacks everything, and nearly all of it is below its floor. Listing it in each round would take more

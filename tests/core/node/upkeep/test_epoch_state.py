@@ -111,7 +111,7 @@ def test_a_whole_key_is_dropped_with_one_of_its_fields() -> None:
     assert new.shard(base_slot("set", "both")).floor_us == newest_us
 
 
-def test_a_shard_that_is_joined_begins_above_all_that_was_granted() -> None:
+def test_a_joined_shard_starts_with_a_floor_above_all_earlier_grants() -> None:
     """Decision 0016, point 2: A joined shard starts with a floor above every grant that was given there before."""
     before = configuration_of(nodes=5, shards=64)
     alone = Alone(before)
@@ -217,7 +217,9 @@ def test_reports_of_nodes_that_recover_themselves_do_not_count() -> None:
 @pytest.mark.parametrize("quota_bytes", [0, 65_536, 1 << 20])
 @pytest.mark.parametrize("was_bytes", [0, 1 << 20])
 @pytest.mark.parametrize("on_disk", [False, True])
-def test_memory_and_limits_are_counted_on(quota_bytes: int, was_bytes: int, on_disk: bool) -> None:
+def test_memory_and_limits_are_counted_correctly_in_the_next_epoch(
+    quota_bytes: int, was_bytes: int, on_disk: bool
+) -> None:
     """Memory, quotas and rate limits are counted correctly in the next epoch, whatever its quotas are.
 
     Each entry costs as much as if it had been written in that epoch. When all entries are gone, nothing is left.

@@ -130,7 +130,7 @@ def test_any_q_reports_are_enough(silent: set[int], expected: bytes | None) -> N
     assert (move.value, move.recovering) == (expected, False)
 
 
-def test_a_joiner_waits_for_q_however_long() -> None:
+def test_a_joining_node_waits_for_q_reports_however_long_they_take() -> None:
     """Decision 0022: A joining node waits for q reports, however long they take.
 
     With fewer reports it could vouch for v1, which v2 has replaced.
@@ -182,7 +182,7 @@ def test_a_lying_report_neither_counts_nor_keeps_the_joiner_busy() -> None:
     assert move.value == b"v2"
 
 
-def test_a_restart_and_a_joining_are_recovered_apart() -> None:
+def test_a_node_can_recover_some_shards_while_it_joins_others() -> None:
     """Decision 0022: A node can recover some shards after a restart while it joins others."""
     before = configuration_of(shards=4)
     after = replaced(before, (0, 2, 3), 1)
@@ -244,7 +244,7 @@ def test_a_sealed_node_answers_only_reports_of_joining_nodes() -> None:
     assert beyond.code == m.BAD_FORM
 
 
-def test_only_an_epoch_that_was_sealed_has_ended() -> None:
+def test_an_epoch_cannot_end_without_a_seal() -> None:
     node = Cluster(configuration=FIRST).nodes[0]
     with pytest.raises(ValueError, match="goes on"):
         EndedEpoch(node, EpochSealer(FIRST, node.key, node.sign, verify, lambda _successor: None))

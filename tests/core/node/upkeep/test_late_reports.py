@@ -64,7 +64,7 @@ def test_nothing_acknowledged_is_lost_if_nodes_drop_nothing(seed: int) -> None:
     late(seed, quiet=True).check(strict=True)
 
 
-def test_the_floor_of_a_report_has_to_be_as_late_as_its_entries(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_report_needs_the_present_floor_and_not_the_floor_at_the_seal(monkeypatch: pytest.MonkeyPatch) -> None:
     """A report must have the floor of its own time, not that of the seal.
 
     Otherwise an entry comes back although something newer was evicted since the seal.

@@ -86,7 +86,7 @@ def test_a_node_that_was_away_asks_for_what_it_had_promised() -> None:
     assert late.node.slots.dropped_promises_count == 0
 
 
-def test_without_the_question_the_floor_keeps_the_entry_out(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_floor_keeps_an_overdue_entry_out_if_the_node_does_not_ask_for_it(monkeypatch: pytest.MonkeyPatch) -> None:
     """If the node does not ask for overdue entries, the floor keeps them out for ever.
 
     The comparison with peers comes too late, and it takes nothing below the floor.

@@ -19,7 +19,7 @@ def test_an_answer_counts_once_and_only_from_the_peer_that_was_asked() -> None:
     assert requests.end(second, 2, 1) == -1
 
 
-def test_the_silent_are_asked_again_later_if_peers_are_slow() -> None:
+def test_requests_are_resent_after_a_longer_wait_if_peers_are_slow() -> None:
     requests = PeerRequests(0, configuration_of())
     assert requests.late(0) == []
     asked = requests.begin(3, 1, 0)

@@ -232,7 +232,7 @@ def test_lying_reporters(how: str, f: int) -> None:
     assert restart.recovery.abandoned_count == (f == 1)
 
 
-def test_a_liar_in_another_shard() -> None:
+def test_a_report_with_an_entry_of_another_shard_does_not_count() -> None:
     """Protocol 7: A report with an entry of another shard does not count."""
     restart = Restart(2, shards=8, fill=put(*range(1, 7)))
     other = next(
@@ -271,7 +271,7 @@ def test_replies_that_nobody_asked_for_are_ignored() -> None:
     assert restart.value() == b"v"
 
 
-def test_paging(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_report_comes_in_pages(monkeypatch: pytest.MonkeyPatch) -> None:
     """Protocol 7: A report comes in pages. A slot that no page names is absent at the reporter."""
     monkeypatch.setattr(m, "REPORT_ENTRIES_MAX", 3)
     keys = [f"k{i}" for i in range(10)]
@@ -281,7 +281,7 @@ def test_paging(monkeypatch: pytest.MonkeyPatch) -> None:
     assert len(restart.asked) == 3 * 4
 
 
-def test_pages_count_the_highest_floor(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_report_counts_with_the_highest_floor_of_its_pages(monkeypatch: pytest.MonkeyPatch) -> None:
     """Protocol 7: An entry that a reporter evicts between two pages counts as absent, with the higher floor."""
     monkeypatch.setattr(m, "REPORT_ENTRIES_MAX", 2)
     keys = [f"k{i}" for i in range(4)]

@@ -87,7 +87,7 @@ def test_a_field_that_comes_after_a_key_was_reported_does_not_spoil_the_report(c
     assert base_slot("set") in node.slots.keys
 
 
-def test_a_new_generation_between_two_pages_costs_that_key_and_no_more() -> None:
+def test_a_key_recreated_between_two_pages_does_not_spoil_the_recovery_of_other_keys() -> None:
     cluster, client = filled(100)
 
     def renew(page: int) -> None:
@@ -102,7 +102,7 @@ def test_a_new_generation_between_two_pages_costs_that_key_and_no_more() -> None
     assert key is None or len(key.fields) == 100
 
 
-def test_of_siblings_that_peers_report_those_stay_that_none_replaces() -> None:
+def test_a_reported_sibling_is_kept_only_if_no_other_replaces_it() -> None:
     """Of the reported siblings, the node keeps only those that no other one replaces.
 
     One peer still has siblings that an entry of another peer replaces. If the node kept them, it would differ from all
@@ -131,7 +131,7 @@ def test_of_siblings_that_peers_report_those_stay_that_none_replaces() -> None:
 
 
 @pytest.mark.parametrize(("count", "comes_back"), [(3, True), (4, False)])
-def test_of_siblings_no_more_are_compared_than_a_node_has_time_for(
+def test_a_key_with_too_many_reported_siblings_is_not_recovered(
     monkeypatch: pytest.MonkeyPatch, count: int, comes_back: bool
 ) -> None:
     """A key with too many reported siblings is not recovered. All other keys are.
@@ -149,7 +149,7 @@ def test_of_siblings_no_more_are_compared_than_a_node_has_time_for(
     assert {base_slot("map"), base_slot("set")} <= node.slots.keys.keys()
 
 
-def test_a_report_that_goes_on_with_nothing_is_not_asked_for_again() -> None:
+def test_a_liar_that_repeats_a_base_on_every_page_is_no_longer_asked() -> None:
     """If a liar repeats the key's base on every page, the node stops asking it."""
     cluster, _ = filled(100)
 

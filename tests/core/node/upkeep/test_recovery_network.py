@@ -57,7 +57,7 @@ def filled(f: int = 1, count: int = 20, configuration: Configuration | None = No
     return cluster
 
 
-def test_f_silent_nodes_of_the_others_do_not_stop_recovery_from_f_2_on() -> None:
+def test_with_f_2_one_silent_peer_does_not_stop_recovery() -> None:
     cluster = filled(2)
     cluster.down = {5}
     restarted = Restarted(cluster)

@@ -1,7 +1,7 @@
 """Decision 0022: a joining node gets the writes that complete while it joins, although its floor is above them.
 
-Otherwise such an entry has one holder fewer, and the floor is in the way of the next joining node. Then two planned
-changes in a row could lose entries without any failure.
+Otherwise the node would lack such an entry and have a floor above it, so the next joining node would doubt the entry.
+Then two planned changes in a row could lose entries without any failure.
 """
 
 from __future__ import annotations
@@ -120,7 +120,7 @@ def test_a_joining_node_takes_no_old_entry_when_it_asks_for_recent_ones(kind: st
         for peer, request in [(peer, request) for peers, request in sent for peer in peers]:
             assert isinstance(request, m.Report)
             if peer == 3 and not request.since_us:
-                continue  # Node 3 is slow, so the liar is one of the three reporters and can speak against every entry.
+                continue  # Node 3 is slow, so the liar is one of the three reporters and can cast doubt on every entry.
             if peer != 1:
                 reply = move.report(peer, request, new.now_us, joiner.key)
             elif request.since_us:
