@@ -198,7 +198,8 @@ def _check_versions(before: Configuration, needed: int) -> None:
     if old or count:
         raise ConfigurationError(
             f"no node was asked to change anything: this change needs protocol {needed}. Upgrade "
-            f"{old or f'the {count:g} older clients'} first, which would stop working. To skip this check: --no-wait"
+            f"{old or f'the {count:g} older clients'} first, because older versions would stop working. "
+            "To skip this check: --no-wait"
         )
 
 

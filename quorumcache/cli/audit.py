@@ -28,12 +28,17 @@ def audit(
         bool,
         typer.Option(
             "--probe",
-            help="Send nodes both contradictory headers of convicted writers, to find nodes that promise both.",
+            help="Offer each node two contradictory headers of a convicted writer. A node that promises both is "
+            "convicted too.",
         ),
     ] = False,
     keys: Annotated[
         list[str] | None,
-        typer.Option("--signed", help="Have nodes sign twice what they hold for NAMESPACE/KEY. Repeat for more keys."),
+        typer.Option(
+            "--signed",
+            help="Ask each node twice for a signed answer about NAMESPACE/KEY, to catch nodes that contradict "
+            "themselves. Repeat for more keys.",
+        ),
     ] = None,
     memory: Annotated[
         Path | None,

@@ -41,7 +41,7 @@ def get(
         typer.Option(metavar="FILE", help="Also write a proof of the value to this file.", show_default=False),
     ] = None,
     strict: Annotated[
-        bool, typer.Option("--strict", help="Fail if it is not certain that the key does not exist.")
+        bool, typer.Option("--strict", help="Fail instead of reporting a miss that too few nodes confirm.")
     ] = False,
     data_keys: DataKeysOption = None,
     timeout: TimeoutOption = 5.0,

@@ -283,7 +283,7 @@ def _summarize(console: Console, load: _Load, lies: _Lies, verdict: Verdict, sec
     )
     checks = (
         (not verdict.forged, f"integrity: {verdict.reads_found:,} values, each as its writer wrote it to that key"),
-        (not verdict.stale, "freshness: none older than any operation on its key that had ended before the read began"),
+        (not verdict.stale, "freshness: no read returned an older value than one that was complete before it began"),
         (not verdict.split, "one value per stamp"),
         (not verdict.failed, f"availability: {verdict.reads + verdict.writes:,} operations, {verdict.failed} failed"),
         (lies.told > 0 and verdict.reads_found > 0, f"there was something to check: {lies.told:,} lies were told"),

@@ -51,8 +51,8 @@ def draft_change(file: Path, config: Configuration, after: Configuration, out: P
 
     withdrawals = Withdrawals(file, config)
     while withdrawals.is_withdrawn(after.digest):
-        # The same draft was withdrawn earlier. Change the grace time by 1 microsecond: the draft
-        # then has another digest, which administrators may sign.
+        # Administrators who withdrew this draft can never sign it. Give it another digest by a harmless change:
+        # add 1 microsecond to the grace time.
         after = replace(after, grace_us=(after.grace_us + 1) % (after.op_time_us + 1))
     check_successor(after, config)
     check_distinct(after, config)

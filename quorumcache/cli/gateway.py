@@ -59,9 +59,9 @@ def gateway(
         list[str] | None,
         typer.Option(
             metavar="N=STRINGS[,HASHES[,SETS]]",
-            help="A database and its namespaces. STRINGS has type exact, or register: faster, but without INCR, NX and "
-            "the like. HASHES has type map, and SETS type set: with them, replies may be wrong if clients write at "
-            "the same time. "
+            help="The namespaces of Redis database N. STRINGS is a namespace of type exact or register. A register is "
+            "faster, but lacks INCR, NX and the like. HASHES has type map, and SETS has type set. With these two, "
+            "replies may be wrong if clients write at the same time. "
             "Repeat the option for more databases. Default: databases 0 to 15 share the first exact namespace.",
             show_default=False,
         ),

@@ -245,7 +245,7 @@ async def _up(
 
 
 async def _write_once(signed: SignedConfiguration, writer: Path, with_redis: bool) -> None:
-    """Wait until the cluster accepts a write. With `with_redis`, also wait for one that Redis clients would make.
+    """Wait until the cluster accepts a write. With `with_redis`, also wait until a compare-and-set succeeds.
 
     Nodes that were restarted without stored entries do not accept writes at first.
     """

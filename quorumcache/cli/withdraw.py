@@ -51,7 +51,7 @@ def signed_another(
     return ConfigurationError(
         f"nothing was signed: this key already signed another successor of epoch {withdrawals.after.epoch}, "
         f"{draft.hex()}. {next_commands(draft, cluster_file, key, noted, withdrawals)}\n"
-        "If that is a plan of spares, first delete the supervisor's spares.json. Then sign this one again."
+        "If the signed draft is a plan of spares, first delete the supervisor's spares.json. Then repeat this command."
     )
 
 

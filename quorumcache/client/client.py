@@ -354,7 +354,9 @@ class Client:
             if not with_proof:
                 return value
             if outcome.entry is None:
-                raise Unavailable("an unfinished transaction holds the key: it has no proof until a writer reads it")
+                raise Unavailable(
+                    "an unfinished transaction holds the key, so there is no proof: read it with a writer's key first"
+                )
             return value, make_proof(outcome.entry, self._signed_under(outcome.entry))
         operations.check_miss(outcome, strict)
         return default
@@ -526,10 +528,14 @@ class Client:
             async with client.watch("user:") as watch:
                 async for change in watch: ...
 
-        It gives a `Change` for each write, or for a newer write of the same key. It gives a `Gap` if it may have missed
-        some. `resume`: the token of an earlier watch, to go on from there. `values`: read each changed key and give its
-        value (plain keys only). `interval`: the least time between two polls of a node. Raises Misuse for a token of
-        another watch.
+        The watch yields a `Change` for each write. If a key is written several times in a row, it may report only the
+        latest write. It yields a `Gap` if it may have missed changes.
+
+        - `resume`: the token of an earlier watch, to go on from there.
+        - `values`: read each changed key and give its value (plain keys only).
+        - `interval`: the least time between two polls of a node.
+
+        Raises Misuse for a token from a watch of other keys.
         """
         if key is not None and prefix:
             raise Misuse("watch takes a prefix or a key, not both")
@@ -573,7 +579,8 @@ class Client:
         - `on_unavailable`: "load" runs the loader if the cache cannot be reached, "raise" raises Unavailable.
           During such an outage, only the client's `outage_loaders_max` loaders run at a time.
         - `keep_none`: with False, a result of None is not stored, so the next call runs the loader again.
-        - `eagerness`: how early the loader runs again. 1 is the optimum, more is earlier, 0 is never.
+        - `eagerness`: how long before the expiry the loader runs again, as a factor on the loader's own duration. The
+          moment is random. 1 suits most uses, and with 0 the loader runs only after the expiry.
         - `lock`: a namespace of type exact. With it, one loader at a time runs for a key in all processes. The others
           wait for its value, for `lock_ttl` at most.
 
@@ -643,8 +650,9 @@ class Client:
     async def add(self, key: Key, value: Any, *, ttl: Duration | None = None) -> int | None:
         """Set the key only if it has no value. Return the fencing token, or None if the key has a value.
 
-        The token is an integer that rises with each change of the key, even across expiry, deletion and restarts. Like
-        `cas`, `incr`, `append`, `update` and `lock`, this needs a namespace of type exact. Raises as `set` does.
+        The token is an integer that rises with each change of the key, even across expiry, deletion and restarts.
+
+        `add` needs a namespace of type exact, as do `cas`, `incr`, `append`, `update` and `lock`. Raises as `set` does.
         """
         return await compare_and_set.add(self._operations, key, value, ttl)
 

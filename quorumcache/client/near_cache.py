@@ -53,10 +53,10 @@ class NearCache:
         near = NearCache(client, staleness=0.5)
         await near.get("config")
 
-    A value that `get` returns was the key's value within the last `staleness`, or has expired since. Values written
-    through this object are seen at once. It keeps at most `entries_max` entries and about `bytes_max` bytes, and drops
-    the least recently used first. If the cluster cannot be reached, `get` raises Unavailable after `staleness` at the
-    latest.
+    `get` returns a value that the key had at some time within the last `staleness`, and never keeps a value beyond its
+    expiry. Values written through this object are seen at once. The near cache keeps at most `entries_max` entries and
+    about `bytes_max` bytes, and drops the least recently used first. If the cluster cannot be reached, `get` raises
+    Unavailable after `staleness` at the latest.
     """
 
     def __init__(

@@ -40,7 +40,8 @@ class WriteSlot(NamedTuple):
 class ChangeSlot(NamedTuple):
     """A compare-and-set of one slot in an exact namespace.
 
-    The outcome is `Decided`, or `Unchanged` if `change` returned None. The last call of `change` saw the settled entry.
+    The outcome is `Decided`, or `Unchanged` if `change` returned None. `change` may be called several times. The
+    outcome is based on the entry that its last call got.
     """
 
     slot: bytes

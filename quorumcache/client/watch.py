@@ -108,9 +108,10 @@ class Watch:
         self._closed = False
         self._next_s = 0.0
         self._standings: dict[int, Standing] = {}
-        # `_early` has the reported writes that no read shows yet, each with the deadline for its value. The resume
-        # token must not pass such a write. So the token's next positions wait in `_later`, with a deadline. They are
-        # used once `_early` has no write with that deadline or an earlier one.
+        # Nodes may report a write before a read can find its value. `_early` has these writes, each with the time at
+        # which the watch stops waiting for the value. The resume token must not move past them, or a resumed watch
+        # would skip them. So `_later` holds the token's next positions, and a time. The token takes these positions
+        # when all writes in `_early` have a later time, which means that they were reported after the positions.
         self._early: dict[Told, int] = {}
         self._later: tuple[int, dict[int, Standing]] | None = None
         self._is_new_configuration = False
@@ -301,7 +302,7 @@ class Watch:
         watching = cast(Watching, self._watching)
         if watching.gap:
             watching.gap = False
-            self._ready.append(Gap("too many nodes were away, or this watch asked too late"))
+            self._ready.append(Gap("too many nodes were unreachable, or this watch fell too far behind"))
         self._ready += changes
         if not self._ready:
             self._note_standings(watching)

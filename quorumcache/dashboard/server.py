@@ -30,8 +30,8 @@ _PAGE_HEADERS: Final = {
 class Dashboard:
     """Serves the page about the cluster of `trusted` at 127.0.0.1:`port`. Port 0 chooses a free one.
 
-    `examine` examines the cluster of a configuration. `draft_file` is the place of a pending change. The nodes' work
-    does not depend on the number of open pages.
+    `examine` examines the cluster of a configuration. `draft_file` is the file in which to look for a draft. All
+    browsers see the same examination, so open pages add nothing to the load on the nodes.
     """
 
     def __init__(

@@ -50,7 +50,7 @@ class Findings:
     proofs: list[tuple[Verdict, Proof]] = field(default_factory=list)
     #: Nodes that did not send all their proofs: they are down, too slow, or refused the request.
     silent: list[int] = field(default_factory=list)
-    #: Descriptions of wrong behaviour that proves nothing.
+    #: Descriptions of bad answers that convict nobody, such as an invalid proof.
     troubles: list[str] = field(default_factory=list)
 
     def is_complete(self, configuration: Configuration) -> bool:

@@ -63,7 +63,7 @@ async def back_up(
     `has_pages` tells whether an exact value is the root of a large Redis collection.
     """
     configuration = signed.configuration
-    # A client wants data keys for encrypted namespaces. Any keys will do, because a backup never decrypts.
+    # A client refuses encrypted namespaces without data keys. Random keys will do, because a backup never decrypts.
     unused = DataKeys.generate() if any(x.encryption == "client" for x in configuration.namespaces) else None
     counts = dict.fromkeys(namespaces, 0)
     async with (

@@ -26,7 +26,7 @@ class Divergence:
 
     #: Node -> the shards in which it differs from the most frequent digest of the group.
     odd: dict[int, set[int]] = field(default_factory=dict)
-    #: Shards for which no digest came from more than f nodes.
+    #: Shards in which at most f nodes agree on any digest.
     undecided: set[int] = field(default_factory=set)
     #: Nodes that did not answer.
     missing: set[int] = field(default_factory=set)

@@ -20,11 +20,11 @@ from quorumcache.wire.keys import verify
 
 #: In mode primary, a node lags if forwarded writes have waited for it so long.
 FORWARD_LAG_S_MIN: Final = 1.0
-#: A node is mute if it has left this many checks of its peers unanswered in a row, and slow if each answer takes this
-#: long.
+#: A node is *mute* if it reports its status, but left this many checks in a row by its peers unanswered.
 MUTE_CHECKS_MIN: Final = 2
+#: A node is slow if each of its answers to these checks takes this long.
 SLOW_ANSWER_S_MIN: Final = 0.25
-#: A node is also mute if it has not answered this many pings, one a second. After its start, its peers get as many
+#: A node is also mute if it has not answered this many pings, one a second. After a node starts, its peers get as many
 #: seconds to connect.
 MUTE_PINGS_MIN: Final = 10
 
@@ -48,7 +48,8 @@ Kind = Literal[
 ]
 
 _REPLACE: Final = "quorumcache admin replace-node {name} NEW_PUBLIC_KEY --address HOST:PORT"
-#: The operator's next step for each kind of problem. The gravest kind is first. A command has to come last.
+#: The operator's next step for each kind of problem, the gravest kind first. A command has to be at the end of its
+#: text, because the dashboard offers everything from "quorumcache" on for copying.
 REMEDIES: Final[dict[Kind, str]] = {
     "convicted": f"Replace it: {_REPLACE}",
     "lies": f"Replace it: {_REPLACE}",
@@ -63,7 +64,7 @@ REMEDIES: Final[dict[Kind, str]] = {
         "Correct its clock, and check NTP on its machine. If the clock was ahead, wait for as long as it was ahead, "
         f"without a restart. Or replace the node: {_REPLACE}"
     ),
-    "floor": f"Wait for that time, or replace it: {_REPLACE}",
+    "floor": f"Wait until it accepts writes again, or replace it: {_REPLACE}",
     "loss": (
         "More than f nodes lost their memory. Start all nodes that you can. To go on with the values that are left: "
         "quorumcache admin accept-loss"
@@ -73,7 +74,7 @@ REMEDIES: Final[dict[Kind, str]] = {
     "slow": "Check the load and the network of its machine.",
     "reported": "Either the node or these witnesses lie. Check it yourself: quorumcache status --deep",
 }
-#: The state of a node is the kind of its gravest problem, or these words for it.
+#: The words that show a kind of problem as a node's state. A kind that is not listed is shown by its name.
 _STATES: Final[dict[Kind, str]] = {
     "left": "has left the cluster",
     "sealed": "ended its epoch, waits for others",

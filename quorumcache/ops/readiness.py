@@ -16,14 +16,15 @@ from quorumcache.ops.health import Problem, judge
 from quorumcache.ops.survey import NodeReport, number_of, survey
 
 POLL_S: Final = 0.25
-#: The shortest time between two reports of progress. The words change with each recovered shard.
+#: The shortest time between two reports of progress. Otherwise each recovered shard would cause a report.
 REPORT_S_MIN: Final = 5.0
 
 
 def blockers(configuration: Configuration, reports: Sequence[NodeReport]) -> dict[str, str]:
     """Return why no node may be stopped now, as a dict from a node's name to its problem.
 
-    The dict is empty if every group survives one more failure. A node whose clients are not back counts as failed.
+    The dict is empty if every group survives one more failure. A node with fewer client sessions than the median counts
+    as failed, because its clients may not have connected again yet.
     """
     clients = {x.node.name: count for x in reports if (count := _clients_of(x.status or {})) is not None}
     usual = statistics.median_low(clients.values()) if clients else 0

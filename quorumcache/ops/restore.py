@@ -124,11 +124,11 @@ class Restorer:
     async def _restore_plain(self, operations: Operations, entry: Entry) -> Result:
         """Write the stored bytes unchanged.
 
-        `Client.set` would escape the prefixes of loaders and of the Redis gateway.
+        `Client.set` would change bytes that begin with an envelope or with the Redis gateway's marker.
         """
         slot, value, expires_at_us = header_slot(entry.header), entry.value, header_expires_at(entry.header)
         if self._backup.namespaces[operations.namespace].encryption == "client":
-            assert self._data_keys is not None, "the client has refused the namespace otherwise"
+            assert self._data_keys is not None, "a client without data keys refuses an encrypted namespace"
             # A ciphertext is bound to its cluster and stamp, so the client has to encrypt the value again.
             value = self._data_keys.open(place_of(self._backup.configuration.cluster_id, slot), entry.stamp, value)
         if not self._overwrite and operations.is_exact:

@@ -93,7 +93,7 @@ class _Checker:
         return []
 
     async def _read(self, group: Group, slots: list[bytes]) -> set[_Dissent]:
-        """Read `slots` from each member, note invalid answers, and return those that the majority contradicts."""
+        """Read `slots` at each member, and record forged answers. Return the answers that differ from the majority."""
         sessions, digest = self._sessions, self._configuration.digest
         fast = await sessions.ask_all(group.members, m.Read(sessions.new_id(), digest, slots), m.ReadReply)
         full = await sessions.ask_all(fast, m.ReadFull(sessions.new_id(), digest, slots), m.ReadFullReply)

@@ -217,7 +217,7 @@ class EquivocatingGrants(Behaviour):
     """Promises everything to every writer, even if the promises contradict each other."""
 
     name = "equivocating-grants"
-    lie = "grants every header to every writer whatever it granted before, every other time for another batch"
+    lie = "grants every header, even contradictory ones, and signs every second grant for the wrong batch"
 
     def answer(self, node: Node, request: m.Request, now_us: int, client: bytes | None = None) -> m.Reply | None:
         if not isinstance(request, m.Prepare) or not request.headers:
@@ -289,7 +289,7 @@ class LyingFloor(Behaviour):
     """Pretends that it has forgotten everything."""
 
     name = "lying-floor"
-    lie = "stores nothing, calls every slot absent under a floor of zero, and refuses writes with a floor an hour ahead"
+    lie = "tells readers that no key was ever written, and refuses writes by claiming a floor an hour ahead"
 
     def twist(self, node: Node, request: m.Request, reply: m.Reply) -> m.Reply | None:
         far_us = reply.clock_us + FAR_US
@@ -326,7 +326,7 @@ class LyingListing(Behaviour):
     """Hides keys from listings, and adds invented keys without end."""
 
     name = "lying-listing"
-    lie = "leaves out every other key of a listing and names keys that nobody wrote, as many as it may; else is honest"
+    lie = "drops every second key from listings, or fills them with invented keys; is otherwise honest"
 
     def twist(self, node: Node, request: m.Request, reply: m.Reply) -> m.Reply | None:
         if not isinstance(request, m.Scan) or not isinstance(reply, m.ScanReply):
@@ -431,7 +431,7 @@ class LyingNode(RunningNode):
         await super().stop()
 
     def cut(self, request: m.Request) -> None:
-        """Return None, so that each request is answered at once by `handle`."""
+        """Never split a request into pieces, so that `handle` sees each request and can lie about it."""
 
     def handle(self, request: m.Request, client: bytes) -> m.Reply | None:
         """Answer one request as the behaviour says. Requests about epochs get an honest answer."""
@@ -440,7 +440,7 @@ class LyingNode(RunningNode):
         return self._behaviour.answer(self.node, request, self.clock_us(), client)
 
     def gather(self) -> list[m.BallotReply]:
-        """Return an empty list, because each lie is signed at once."""
+        """Never delay signatures to make them together: a behaviour needs each reply complete before it changes it."""
         return []
 
     def status(self) -> dict[str, object]:

@@ -9,7 +9,7 @@ from quorumcache.client.runtime.increments import Adder
 from quorumcache.client.values.integers import integer_of
 from quorumcache.core.types import FIELD_TYPES
 
-#: With this limit, all increments in flight together fit into a field's totals.
+#: The largest amount of one increment. The sum of all increments in flight then cannot overflow a field's totals.
 AMOUNT_MAX: Final = 1 << 46
 #: How many counters' totals a client remembers. For a forgotten counter, it starts a fresh field.
 ADDERS_MAX: Final = 4096

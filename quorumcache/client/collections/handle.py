@@ -26,7 +26,7 @@ from quorumcache.core.types.ranges import COUNT, Range
 from quorumcache.errors import InvalidKey, Misuse
 
 Name = str | bytes
-#: One write of a field: its slot, PUT or DELETE, the value, and the metadata after the generation.
+#: One write of a field: its slot, PUT or DELETE, the value, and the type's own metadata or a function that makes it.
 FieldChange = tuple[bytes, int, bytes, bytes | Callable[[bytes], bytes]]
 
 FIELDS_IN_CALL_MAX: Final = 65_536

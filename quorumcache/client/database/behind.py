@@ -308,8 +308,8 @@ class WriteBehind(ReadThrough):
         """Reserve room for `count` writes of `size` bytes in all. Raises QueueFull after `full_timeout`."""
         if count > self._entries_max or size > self._bytes_max:
             raise Misuse(
-                f"{count} writes of {size} bytes in one call; only {self._entries_max} of {self._bytes_max} bytes may "
-                "wait in all: split it"
+                f"{count} writes with {size} bytes in one call; the queue holds at most {self._entries_max} writes and "
+                f"{self._bytes_max} bytes: split it"
             )
         if not self._has_room(count, size):
             try:

@@ -1,6 +1,6 @@
 """Carries writes from the queue to the database, in batches. Each key's writes keep their order.
 
-A failed batch is split until the failing writes are found. A write *fails alone* if it fails in a batch of its own.
+A failed batch is split until the failing writes are found. A write *fails alone* if a batch with only that write fails.
 Such a write holds back only the later writes of its key.
 """
 
@@ -39,9 +39,11 @@ class Pending:
         self.queued = queued
         self.in_cache = in_cache
         self.since_s = 0.0
-        #: How often the write failed alone, the number of saved writes at its last failure, and when to try it again.
+        #: How often the write has failed alone.
         self.attempts = 0
+        #: How many writes the flusher had saved when this write last failed.
         self.saved_before = 0
+        #: The earliest time of the next attempt.
         self.not_before_s = 0.0
 
 

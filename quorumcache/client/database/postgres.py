@@ -270,8 +270,11 @@ class PostgresStore(Store):
 
 
 async def _learn_types(connection: Any) -> None:
-    """Let asyncpg ask the server for the types that it does not know. It switches JIT compilation off for that, because
-    the query would take seconds. Outside a transaction, a pooler may send the query to another server."""
+    """Make asyncpg look up the array types that the store uses, within one transaction.
+
+    asyncpg turns JIT compilation off before its lookup, which would otherwise take seconds. The transaction keeps a
+    pooler from sending that setting and the lookup to different servers.
+    """
     async with connection.transaction():
         await connection.fetch("SELECT $1::text[], $2::bytea[], $3::bigint[]", [], [], [])
 

@@ -86,7 +86,8 @@ class DurableQueue:
         if durability not in ("process", "power"):
             raise Misuse(f"no durability is called {durability!r}; there are process, power")
         self.path = os.fspath(path)
-        # Values may be secret, and SQLite would let everybody read a new file. Its log gets the same mode.
+        # Create the file for its owner only, because values may be secret. SQLite would let everybody read it.
+        # SQLite gives its write-ahead log the same permissions as the file.
         with contextlib.suppress(OSError):  # `connect` reports the problem.
             create_private(self.path)
         try:

@@ -89,7 +89,7 @@ class Repairs:
                 self.problem = str(fault)
                 failed = {key_bytes(key) for key in fault.failed} or set(part)
             except QuorumCacheError as fault:
-                # Not allowed, or the client is closed: no repetition helps.
+                # The delete is not allowed, or the client is closed. Another attempt would fail too.
                 self.problem, self._fault = str(fault), fault
                 return
             done = [name for name in part if name not in failed and self._keys.get(name) == part[name]]

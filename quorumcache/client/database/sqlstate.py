@@ -17,7 +17,7 @@ _TEMPORARY_CLASSES: Final = {
     "3D": "invalid catalog name: there is no such database",
     "40": "transaction rollback: a deadlock, or a conflict with another transaction",
     "53": "insufficient resources",
-    "55": "object not in prerequisite state, as locked",
+    "55": "object not in prerequisite state, such as a locked row",
     "57": "operator intervention",
     "58": "system error",
     "72": "snapshot failure",
@@ -60,7 +60,7 @@ _REFUSED_CLASSES: Final = {
     "P0": "PL/pgSQL error, as by RAISE",
 }
 #: Codes that are treated differently from the rest of their class.
-_CODES: Final[dict[str, type[QuorumCacheError]]] = {"40002": InvalidValue}  # A constraint, checked at the end.
+_CODES: Final[dict[str, type[QuorumCacheError]]] = {"40002": InvalidValue}  # A deferred constraint failed.
 
 
 def error_of(code: str) -> type[QuorumCacheError]:

@@ -34,7 +34,8 @@ class Store(ABC):
 
     - InvalidKey, InvalidValue: the database refuses them. They become dead letters.
     - ChangesFailed: they are tried again, and become dead letters if the database takes others meanwhile.
-    - Any other StoreFailed, OSError (TimeoutError is one): the database is away. They are tried again without end.
+    - Any other StoreFailed, or OSError (including TimeoutError): the database is unavailable. They are tried again
+      without a limit.
     - Anything else: they are tried again, and become dead letters after `attempts_max` attempts.
     """
 

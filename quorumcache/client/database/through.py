@@ -41,7 +41,7 @@ MISSING_MAX: Final = 10_000
 
 
 class _Unserializable(NamedTuple):
-    """A loaded value that the client's serializer refuses. The database serves it each time."""
+    """A loaded value that the client's serializer refuses. It is not cached, so each read loads it again."""
 
     value: Any
     fault: InvalidValue
@@ -54,10 +54,10 @@ class ReadThrough:
         await users.get("user:7")
 
     - `source`: a `Store`, or an async function that returns the value of a key, or None if there is none.
-    - `ttl`: how long the cache keeps a loaded value, and so may show it after the database changed.
+    - `ttl`: how long the cache keeps a loaded value. After a change in the database, reads may be old for that long.
     - `missing_ttl`: how long this object remembers that the database has no value for a key. With 0 it asks each time.
       A value that somebody puts into the cache is seen at once.
-    - `cache_timeout`: if the cache does not answer for so many seconds, the database does.
+    - `cache_timeout`: how many seconds a read waits for the cache before it asks the database instead.
 
     If several tasks ask for one key at a time, it is loaded once.
     """

@@ -59,8 +59,8 @@ class Lock:
         skew_s = 2 * operations.configuration.max_skew_us / 1e6
         if ttl_s <= skew_s:
             raise InvalidValue(
-                f"a lock for {ttl_s:g} s; clocks of this cluster may differ so much that it has to be longer than "
-                f"{skew_s:g} s"
+                f"a lock for {ttl_s:g} s is too short: its ttl has to be longer than {skew_s:g} s, because the "
+                "cluster's clocks may differ"
             )
 
     async def acquire(self) -> int:

@@ -86,8 +86,10 @@ class CachedFunction(Generic[P, R]):
         return f"<cached function {self._keys.name}>"
 
     def __reduce__(self) -> str | tuple[Any, ...]:
-        """Pickle it by its name, as Python does with functions. The process that reads it imports its module, which
-        has a client of its own."""
+        """Pickle the function by its name, as Python does with plain functions.
+
+        The client is not pickled. The other process imports the function's module, which creates its own client.
+        """
         return (getattr, (self._bound[-1], self.__name__)) if self._bound else self.__qualname__
 
     def __get__(self, instance: Any, owner: type | None = None) -> CachedFunction[..., R]:

@@ -41,7 +41,8 @@ _ADDRESS: Final = re.compile(r" at 0x[0-9a-fA-F]+")
 
 #: How many nested functions a client remembers, to detect two functions with the same keys.
 KNOWN_FUNCTIONS_MAX: Final = 10_000
-#: A nested function's name and origin -> its code, and the objects around it that it uses.
+#: (a nested function's name, the hash of its `Keys._origin`) -> the hash of its code, and references to the captured
+#: variables that cannot be part of a key.
 Known = OrderedDict[tuple[str, str], tuple[str, dict[str, Callable[[], Any]]]]
 
 
@@ -115,7 +116,7 @@ class Keys:
         except TypeError:
             if self._template is not None or not hasattr(self.function, "__wrapped__"):
                 raise
-        # The wrapper adds arguments of its own.
+        # The arguments do not fit the inner function, but its decorator may add some. Use the decorator's signature.
         return inspect.signature(self.function, follow_wrapped=False).bind(*args, **kwargs)
 
     @cached_property
@@ -143,7 +144,8 @@ class Keys:
             except TypeError:
                 others[name] = value
         if _is_made_at_run_time(self.name):
-            for name, value in _defaults(self.function):  # `key_of` adds variables with plain values to each key.
+            # `key_of` puts plain default values into the key. Collect the other defaults for `_check_unique`.
+            for name, value in _defaults(self.function):
                 try:
                     _plain(value, _NESTING_MAX)
                 except TypeError:
@@ -267,7 +269,7 @@ def _name_of(function: Any) -> str:
 
 
 def _captured(function: Any, innermost: Any, seen: set[int]) -> Iterator[tuple[str, Any]]:
-    """Yield the variables that a function, and each function that it uses, took from the functions around it.
+    """Yield the name and value of each variable in the closure of `function`, and of the functions that it uses.
 
     `innermost`: the function whose name is in the key already.
     """

@@ -62,7 +62,7 @@ class Policy(NamedTuple):
         if ttl is None and operations.settings.ttl is not None:
             ttl = seconds_of(operations.settings.ttl, "ttl")
         if self.stale and ttl in (None, math.inf):
-            raise Misuse("a value without a ttl never grows stale: give a ttl with stale")
+            raise Misuse("stale=... needs a ttl, because a value without a ttl never expires")
         operations.lifetime_us(ttl)
         operations.lifetime_us(None if ttl is None else ttl + self.stale)
         if self.lock is not None:

@@ -27,7 +27,7 @@ def check_lock(operations: Operations, namespace: str, ttl: float) -> None:
     if not operations.with_settings(name=namespace).is_exact:
         raise Misuse(f"lock={namespace!r}: locks are in a namespace of type exact, but this one has another type")
     if not 4 * operations.configuration.max_skew_us / 1e6 < ttl < 86_400:
-        raise Misuse(f"lock_ttl is {ttl!r}; it is seconds, more than 4 max_skew and less than a day")
+        raise Misuse(f"lock_ttl is {ttl!r}; it has to be more than 4 times max_skew and less than a day, in seconds")
 
 
 async def lock_or_value(

@@ -29,7 +29,8 @@ LOOK_S: Final = 1.0
 #: If the cluster file does not have the writer's key, nodes get this long to show a later epoch that does.
 LOOK_S_MAX: Final = 2.0
 
-#: Engines that a fork copied into this process. Garbage collection would close the parent's sockets and loops.
+#: Keeps alive the engines that a fork copied into this process. Otherwise garbage collection would close the parent's
+#: sockets and loops.
 _copies: Final[list[Engine]] = []
 
 
@@ -98,8 +99,8 @@ class Connection:
 
     def __reduce__(self) -> NoReturn:
         raise Misuse(
-            "a client cannot be pickled, because it holds a secret key and sessions: make one in the other process. A "
-            "client that is made when a module is imported is there already"
+            "a client cannot be pickled, because it holds a secret key and sessions: make one in the other process, "
+            "for example at the top level of a module that both processes import"
         )
 
     def __del__(self, _warn: Callable[..., None] = warnings.warn) -> None:
@@ -194,8 +195,9 @@ class Connection:
                 if present_s < look_s:
                     until_s = look_s
                 elif engine.up_count:
-                    # The missing nodes may have left in a later epoch, which any connected node can prove. Do not ask
-                    # at once: a false answer ends the liar's session, and the quorum may need that node.
+                    # A later epoch may have removed the missing nodes, and any connected node can prove that epoch.
+                    # Ask only from `look_s` on: a node that answers falsely loses its session, and the client may need
+                    # that session for a quorum.
                     engine.ask_for_next_epoch()
             if present_s >= min(until_s, end_s):
                 break

@@ -73,7 +73,7 @@ _CLOCK: Final = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC",
 def now_us() -> int:
     """Return the monotonic time in microseconds, including the time that the machine slept.
 
-    Replies (protocol 1), locks and near caches have to expire during sleep too.
+    Locks, near caches and the time limit for replies (protocol section 1) have to run out during sleep too.
     """
     return (time.monotonic_ns() if _CLOCK is None else time.clock_gettime_ns(_CLOCK)) // 1000
 
@@ -126,7 +126,7 @@ class Engine:
         self._timer_us = 0
         self._cleaner: asyncio.TimerHandle | None = None
         self._look_at_s = 0.0
-        #: Runs while too few nodes for a quorum can be reached; `is_lost` is set when the grace time is over.
+        #: Runs while too few nodes for a quorum can be reached, and sets `is_lost` after `QUORUM_GRACE_S`.
         self._grace: asyncio.TimerHandle | None = None
         self.is_lost = False
         #: Tasks that close the links to nodes that left the cluster.

@@ -71,7 +71,8 @@ class Statistics:
             sampler.skipped_count += count
             return now_us
         slot, tokens = queued_at(int(self._random() * count))
-        if tokens and hasattr(tokens[0], "set_result"):  # `ended` never sees the core's own operations.
+        # Do not time operations that the core started by itself, because their outcomes never reach `ended`.
+        if tokens and hasattr(tokens[0], "set_result"):
             self._timed[tokens[0]] = (operation, slot, (sampler.skipped_count + count) * len(tokens), now_us)
             sampler.next_us, sampler.skipped_count = now_us + SAMPLE_US_MIN, 0
         return now_us

@@ -66,7 +66,7 @@ class Window:
     def take_all(self, count: int, cost_bytes: int) -> bool:
         """Take `count` places for operations that cost `cost_bytes` together. Return False if there is less room.
 
-        Operations without a cost, such as reads, overtake those that wait only for the limit on cost.
+        Operations without a cost, such as reads, need only free places. They may pass operations that wait in line.
         """
         if self._count + count > COUNT_MAX * self._share:
             return False

@@ -47,7 +47,10 @@ class Witness:
         self._posting: asyncio.Task[None] | None = None
 
     def tick(self, core: Coordinator, links: Iterable[Link], now_us: int) -> None:
-        """Check the outvoted nodes, and testify if that is due. The caller has to send the outbox of `core`."""
+        """Start a cross-check of each node that was outvoted, and send a testimony if one is due.
+
+        The caller has to send the outbox of `core`.
+        """
         while core.outvoted:
             core.schedule(Inquiry(core, *core.outvoted.popitem(), now_us))
         self._take_lies(core, now_us)
@@ -70,7 +73,8 @@ class Witness:
             self._posting.cancel()
 
     def _take_lies(self, core: Coordinator, now_us: int) -> None:
-        if not core.epoch_watcher.lacks_history:  # Without the earlier configurations, their entries would look forged.
+        # Report nothing while earlier configurations are missing, because honest entries of their epochs look forged.
+        if not core.epoch_watcher.lacks_history:
             for (node, offence), count in core.lies.items():
                 self._lies.note(core.configuration.nodes[node].key, offence, core.clock.time_us(now_us), count)
                 self._has_unreported = True

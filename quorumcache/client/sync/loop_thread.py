@@ -15,7 +15,7 @@ from quorumcache.errors import Misuse
 
 T = TypeVar("T")
 
-#: How long `end` waits for the thread, which a caller's function may block.
+#: How long `end` waits for the thread. The wait has a limit because an application's function may block the loop.
 END_S_MAX: Final = 5.0
 
 
@@ -106,7 +106,8 @@ def _serve(loop: asyncio.AbstractEventLoop) -> None:
 
 
 _all: Final[WeakSet[LoopThread]] = WeakSet()
-#: Loops that a fork copied into this process. Garbage collection would close the parent's descriptors.
+#: Keeps alive the loops that a fork copied into this process. Otherwise garbage collection would close the parent's
+#: descriptors.
 _copies: Final[list[asyncio.AbstractEventLoop]] = []
 
 

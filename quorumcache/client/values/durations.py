@@ -18,12 +18,12 @@ _TEXT: Final = re.compile(rf"{_PART.pattern}(?: ?{_PART.pattern})*", re.ASCII)
 
 
 def seconds_of(duration: Duration, name: str, *, or_zero: bool = False) -> float:
-    """Return the seconds of a time above 0; `math.inf` stands for no end.
+    """Return `duration` in seconds. It has to be above 0. `math.inf` stands for no end.
 
     Text is a number with a unit (ms, s, m, h, d, w), or several of them as in "1h30m". `name`: the argument's name, for
     the error. `or_zero`: 0 is allowed too. Raises InvalidValue.
     """
-    # Most callers give a plain number, with each write.
+    # Check for a float first, because this runs for each write.
     seconds = duration if type(duration) is float else _seconds_of(duration)
     if seconds is None or not (seconds > 0 or (or_zero and seconds == 0)):
         least = "of 0 or more" if or_zero else "above 0"

@@ -59,6 +59,7 @@ def encryption_for(configuration: Configuration, namespace: str, keyring: Keyrin
     keys = keyring(namespace)
     if info.hide_keys and not keys.has_names:
         raise Misuse(
-            f"clients hide the keys of the namespace {namespace!r}, but {keys!r} have no line 'names: ' for that"
+            f"clients hide the keys of the namespace {namespace!r}, but {keys!r} lack the secret for that: "
+            "their file has no line 'names: '"
         )
     return Encryption(configuration.cluster_id, info, keys)

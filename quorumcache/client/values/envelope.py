@@ -1,4 +1,4 @@
-"""The envelope: a few bytes before a loader's value, with the time that the loader took and the end of freshness.
+"""The envelope: a few bytes before a loader's value. They say how long the loader took, and when the value expires.
 
 Only the serializer "bytes" can produce data that looks like an envelope. Such data is escaped with an empty envelope.
 """
@@ -65,7 +65,7 @@ def parse(data: bytes) -> Envelope:
 
 
 def touched(data: bytes, fresh_until_us: int) -> bytes:
-    """Return stored bytes with another end of freshness, if they have one."""
+    """Return `data` with `fresh_until_us` in its envelope. Data whose envelope has no such time stays unchanged."""
     envelope = parse(data)
     if data[:4] != MAGIC or not envelope.fresh_until_us:
         return data
