@@ -287,7 +287,7 @@ class Link:
                 await asyncio.sleep(0)
 
     async def _serve(self, websocket: aiohttp.ClientWebSocketResponse, channel: Channel, answer: Welcome) -> None:
-        # Limit the credit: a faulty node may allow a gigabyte and answer nothing.
+        # The credit is how many bytes of requests may be unanswered. A faulty node may offer 1 GiB and answer nothing.
         self._credit_bytes = min(answer.credit_bytes, BACKLOG_BYTES_MAX)
         self.forget()
         self.up = True
@@ -396,7 +396,7 @@ def words_of(fault: BaseException, *, tls: bool) -> str:
         inner = fault.os_error if isinstance(fault, aiohttp.ClientConnectorError) else fault
         reason = getattr(inner, "reason", None) or str(inner) or type(inner).__name__
         return (
-            f"no TLS session ({reason}): what answers there speaks no TLS 1.3; "
+            f"no TLS session ({reason}): the server at this address does not speak TLS 1.3; "
             "if it is the node, it works under another configuration, with tls = false"
         )
     if not tls and isinstance(fault, aiohttp.ServerDisconnectedError | aiohttp.ClientResponseError):

@@ -1,4 +1,4 @@
-"""Keeps track of the nodes that a node or a client has lost, and of its distance from losing a quorum."""
+"""Logs when nodes become unreachable or return, and counts how many more may fail before a quorum is lost."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ _log.addHandler(logging.NullHandler())  # Programs that have not set up logging 
 
 
 def quorum_margin(configuration: Configuration, away: Set[int], member: int | None = None) -> int:
-    """Return how many nodes beyond a quorum the weakest group has without the nodes `away`.
+    """Return how many more nodes the weakest group can lose and still have a quorum, if the nodes `away` are gone.
 
     With `member`, only the groups of that node count.
     """

@@ -45,11 +45,11 @@ CREDIT_BYTES: Final = 16 << 20
 UNREAD_BYTES_MAX: Final = 256 << 20
 HELLO_S_MAX: Final = 5.0
 HEARTBEAT_S: Final = 15.0
-#: Requests in smaller frames never take long.
+#: The server does not split requests from frames up to this size into pieces, because they never take long.
 SMALL_BYTES_MAX: Final = 2048
 SESSION_PATH: Final = "/v1/session"
-#: All plain HTTP requests share their turns under this key. Each also counts the time that aiohttp needs to parse and
-#: send it.
+#: HTTP requests outside sessions take their turns together, as if they came from one client with the key `PLAIN`.
+#: Each is charged `PLAIN_NS` extra, for the time that aiohttp needs to parse it and to send the answer.
 PLAIN: Final = b"plain"
 PLAIN_NS: Final = 200_000
 

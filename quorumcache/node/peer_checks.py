@@ -1,6 +1,7 @@
-"""A node cross-checks its peers (core/cross_check.py) with random keys of its own, over the sessions of peer_watch.py.
+"""Cross-checks a node's peers (core/cross_check.py) on random entries that the node holds.
 
-Nodes have to look for lies themselves, because the word of writers is not enough to accuse a node.
+Nodes have to look for lies themselves, because the word of writers is not enough to accuse a node. The checks use the
+sessions of peer_watch.py.
 """
 
 from __future__ import annotations
@@ -74,7 +75,7 @@ class PeerChecks:
             if peer.steps is not None and now_s >= peer.end_s:
                 self._end(index, UNANSWERED)
             if peer.steps is not None and peer.request is not None:
-                self._sessions.send([((index,), peer.request)])  # Each round drops the unsent requests.
+                self._sessions.send([((index,), peer.request)])  # Again, because peer_watch.py drops unsent requests.
             elif index in due or peer.unanswered_count:
                 peer.steps, peer.end_s = self._check(index), now_s + self._node.configuration.op_time_us / 1e6
                 self._send(index, next(peer.steps))

@@ -144,9 +144,11 @@ def _write_totals(database: sqlite3.Connection, totals: Totals) -> None:
 
 
 class Change:
-    """The rows to write for a journal. New entries, promises and batches get row numbers. Call `settle` after the rows
-    were written, and `forget` if they were not. `totals` count the rows after the change. `kept`: batches whose rows
-    stay, although no entry in the slots has them."""
+    """The rows to write for a journal. New entries, promises and batches get their row numbers here.
+
+    Call `settle` after the rows were written, and `forget` if they were not. The attribute `totals` counts the rows
+    after the change. The batches in `kept` keep their rows, even if no entry in `slots` uses them.
+    """
 
     def __init__(
         self,

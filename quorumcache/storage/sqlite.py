@@ -143,7 +143,7 @@ class SqliteStorage:
         return found
 
     def _load(self, directory: Directory, identity: Identity, slots: Slots, earlier: Earlier | None) -> bool:
-        # Read it first: SQLite writes the index again when it opens the database.
+        # Read the log's index first, because SQLite overwrites it when it opens the database.
         committed_count = committed_frames(Path(f"{directory.database}-shm"))
         try:
             database = self._connect(directory)

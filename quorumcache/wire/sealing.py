@@ -1,8 +1,9 @@
 """Data keys: clients encrypt values with them, so that nodes cannot read the values that they store.
 
-To *seal* a value means to encrypt it, and is unrelated to the seal of an epoch. Values are encrypted with
-XChaCha20-Poly1305 (libsodium through PyNaCl). A sealed value is bound to its cluster, slot and stamp, so it cannot be
-passed off as the value of another key or another write. No secret ever appears in a text or an error.
+The cipher is XChaCha20-Poly1305 (libsodium through PyNaCl). An encrypted value is bound to its cluster, slot and stamp,
+so it cannot be passed off as the value of another key or another write. No secret ever appears in a text or an error.
+
+In this module's names, "seal" means encrypt and "open" means decrypt. They have nothing to do with an epoch's seal.
 """
 
 from __future__ import annotations
@@ -28,9 +29,9 @@ KEY_BYTES: Final = 32
 ID_BYTES: Final = 8
 NONCE_BYTES: Final = 24
 TAG_BYTES: Final = 16
-#: How many bytes sealing adds. A sealed value is: u8 form, id of the data key, nonce, encrypted value with its tag.
+#: How many bytes encryption adds. The result is: u8 form, id of the data key, nonce, ciphertext with its tag.
 SEALED_BYTES_MORE: Final = 1 + ID_BYTES + NONCE_BYTES + TAG_BYTES
-#: A client may have this many data keys. It needs the older ones to open values that were sealed with them.
+#: A client may have this many data keys. It needs the older ones to decrypt values that were encrypted with them.
 DATA_KEYS_MAX: Final = 16
 
 _FORM: Final = b"\x01"
@@ -43,7 +44,7 @@ _FOR_NAMES: Final = b"qc data names"
 
 
 class DataKeys:
-    """A client's data keys. The first key seals values, and all of them open values.
+    """A client's data keys. The first key encrypts values, and all of them can decrypt.
 
     `names` is a further secret. With it, a client can hide the keys of entries from nodes too.
 
@@ -75,7 +76,7 @@ class DataKeys:
 
     @property
     def ids(self) -> tuple[str, ...]:
-        """Return the keys' ids in hex, the sealing key's first. The ids are not secret."""
+        """Return the keys' ids in hex. The first is that of the key that encrypts. The ids are not secret."""
         return tuple(id_.hex() for id_ in self._ids)
 
     @property
@@ -84,7 +85,7 @@ class DataKeys:
         return self._names is not None
 
     def with_key(self, key: bytes, *, first: bool = False) -> DataKeys:
-        """Return these keys and `key`. In the first place it seals values. In the last place it only opens them."""
+        """Return these keys with `key` added. With `first`, `key` encrypts new values. Otherwise it only decrypts."""
         others = [other for other in self._keys if other != key]
         return DataKeys([key, *others] if first else [*others, key], names=self._names)
 
@@ -94,7 +95,7 @@ class DataKeys:
         return blake2b(key, key=self._names, digest_size=32, person=_FOR_NAMES).digest()
 
     def seal(self, place: bytes, stamp: bytes, value: bytes) -> bytes:
-        """Return the value, sealed for this place and stamp. It gets `SEALED_BYTES_MORE` bytes longer."""
+        """Return `value` encrypted for `place` (see `place_of`) and `stamp`. It grows by `SEALED_BYTES_MORE` bytes."""
         id_ = self._ids[0]
         nonce = os.urandom(NONCE_BYTES)
         body = crypto_aead_xchacha20poly1305_ietf_encrypt(
@@ -103,7 +104,7 @@ class DataKeys:
         return b"".join((_FORM, id_, nonce, body))
 
     def open(self, place: bytes, stamp: bytes, sealed: bytes) -> bytes:
-        """Return the value that was sealed. Raises CannotOpen, with the reason if it can be known."""
+        """Return the decrypted value. Raises CannotOpen, with the reason if it can be known."""
         if len(sealed) < SEALED_BYTES_MORE or sealed[:1] != _FORM:
             raise CannotOpen(
                 "the value is not encrypted, although its namespace requires that: "
@@ -132,7 +133,7 @@ class DataKeys:
 
 
 def place_of(cluster_id: str, slot: bytes) -> bytes:
-    """Return the place for which a value is sealed: the cluster, and the slot as nodes see it."""
+    """Return the place to which an encrypted value is bound: the cluster, and the slot as nodes see it."""
     name = cluster_id.encode()
     return bytes((len(name),)) + name + slot
 

@@ -64,7 +64,7 @@ def sign_successor(
 def note_signature(
     draft: bytes, after: Configuration, key: SigningKey, record: Path, is_withdrawn: IsWithdrawn
 ) -> None:
-    """Note that the digest `draft` is the key's one draft to follow `after`. Raises SignedAnother."""
+    """Note in `record` that `key` signs the digest `draft` as the only successor of `after`. Raises SignedAnother."""
     _remember(record, key, after, lambda notes: notes.sign(draft, is_withdrawn))
 
 

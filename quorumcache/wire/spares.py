@@ -113,7 +113,7 @@ def read_plan(file: Path) -> SignedPlan:
     return signed
 
 
-@lru_cache(maxsize=1)  # The supervisor reads the file every few seconds, and the tree takes time to compute.
+@lru_cache(maxsize=1)  # The supervisor reads the file every few seconds, and computing all successors takes time.
 def _parse(file: Path, content: bytes) -> SignedPlan:
     try:
         read = msgspec.json.decode(decode_text(content), type=_PlanFile)

@@ -63,10 +63,10 @@ class Applicant:
 
 
 def is_member(trusted: Configuration, key: bytes, record: KeyRecord, *, keeps: bool = False) -> bool:
-    """Return whether the last configuration that `record` leads to from `trusted` names `key`.
+    """Return whether `trusted`, or a later configuration that `record` leads to, names `key`.
 
-    For a node that has left the cluster, return True if its storage `keeps` its data, so that it can report to the
-    nodes that took its place. Otherwise raise ConfigurationError.
+    Raises ConfigurationError if the node has left the cluster since, unless its storage `keeps` data. With data, such a
+    node may still start, so that it can report to the nodes that took its place.
     """
     chain = chain_from(trusted, record)
     named = [each for each in chain if each.node_by_key(key) is not None]

@@ -39,8 +39,10 @@ class EndedEpoch:
         self._kept_to_us = now_us + LEFT_KEPT_US
 
     def keeps_left(self, now_us: int) -> bool:
-        """Return whether the next epoch runs and this object still has the shards that the node left. They are
-        forgotten if nobody asks for them for LEFT_KEPT_US."""
+        """Return whether the next epoch has begun, and this object still has the shards that the node left.
+
+        This call forgets those shards if nobody has asked for them for LEFT_KEPT_US.
+        """
         if self._kept_to_us is None:
             return False
         if now_us >= self._kept_to_us and not self._is_forgotten:

@@ -22,7 +22,7 @@ from quorumcache.core.proofs.certificate import check_value, exact_grant_string,
 from quorumcache.core.proofs.lineage import FIRST, check_lineage, is_ballot, successor_of
 
 NOT_SIGNED: Final = "the header is not signed by its writer"
-#: A new header's time is at most op_time / `_EARLY_PART` before cluster time (client/exact/draft.py).
+#: A client may set a new header's time up to op_time / `_EARLY_PART` before cluster time (client/exact/draft.py).
 _EARLY_PART: Final = 8
 
 
@@ -89,7 +89,7 @@ def take_vote(
 def _over_limits(node: NodeState, request: m.Vote, header: Header, now_us: int) -> m.BallotReply | None:
     """Return a refusal if the header's writer has reached a limit. Otherwise count the header towards the limits.
 
-    Call this only before the first vote for a header. A header that may be decided has to be finished.
+    Call this only before the first vote for a header. Later the header may be decided, so no limit may stop it.
     """
     allowances, slot = node.slots.allowances, header.slot
     if allowances is None:
@@ -278,7 +278,8 @@ def store(node: NodeState, header: Header, held: Held, now_us: int) -> int:
     else:
         shard = slots.shard(slot)
         if header.time_us <= shard.floor_us and not is_open(instances.get(slot), header):
-            # A node that joined may still take an older entry from reports. Until then its floor confirms nothing.
+            # EVICTED counts as a confirmation. A node that is behind must not give one, because it may still take an
+            # older entry from reports.
             is_behind = shard.recovering or shard.number in instances.joining
             return m.RECOVERING if is_behind else m.EVICTED
     if not exact_room.may_store(slots, header, now_us) or not slots.store(slot, held, now_us):

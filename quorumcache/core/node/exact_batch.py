@@ -25,7 +25,7 @@ _ONE: Final = b"\x01"
 
 
 class _Statement(msgspec.Struct, frozen=True, gc=False):
-    """The string of an intent, a vote or a grant, and its leaf."""
+    """The string that is signed for an intent, a vote or a grant, and its leaf in a shared signature's tree."""
 
     string: bytes
     leaf: bytes

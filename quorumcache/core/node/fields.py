@@ -120,9 +120,11 @@ def refusal_of(node: NodeState, kind: FieldType, wanted: Promise, now_us: int) -
 def _refusal_to_begin(node: NodeState, wanted: Promise, key: Key | None, now_us: int) -> m.Refusal | None:
     """Return a refusal unless a new generation of the key may begin.
 
-    It may not begin while the key is live, because that would remove the key's fields. It also has to wait after
-    another client's promise to begin one, so that one client sees the other's base. The higher stamp waits longer.
-    So nodes that got the two requests in different orders let the same one pass.
+    It may not begin while the key is live, because that would remove the key's fields. It also has to wait if another
+    client has a recent promise to begin one, so that the later client sees the other's base.
+
+    A request with the lower stamp of the two waits for `grace_us`, and one with the higher stamp three times as long.
+    So all nodes let the lower stamp pass first, even if they got the two requests in different orders.
     """
     slots = node.slots
     if key is not None and _is_live(key, now_us):

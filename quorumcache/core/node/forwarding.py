@@ -170,8 +170,9 @@ class Forwarding:
 
 
 def bundles_of(entries: Iterable[Held]) -> list[m.Bundle]:
-    """Return `entries` as one bundle for each batch: with leaves if half of the batch is there, otherwise with
-    paths.
+    """Return `entries` as one bundle for each batch.
+
+    A bundle carries the batch's leaves if it has at least half of the batch's entries. Otherwise each has its path.
     """
     batches: dict[int, list[Held]] = {}
     for held in entries:

@@ -44,7 +44,7 @@ class HeldWatches(Generic[A]):
         #: Client's key -> the number of its requests.
         self._counts: dict[bytes, int] = {}
         self._feed: Feed | None = None
-        #: No held request waits for a change below this number of the feed.
+        #: The number of the next change in the feed that `due` has to examine.
         self._seen = 0
 
     def __len__(self) -> int:

@@ -85,7 +85,7 @@ class Lifecycle:
         self.is_stuck = False
         self._loaded: Resumed | None = None
         self._joining: Joining = ()
-        #: The epochs after which the node joined shards, by digest. The record notes them when the recovery is stored.
+        #: Digest -> the epoch before the node joined shards. The record notes the join once the recovery is stored.
         self._joins_open: dict[bytes, Configuration] = {}
         self._joins_recovered: list[Configuration] = []
         configuration, self._has_left = _find_epoch(trusted, key, record)
@@ -235,7 +235,8 @@ class Lifecycle:
         self._joining = joining
         self._joins_open.update((before.digest, before) for before, _ in joining)
         self.jobs, self.recoveries = [], []
-        # With `before` None, the jobs recover lost shards from the present members, and leave out the joined shards.
+        # The first pair, with `before` None, recovers lost shards from the present members, and skips `joined`. Each
+        # further pair recovers joined shards from the members of an earlier epoch.
         joined = {number for _, numbers in joining for number in numbers}
         for before, numbers in [(None, joined), *to_ask(joining, known[-1] if known else None)]:
             entries = Recovery(node, now_us, first_id=self._first_id(), joined=numbers, before=before)

@@ -53,7 +53,7 @@ def refusal_for_same_stamp(node: NodeState, promised: Promise, wanted: Promise) 
 def _accuse(node: NodeState, first: Promise, second: Promise) -> None:
     """Keep the proof that a writer signed the headers of both promises, which have the same stamp.
 
-    A promise of an earlier epoch has no intent, because a proof cannot span two epochs.
+    Keep nothing if a promise has no intent. It is from an earlier epoch then, and a proof cannot span two epochs.
     """
     if first.intent and second.intent and _needs_proof(node, first.header.writer):
         _keep(node, Equivocation(node.configuration.digest, _of_promise(first), _of_promise(second)))

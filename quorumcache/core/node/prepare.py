@@ -97,8 +97,8 @@ def _refusal_for_room(node: NodeState, wanted: Promise, now_us: int) -> m.Refusa
                 return refusal_of(node, wanted, now_us)
             earlier = [p for p in own if p.header.stamp[STAMP_CLIENT_AT] == header.stamp[STAMP_CLIENT_AT]]
             if earlier and not slots.frozen and slots.type_of(header.slot) is None:
-                # A client has only one write in flight for each slot, so nobody waits for its earlier promises. Its own
-                # late requests must not block it.
+                # A client has only one write in flight for each slot, so it has given up its earlier promises here.
+                # Drop the oldest, or the client's own late requests would block it.
                 slots.supersede_promise(min(earlier, key=lambda p: p.header.stamp))
                 return _refusal_for_room(node, wanted, now_us)
             oldest = min(own, key=lambda p: p.recorded_us)
@@ -110,7 +110,7 @@ def _refusal_for_room(node: NodeState, wanted: Promise, now_us: int) -> m.Refusa
             return refusal_of(node, wanted, now_us)
     if slots.allowances is not None:
         code, over = slots.allowances.refusal(header, slots.current.get(header.slot), now_us, here)
-        if code == m.BUSY:  # `promise` counts refusals with the code DENIED.
+        if code == m.BUSY:  # Only BUSY is counted here, because `promise` counts DENIED.
             node.denied(header.writer, "limit")
         if over:
             return m.Refusal(position, code, 0, None, over)

@@ -99,7 +99,7 @@ class Verifier:
         self._remembered: dict[bytes, None] = {}
         self._remembered_max = remembered_max
         self.chain: dict[bytes, Configuration] = {c.digest: c for c in chain}
-        #: Digest of a configuration -> it and the earlier ones whose votes and intents are still valid under it.
+        #: Digest of a configuration, or b"" for the latest -> the cached configurations for `epochs_for_votes`.
         self._standing: dict[bytes, list[Configuration]] = {}
         self.verified_count = 0
 
@@ -216,9 +216,9 @@ class Verifier:
     def check_votes(self, slot: bytes, root: bytes, ballot: bytes, votes: Sequence[Grant]) -> None:
         """Check a lock certificate: q votes for the header under `root` in one ballot, all made in one epoch.
 
-        Votes do not name their epoch, so each epoch of `serving` is tried with its own group, keys and node numbers.
-        The signed string contains the epoch's digest. A vote therefore never counts for the node that has the same
-        number in another epoch. Raises Malformed.
+        Votes do not name their epoch, so each one from `epochs_for_votes` is tried with its own group, keys and node
+        numbers. The signed string contains the epoch's digest. A vote therefore never counts for the node that has the
+        same number in another epoch. Raises Malformed.
         """
         nodes = [vote.node for vote in votes]
         fits = False
@@ -238,11 +238,11 @@ class Verifier:
     def has_signed_intent(
         self, writer: bytes, slot: bytes, root: bytes, signature: bytes, under: Configuration | None = None
     ) -> bool:
-        """Return whether the writer signed the intent for the header under `root` in an epoch of `serving`.
+        """Return whether the writer signed the intent for the header under `root` in one of the `epochs_for_votes`.
 
         Another client may finish a header in a later epoch than the one in which it was locked. The intent may also be
-        from the epoch before the oldest in `serving`. The verifier knows only the digest of that epoch, which is enough
-        if the group was the same.
+        from the epoch before the oldest of those. The verifier knows only the digest of that epoch, which is enough if
+        the group was the same.
         """
         heads = [(each.digest, group.id) for each, group in self.epochs_for_votes(slot, under)]
         first = self._standing[b"" if under is None else under.digest][-1]

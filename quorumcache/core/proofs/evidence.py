@@ -187,8 +187,10 @@ def witness_string(configuration: bytes, witnessed: Witnessed) -> bytes:
 
 
 def challenge_after(configuration: bytes, witnessed: Witnessed) -> bytes:
-    """Return a challenge of 32 bytes that contains this answer. An answer to the challenge was therefore signed
-    later."""
+    """Return a challenge (32 bytes) that is a hash of the signed answer `witnessed`.
+
+    An answer that contains this challenge must have been signed after `witnessed`.
+    """
     signed = witness_string(configuration, witnessed) + witnessed.signature
     return blake2b(_CHALLENGE_TAG + signed, digest_size=CHALLENGE_BYTES).digest()
 

@@ -91,7 +91,7 @@ def lineage_of(metadata: bytes) -> Lineage:
 
 
 def check_lineage(header: Header) -> Lineage:
-    """Return the lineage of `header`. Raises Malformed if it has none, or if its times do not fall."""
+    """Return the lineage of `header`. Raises Malformed if it has none, or if its line does not go back in time."""
     lineage = lineage_of(header.metadata)
     above_us = header.time_us
     for _, time_us in lineage.line:

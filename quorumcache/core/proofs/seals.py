@@ -122,7 +122,7 @@ def follow(trusted: Configuration, steps: Sequence[Step], verify: Verify) -> tup
     old keys may have leaked. Raises ConfigurationError for the first invalid step, and for more than CHAIN_MAX steps.
     """
     if len(steps) > CHAIN_MAX:
-        raise ConfigurationError(f"configuration: {len(steps)} epochs to pass; at most {CHAIN_MAX} at once")
+        raise ConfigurationError(f"configuration: cannot follow {len(steps)} epochs at once; at most {CHAIN_MAX}")
     chain = [trusted]
     for step in steps:
         chain.append(check_step(step, chain[-1], verify))

@@ -92,11 +92,11 @@ def base_fault(header: Header) -> str:
         if header.kind == DELETE:
             return "a base that deletes a key must not name a generation"
         if len(metadata) != GENERATION_BYTES:
-            return "a base names the generation that it continues, or nothing"
+            return "a base's metadata must be empty, or name the generation that it continues"
         if metadata >= header.stamp:
             return "a base cannot continue a generation that is not older"
     if header.size:
-        return "a base has no value"
+        return "a base must not have a value"
     return ""
 
 
@@ -112,7 +112,7 @@ class FieldType:
     def fault(self, header: Header) -> str:
         """Return why no node may promise this header of a field, judged by its form alone, or an empty string."""
         if len(header.metadata) < GENERATION_BYTES:
-            return "a field names the generation of its key"
+            return "a field must name the generation of its key"
         if header.metadata[:GENERATION_BYTES] > header.stamp:
             return "a field cannot be older than the generation of its key"
         if header.expires_at_us:

@@ -39,11 +39,11 @@ class Counter(FieldType):
     def fault_of_form(self, header: Header, field: bytes, details: bytes) -> str:
         """Require the writer's own field, two totals and no value. Deleting a field would undo increments."""
         if len(field) != COUNTER_FIELD_BYTES or field[:32] != header.writer:
-            return "a counter's field belongs to the writer whose key it begins with"
+            return "a counter's field must have 40 bytes, and begin with its writer's key"
         if header.kind == DELETE or header.size:
-            return "a counter's field is never deleted and has no value"
+            return "a counter's field must not be deleted or have a value"
         if len(details) != _TOTALS.size or max(_TOTALS.unpack(details)) > TOTAL_MAX:
-            return "a counter's field has two totals of 0 to 2^63-1"
+            return "a counter's field must have two totals of 0 to 2^63-1"
         return ""
 
     def fault_beside(self, header: Header, current: bytes | None, promised: Sequence[Header]) -> str:

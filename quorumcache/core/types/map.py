@@ -12,8 +12,8 @@ from quorumcache.core.types.base import FieldEntry, FieldType, field_name, highe
 def fault_of_name(field: bytes, details: bytes) -> str:
     """Return why a field does not stand for a name or an element, or an empty string if it does."""
     if field[:1] != b"=":
-        return "a field of this type begins with '=', and then has the name"
-    return "a field of this type has no metadata beside its generation" if details else ""
+        return "a field of this type must consist of '=' and the name"
+    return "a field of this type must have no metadata beside its generation" if details else ""
 
 
 class Map(FieldType):

@@ -15,7 +15,7 @@ from quorumcache.core.types.base import FieldEntry, field_of, field_slot
 from quorumcache.core.types.digests import bucket_digest, bucketed, digest_of_field, fields_in, slot_in, unpack
 
 LAST_BUCKET: Final = 255
-#: No real field has both this length and this first byte.
+#: A range's slot has a field of `_FIELD_BYTES` bytes that begins with `_RANGE_MARK`. No real field looks like that.
 _FIELD_BYTES: Final = 4
 _RANGE_MARK: Final = 0
 _RANGE_DOMAIN: Final = b"\x07"
@@ -85,10 +85,10 @@ def digest_of_sums(base: bytes, count: int, sums: bytes) -> bytes:
 
 
 def contents_in(digest: bytes, slot: bytes, base: bytes, value: bytes) -> tuple[list[FieldEntry] | None, int] | None:
-    """Return the fields that a node gave for a key, a field or a range, and how many of them are not deleted. Return
-    None if they are not what `digest` covers.
+    """Return the fields in a node's answer about a key, a field or a range, and how many of them are not deleted.
 
-    Nodes of protocol version 1 mistake a range for a missing field. The fields are None then.
+    Return None if the answer does not match `digest`. Return (None, 0) if the node mistook a range for a missing field,
+    as nodes of protocol version 1 do.
     """
     if not base:
         return None

@@ -29,7 +29,7 @@ from quorumcache.core.types.base import GENERATION_BYTES, FieldEntry, FieldType,
 SIBLING_FIELD_BYTES: Final = 40
 #: This is small, because each write is compared with all siblings.
 SIBLINGS_MAX: Final = 256
-#: One writer must not fill a key, because a sibling with a full vector can never be replaced.
+#: One writer must not fill a key. It could give each sibling a full vector, and such a sibling can never be replaced.
 SIBLINGS_OF_WRITER_MAX: Final = 64
 _ITEM: Final = struct.Struct(">40sQ")
 #: As many client objects as the metadata has room for.
@@ -110,7 +110,7 @@ class Siblings(FieldType):
     def fault_of_form(self, header: Header, field: bytes, details: bytes) -> str:
         """Require the writer's own field, and a sorted vector that does not cover the write itself."""
         if len(field) != SIBLING_FIELD_BYTES or field[:32] != header.writer:
-            return "a sibling's field has 40 bytes, and belongs to the writer whose key it begins with"
+            return "a sibling's field must have 40 bytes, and begin with its writer's key"
         if header.kind == DELETE:
             return "siblings are replaced, not deleted one by one"
         if len(details) % _ITEM.size:

@@ -109,7 +109,10 @@ class Instances:
         self.put_back(slot, None if instance is NONE else instance)
 
     def leave(self, stays: Container[int]) -> Left:
-        """Drop the state of all shards except those in `stays`, and return what `Left` describes."""
+        """Drop the state of all shards except those in `stays`.
+
+        Return the dropped instances, and the numbers of all shards that were silent or had doubtful slots.
+        """
         shard_of = self._slots.configuration.shard_of
         unsure = self.silent.union(map(shard_of, self.doubtful))
         gone = [(slot, instance) for slot, instance in self._table.items() if shard_of(slot) not in stays]
@@ -182,7 +185,7 @@ class Instances:
         for _ in range(min(count_max, len(table))):
             slot, instance = next(iter(table.items()))
             if stamp_time(instance.promised) + self.life_us >= now_us:
-                break  # The other instances changed later, so their ballots are hardly older.
+                break  # The remaining instances changed later, so their ballots are probably too young as well.
             if instance.locked is None:
                 self.put(slot, NONE)  # Ballots up to this one are too old to be voted for.
             elif slot not in current and self.may_forget(slot, now_us):

@@ -160,8 +160,10 @@ def digest_of_range(key: Key, here: Range) -> bytes:
 
 
 def value_of_range(key: Key, here: Range, value_of: Callable[[Held], bytes], bytes_max: int) -> bytes:
-    """Return the fields in a range, or their number and the digests that prove it. It is empty if that is longer than
-    `bytes_max`."""
+    """Return the answer to a read of a range: its packed fields, or nothing if they have more than `bytes_max` bytes.
+
+    With `here.counts`, return the number of fields instead, and the bucket digests with which a client checks it.
+    """
     if here.counts:
         count, sums = _sums_at(key, here)
         return count.to_bytes(4, "big") + sums

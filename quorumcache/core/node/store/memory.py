@@ -347,7 +347,7 @@ def batch_cost(batch: Batch) -> int:
     each = GRANT_OVERHEAD_BYTES + (len(grants[0].bitmap) if grants else 0)
     cost = BATCH_OVERHEAD_BYTES + len(batch.counts) + len(grants) * each
     if leaves:
-        # The upper tree counts before it is computed, so that the sum stays the same.
+        # Count the inner hashes even if they are not computed yet. A batch's cost must not change while it is held.
         cost += len(leaves) + merkle.upper_bytes(len(leaves) >> 5)
     if certificate.ballot:
         # In exact namespaces a signature may come with a path, the writer's too.

@@ -75,8 +75,7 @@ class Promises:
         return self.types.get(slot[: 1 + slot[0]]) if self.types else None
 
     def place_of(self, slot: bytes) -> bytes:
-        """Return the slot that stands for the key of `slot` in shards and in memory. If it has fields, that is its
-        base."""
+        """Return the slot under which shards and memory list the key: its base if it has fields, otherwise `slot`."""
         return slot if self.type_of(slot) is None else base_slot_of(slot)
 
     def raise_floor(self, shard: Shard, time_us: int) -> None:

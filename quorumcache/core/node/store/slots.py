@@ -284,7 +284,8 @@ class Slots(Promises):
             if self.instances is not None:
                 self.instances.put_back(slot, instance)
         for number, floor_us in journal.floors.items():
-            # Restored keys have lost their barriers. Those were at most the floor that dropping the keys raised.
+            # Restored keys have lost their barriers. Dropping a key raised the floor over its barrier, so the barrier
+            # of all keys takes that floor's time before the floor goes back down.
             self.key_barrier_us = max(self.key_barrier_us, self.shards[number].floor_us if self.types else 0)
             self.shards[number].floor_us = floor_us
         journal.clear_undone()
@@ -472,9 +473,9 @@ class Slots(Promises):
         return self.newest_us(slot) < now_us - self.age_us and not self.shard(slot).recovering
 
     def schedule_reap(self, slot: bytes, stamp: bytes, ends_us: int) -> None:
-        """Plan to remove the entry with `stamp`.
+        """Plan to remove the entry with `stamp`, which expires or was deleted at `ends_us`.
 
-        The removal waits after `ends_us` until no older entry can still arrive.
+        The removal comes `age_us` later, when no older entry can still arrive.
         """
         if len(self._reap) >= self._reap_max:
             # Remove the plans of entries that were overwritten. Do it again when the list has grown by half.

@@ -24,7 +24,8 @@ IN_FLIGHT_MAX: Final = 8
 PATIENCE_US: Final = 10_000_000
 #: After a round with only invalid answers, the peer is skipped. The pause doubles each time, up to this many rounds.
 PAUSE_ROUNDS_MAX: Final = 64
-#: How often in a row a shard that is being written may be skipped, and how many intervals the next round then waits.
+#: A shard that is being written is skipped in at most WRITTEN_ROUNDS_MAX rounds in a row. After a round that skipped
+#: a shard and took no entry, the next round waits for WRITTEN_INTERVALS intervals.
 WRITTEN_ROUNDS_MAX: Final = 2
 WRITTEN_INTERVALS: Final = 4
 #: A round ends when listed keys have cost this many bytes without bringing an entry. The limit grows with the number of

@@ -135,8 +135,8 @@ def join_without_state(chain: Sequence[Configuration], slots: Slots, key: bytes,
 def to_ask(joining: Joining, before: Configuration | None) -> list[tuple[Configuration, Collection[int]]]:
     """Return the epochs whose members the node asks, each with its shards from `joining`.
 
-    It asks the members of the epoch before it joined, and those of the epoch `before` the present one, because nodes of
-    either may be gone by now. Reports of q members of one of the two epochs are enough.
+    The node asks the members of two epochs, because nodes of either may be gone by now: the epoch before it joined, and
+    `before`, which precedes the present one. Reports of q members of either epoch are enough.
     """
     asked = [(each, numbers) for each, numbers in joining if numbers]
     if before is not None:
@@ -242,7 +242,7 @@ class _Left:
             old.instances = Instances(old, old.configuration.exact_prefixes, silent=False)
             for slot, instance in under_way:
                 old.instances.put_back(slot, instance)
-            # For shards in which the node stays, the new epoch's state answers (core/node/membership.py).
+            # Be silent about shards in which the node stays. The next epoch's state reports those (membership.py).
             old.instances.silent = unsure.union(stays)
         if old.values is not None:
             old.values = values = Values(old, old.values.stored_bytes_max, old.values.kept_bytes_max)

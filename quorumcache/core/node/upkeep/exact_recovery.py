@@ -158,7 +158,7 @@ class ExactRecovery(ReportCollector[_PeerReport, m.ExactReportReply]):
         return self._instances is not None and shard.number in self._instances.loss_accepted
 
     def _needed(self, shard: Shard) -> int:
-        """Return the number of reports needed: q, or f+1 if the node never got q and a loss is accepted."""
+        """Return how many reports are needed: q, or f+1 if the whole shard is still silent and a loss is accepted."""
         is_stuck = self._is_loss_accepted(shard) and self._was_silent[shard.number]
         return self._asked.f + 1 if is_stuck else self._q
 

@@ -57,7 +57,7 @@ class OverduePromises:
         for promise in islice(old, ASKED_MAX):
             slot = promise.header.slot
             if node.slots.type_of(slot) is not None:
-                continue  # One digest does not decide about a field, so the rounds repair keys with fields.
+                continue  # For keys with fields, one digest is not enough. The rounds of anti-entropy repair them.
             if slot not in self._wanted:
                 if size > bytes_max:
                     break

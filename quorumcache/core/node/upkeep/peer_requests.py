@@ -9,7 +9,7 @@ from quorumcache.core.config import Configuration
 from quorumcache.core.messages.shapes import REPORT_ENTRIES_MAX
 from quorumcache.core.round_trips import RESEND_US_MIN, VALUE_COST, RoundTrips
 
-#: The cost of one page to the peer.
+#: A peer's work for one page, in the units of `RoundTrips`. More work means a longer wait before a request is late.
 _PAGE_COST: Final = VALUE_COST * REPORT_ENTRIES_MAX
 
 

@@ -97,7 +97,8 @@ class Recovery(ReportCollector[_PeerReport, m.ReportReply]):
         #: By this time all writes below the node's first floor have ended.
         self._settled_us = started_us + settling_us(configuration)
         self._begin_us = self._settled_us if before is None else started_us
-        #: The second question starts at this time. Older entries were already stored when the node joined.
+        #: The second request for a joined shard asks only for entries from this time on. Older entries were already
+        #: stored when the node joined, so the first reports had them.
         self._recent_us = max(0, started_us - 2 * configuration.op_time_us - 3 * configuration.max_skew_us)
         #: Joined shards that have had their first q reports, and are asked for once more.
         self._reported: set[int] = set()

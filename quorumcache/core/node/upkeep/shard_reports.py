@@ -129,7 +129,7 @@ class ReportCollector(ABC, Generic[R, P]):
         return len(complete) < self._needed(active.shard) <= len(complete | sending)
 
     def _needed(self, shard: Shard) -> int:
-        """Return after how many complete reports on `shard` the other peers get only the grace time."""
+        """Return how many complete reports on `shard` are enough. After that, the round ends within the grace time."""
         return self._q
 
     @abstractmethod
