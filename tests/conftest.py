@@ -14,11 +14,15 @@ import os
 from collections.abc import Generator
 
 import pytest
+import pytest_timeout
 from hypothesis import HealthCheck, settings
 
 from tests.support.standstill import Watch, is_excused
+from tests.support.watchdog import Watchdog
 
 _WATCH = pytest.StashKey[Watch]()
+_WATCHDOG = pytest.StashKey[Watchdog]()
+_LIMIT_S = pytest.StashKey[float]()
 
 settings.register_profile(
     "quorumcache", deadline=None, derandomize=True, print_blob=True, suppress_health_check=[HealthCheck.too_slow]
@@ -38,6 +42,28 @@ def pytest_configure(config: pytest.Config) -> None:
         first = 12_000 + 2_000 * int(worker.removeprefix("gw"))
         os.environ["QUORUMCACHE_PORTS"] = f"{first}-{first + 1_999}"
     config.stash[_WATCH] = Watch()
+    config.stash[_WATCHDOG] = Watchdog()
+
+
+def pytest_timeout_set_timer(item: pytest.Item, settings: pytest_timeout.Settings) -> None:
+    if not item.config.getoption("usepdb") and not pytest_timeout.is_debugging():
+        item.stash[_LIMIT_S] = settings.timeout
+        item.config.stash[_WATCHDOG].guard(item.nodeid, settings.timeout)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_teardown(item: pytest.Item) -> Generator[None]:
+    # After a failure, pytest and pytest-timeout have cancelled their timers.
+    if _LIMIT_S in item.stash:
+        item.config.stash[_WATCHDOG].guard(item.nodeid, item.stash[_LIMIT_S])
+    try:
+        return (yield)
+    finally:
+        item.config.stash[_WATCHDOG].release()
+
+
+def pytest_enter_pdb(config: pytest.Config) -> None:
+    config.stash[_WATCHDOG].release()
 
 
 def pytest_collection_finish() -> None:
@@ -62,4 +88,6 @@ def pytest_runtest_makereport(
         report.outcome = "skipped"
         path, line, _ = item.location
         report.longrepr = (path, line or 0, f"the machine stood still for {longest_s:.1f} s: {call.excinfo.value}")
+    if call.when == "teardown" and "because of a bug, and is opened again" in report.caplog:
+        report.outcome, report.longrepr = "failed", "A session ended with an unexpected exception: see the log."
     return report
