@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 import os
 import random
 import ssl
@@ -47,6 +48,8 @@ HEARTBEAT_S: Final = 15.0
 CLOSE_S_MAX: Final = 1.0
 #: The target size of a frame. Small requests must not wait long for large ones.
 FRAME_BYTES_GOAL: Final = 1 << 20
+
+_log: Final = logging.getLogger("quorumcache.net")
 
 
 class Link:
@@ -185,8 +188,10 @@ class Link:
             try:
                 async with asyncio.timeout(CONNECT_S_MAX):
                     websocket, channel, answer = await self._open()
-            except (aiohttp.ClientError, OSError, TimeoutError, Unreadable, _NoSession) as fault:
-                self.problem = words_of(fault, tls=self._configuration.tls) or f"no answer within {CONNECT_S_MAX:g} s"
+            except Exception as fault:  # noqa: BLE001 - `_note` logs a bug; the link must go on
+                self._note(
+                    fault, words_of(fault, tls=self._configuration.tls) or f"no answer within {CONNECT_S_MAX:g} s"
+                )
                 if isinstance(fault, WrongNodeKey):
                     self.misbehaved = self.problem
                 is_absent = _means_absent(fault)
@@ -198,9 +203,10 @@ class Link:
                 self.is_away = False
                 began_s = loop.time()
                 try:
-                    await self._serve(websocket, channel, answer)
-                except (aiohttp.ClientError, OSError, Unreadable) as fault:
-                    self.problem = str(fault) or type(fault).__name__
+                    if self._task is not None:  # A library may have swallowed the cancellation from `stop`.
+                        await self._serve(websocket, channel, answer)
+                except Exception as fault:  # noqa: BLE001 - as above
+                    self._note(fault, str(fault) or type(fault).__name__)
                     if isinstance(fault, Unreadable):
                         self.misbehaved = str(fault)
                 finally:
@@ -217,6 +223,14 @@ class Link:
             else:
                 await asyncio.sleep(delay_s * jitter)
                 delay_s = min(2 * delay_s, RETRY_S_MAX)
+
+    def _note(self, fault: Exception, problem: str) -> None:
+        """Keep the reason why there is no session. Log `fault` unless a network or a node can cause it."""
+        self.problem = problem
+        if not isinstance(fault, aiohttp.ClientError | OSError | Unreadable | _NoSession):
+            _log.error(
+                "the session with %s failed because of a bug, and is opened again", self.node.name, exc_info=fault
+            )
 
     async def _rest(self, least_s: float, most_s: float) -> None:
         """Wait for `most_s`, or until `hurry` is called, but at least for `least_s`."""

@@ -1,6 +1,7 @@
 """A client's session with one node ends when it should, and uses limited memory."""
 
 import asyncio
+import contextlib
 from functools import partial
 
 import pytest
@@ -108,3 +109,36 @@ async def test_a_node_that_ends_each_session_at_once_is_left_alone_for_longer(mo
             await client.get("k")
             await asyncio.sleep(0.01)
         assert opened <= 8
+
+
+async def test_a_bug_in_handling_a_reply_is_logged_and_the_session_opens_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    logged: list[BaseException] = []
+    monkeypatch.setattr("quorumcache.net.link._log.error", lambda *_, exc_info: logged.append(exc_info))
+    async with LocalCluster(f=0, tls=False) as cluster, await cluster.client() as client:
+        link = client._engine.links[0]
+        on_replies = link._on_replies
+
+        def fail_once(*_: object) -> None:
+            link._on_replies = on_replies
+            raise AssertionError("planted")
+
+        link._on_replies = fail_once
+        assert await client.get("k") is None
+    assert [str(each) for each in logged] == ["planted"]
+
+
+async def test_a_link_ends_even_if_connecting_swallows_the_cancellation(monkeypatch: pytest.MonkeyPatch) -> None:
+    opened, really_open = asyncio.Event(), Link._open
+
+    async def open_and_swallow(self: Link) -> object:
+        session = await really_open(self)
+        opened.set()
+        with contextlib.suppress(asyncio.CancelledError):
+            await asyncio.Event().wait()
+        return session
+
+    async with LocalCluster(f=0, tls=False) as cluster:
+        monkeypatch.setattr(Link, "_open", open_and_swallow)
+        async with Peers(cluster.configuration, [0], None) as peers:
+            await opened.wait()
+        assert not peers.links[0].up
