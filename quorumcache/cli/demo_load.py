@@ -190,9 +190,8 @@ async def race(console: Console, seconds: float, seed: int) -> bool:
                 await _watch(console, cluster, [*writers.values(), *readers], load, lies, seconds)
             finally:
                 load.stop()
-    verdict = history.check()
-    _summarize(console, load, lies, verdict, seconds, calm)
-    return verdict.is_clean and not verdict.failed and lies.told > 0 and verdict.reads_found > 0
+    _summarize(console, load, lies, seconds, calm)
+    return judge(console, history.check(), lies.told)
 
 
 async def _watch(
@@ -251,7 +250,7 @@ def _speed(load: _Load, seconds: float) -> list[str]:
     return cells
 
 
-def _summarize(console: Console, load: _Load, lies: _Lies, verdict: Verdict, seconds: float, calm: list[str]) -> None:
+def _summarize(console: Console, load: _Load, lies: _Lies, seconds: float, calm: list[str]) -> None:
     table = Table(title=f"The lies of n{LIAR}, and their effect", box=box.SIMPLE_HEAD, title_justify="left")
     table.add_column("lie", style="red", no_wrap=True)
     wide = console.width >= 120
@@ -281,12 +280,16 @@ def _summarize(console: Console, load: _Load, lies: _Lies, verdict: Verdict, sec
         f"{lies.told:,} lies told: {lies.rejected:,} disproved by signature, hash or form, the others outvoted.\n",
         highlight=False,
     )
+
+
+def judge(console: Console, verdict: Verdict, lies_count: int) -> bool:
+    """Show the result of each check, and return whether all succeeded. `lies_count` is how many lies were told."""
     checks = (
         (not verdict.forged, f"integrity: {verdict.reads_found:,} values, each as its writer wrote it to that key"),
         (not verdict.stale, "freshness: no read returned an older value than one that was complete before it began"),
         (not verdict.split, "one value per stamp"),
         (not verdict.failed, f"availability: {verdict.reads + verdict.writes:,} operations, {verdict.failed} failed"),
-        (lies.told > 0 and verdict.reads_found > 0, f"there was something to check: {lies.told:,} lies were told"),
+        (lies_count > 0 and verdict.reads_found > 0, f"there was something to check: {lies_count:,} lies were told"),
     )  # fmt: skip
     for kept, text in checks:
         console.print(
@@ -306,6 +309,7 @@ def _summarize(console: Console, load: _Load, lies: _Lies, verdict: Verdict, sec
         if clean
         else Text("A check failed: this is a bug. Please report it with the output above.", style="bold red")
     )
+    return clean
 
 
 def _quantiles_ms(took_s: list[float]) -> tuple[float, float]:

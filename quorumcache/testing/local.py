@@ -135,7 +135,10 @@ class LocalCluster:
 
     async def __aenter__(self) -> Self:
         try:
-            await asyncio.gather(*(self._start(i) for i in range(len(self._keys))))
+            # Wait for every start, so that no node comes up after the others were stopped.
+            for fault in await asyncio.gather(*map(self._start, range(len(self._keys))), return_exceptions=True):
+                if fault is not None:
+                    raise fault
         except BaseException:
             await self._stop()
             raise
@@ -263,12 +266,14 @@ class LocalCluster:
 
     async def _stop(self) -> None:
         clients, self._clients = self._clients, []
-        for client in clients:
-            await client.close()
         nodes, self._nodes = self._nodes, {}
-        await asyncio.gather(*(node.stop() for node in nodes.values()))
-        if self._data is not None:
-            self._data.cleanup()
+        # The stack runs all of these, last one first, even if one fails.
+        async with contextlib.AsyncExitStack() as stack:
+            if self._data is not None:
+                stack.callback(self._data.cleanup)
+            stack.push_async_callback(lambda: asyncio.gather(*(node.stop() for node in nodes.values())))
+            for client in clients:
+                stack.push_async_callback(client.close)
 
 
 class _Inside:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import logging
 import sys
 from collections.abc import Callable
 from pathlib import Path
@@ -63,6 +64,8 @@ async def _run(make: Callable[[Job], RunningNode]) -> None:
         said["is_unused"],
     )
     collect_seldom()
+    # Standard error is the parent's. Warnings about peers that a test kills or makes lie on purpose would fill it.
+    logging.basicConfig(level=logging.ERROR)
     try:
         node = make(job)
         await node.start()

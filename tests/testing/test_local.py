@@ -69,3 +69,20 @@ def test_each_behaviour_has_its_own_one_line_description() -> None:
     assert len({kind.lie for kind in LIES}) == len(LIES)
     for kind in LIES:
         assert "\n" not in kind.lie
+
+
+async def test_nodes_stop_even_if_closing_a_client_fails(monkeypatch: pytest.MonkeyPatch) -> None:
+    really_close = Client.close
+
+    async def close_and_fail(self: Client) -> None:
+        await really_close(self)
+        raise AssertionError("planted")
+
+    monkeypatch.setattr(Client, "close", close_and_fail)
+    cluster = await LocalCluster(f=0, tls=False).__aenter__()
+    await cluster.client()
+    with pytest.raises(AssertionError, match="planted"):
+        await cluster.__aexit__(None, None, None)
+    host, _, port = cluster.configuration.nodes[0].address.partition(":")
+    with pytest.raises(ConnectionRefusedError):
+        await asyncio.open_connection(host, port)
