@@ -120,7 +120,8 @@ class EpochSearch:
                 self.steps = tuple(steps)
             elif reply.sealed is not None and not self.steps:
                 signed = read_successor(reply.sealed.successor, self.configuration, self._verify)
-                # Signatures alone do not prove a successor: the same administrators may have signed earlier epochs too.
+                # Check that it follows this epoch. A liar could send an old configuration that the same administrators
+                # signed.
                 check_link(signed, self.configuration, self._verify)
                 self.sealed.append((signed, tuple(reply.sealed.seals)))
                 self._wait_us = ASK_US  # The next epoch will begin soon.

@@ -2,11 +2,14 @@
 
 Every party must get the same result. The order is therefore defined in integers, and floats only speed it up.
 
-**The order of a shard.** Shard s and node key K give an integer k. The BLAKE2b-512 hash of
-``b"quorumcache placement 1\\0" | u32 (s // 8) | K`` is eight big-endian 64-bit words. k is the upper 53 bits of word s
-% 8, or 1 if they are zero. With u = k / 2^53, the node's score is -weight / ln(u). The highest score comes first, and
-of equal scores the lower key. In integers, node a is before node b if
-k_a^w_b * 2^(53 w_a) > k_b^w_a * 2^(53 w_b). This form decides if two floats are too close.
+**The order of a shard.** For shard s and a node with key K and weight w:
+
+1. Hash ``b"quorumcache placement 1\\0" | u32 (s // 8) | K`` with BLAKE2b-512, into eight big-endian 64-bit words.
+2. The node's *draw* k is the upper 53 bits of word number s % 8, or 1 if they are zero.
+3. The node's score is -w / ln(k / 2^53). The highest score comes first. If scores are equal, the lower key does.
+
+If two scores are too close for floats, integers decide. Node a comes before node b if
+k_a^w_b * 2^(53 w_a) > k_b^w_a * 2^(53 w_b).
 Sources: Thaler & Ravishankar 1998, and for weights Schindelhauer & Schomaker, SPAA 2005.
 
 **The group of a shard.** A node's rank is its position, by score, among the nodes of its zone. The group is the first n

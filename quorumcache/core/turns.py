@@ -18,7 +18,7 @@ _TIME_BITS: Final = 24
 _ROUND_BITS: Final = 16
 _RANDOM_BITS: Final = 24
 _ROUND_UNIT_US: Final = 16
-#: A client may return this many round trips plus `_PATIENCE_US` late without losing its place. Its machine may be busy.
+#: A client keeps its place if it is late by at most this many round trips plus `_PATIENCE_US`. Its machine may be busy.
 _PATIENCE_ROUNDS: Final = 4
 _PATIENCE_US: Final = 4_000
 #: The round trips of a turn: read, votes and locks. The next turn begins when the commit arrives.

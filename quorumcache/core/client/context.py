@@ -90,7 +90,7 @@ class Context(WriteQueue):
     def new_id(self, operation: Operation, first: int = 0) -> int:
         """Return a new request id, and route its replies to `operation` until `forget`.
 
-        With `first` = `HELD_IDS`, the id allows a node to hold back its answer until something changes.
+        `first` is added to the id. Pass `HELD_IDS` to let a node delay its answer until something changes.
         """
         self._next_id = (self._next_id + 1) & (m.HELD_IDS - 1)
         self._routes[first + self._next_id] = operation

@@ -49,7 +49,7 @@ def draft(context: Context, group: Group, writes: list[PendingWrite], now_us: in
     stamps: list[bytes] = []
     bases = {write.slot: i for i, write in enumerate(writes) if write.begins}
     digests: list[bytes] = []
-    # One nonce for the whole batch, so that the fields of a new generation are not below their base.
+    # Use one nonce for the whole batch. Otherwise a field's stamp could sort below that of its new base.
     nonce = context.nonce
     common = stamp_of(time_us, writer, nonce)
     # Read all times first. `note_ahead` may forget another slot of this batch, whose stamp could then repeat.

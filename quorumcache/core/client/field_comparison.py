@@ -1,8 +1,8 @@
 """Compares the fields that nodes report for one key (protocol 6).
 
 For each field, it finds the highest entry among q nodes that hold the key's generation. Nodes send small keys whole.
-For a large key they send an outline, which has one digest for each bucket of fields. One node then lists each bucket on
-which q agree, and q nodes list each other bucket.
+For a large key they send an outline, which has one digest for each bucket of fields. If q nodes report the same digest
+for a bucket, one of them lists its fields. Otherwise q nodes list them.
 """
 
 from __future__ import annotations

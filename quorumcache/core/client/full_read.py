@@ -27,8 +27,8 @@ def wait_before_miss_us(context: Context, grace_us: int, vouchers: int, silent: 
     """Return how long a read waits for the `silent` nodes before it is a miss (protocol 4, read 2e).
 
     `vouchers` nodes say that the key is absent. If they are more than f, or no silent node is reachable, the wait is
-    `grace_us`. Otherwise it is longer, because the key probably exists. While one node recovers, a quorum for the key
-    needs the late node.
+    `grace_us`. Otherwise it is longer, because the key probably exists. For example, if one of four nodes is
+    recovering, the read finds the key only if all three others answer.
     """
     configuration = context.configuration
     if vouchers > configuration.f or not any(map(context.is_reachable, silent)):

@@ -461,7 +461,8 @@ class FullKeyRead(Operation):
         if request_id == self._base_id:
             if reply.codes[0] in (m.OK, m.EVICTED):
                 self._base_holders.add(node)
-            # Ask again only after its first answer. Otherwise a liar could make the client ask for ever.
+            # Ask for a new view only at the node's first answer to this write-back. Otherwise a liar could repeat its
+            # answer, and make the client ask for ever.
             if reply.codes[0] in (m.OK, m.OTHER) and first:
                 self._ask_again(node)
             return True

@@ -245,7 +245,7 @@ class Generations:
     def _without_ended(
         self, read: FullKeyRead, outcome: Outcome, writes: list[FieldWrite], now_us: int
     ) -> list[FieldWrite]:
-        """End the writes that `read` shows to be done or overtaken. Set the bounds of the others, and return them.
+        """End the writes that `read` shows to be done or overtaken. Return the others, with `bound_us` set if possible.
 
         A tombstone at q nodes overtakes a write, unless the tombstone was complete when the write began. After the
         write's patience is over, a later generation overtakes it too. So a write ends even if its key is deleted again

@@ -84,7 +84,7 @@ class FieldWrite(PendingWrite):
     - `base_expires_at_us`: the expiry time of the key, if this write creates it.
     - `began_us`: when the write was first flushed.
     - `lookups`: how often it had to look for the generation again.
-    - `blocked`: the live generation because of which nodes refused a new one.
+    - `blocked`: the live generation that made nodes refuse this write's new base.
     - `tried`, `tried_us`: the generation under which it was last refused, and when.
     - `missed_us`: the cluster time of the last read that found no base.
     - `committed`: the last generation under which a commit was sent. Once it is set, readers may have seen the write.

@@ -82,7 +82,8 @@ def judge(verifier: Verifier, slot: bytes, stamp: bytes, refusals: dict[int, m.R
 class GenerationConflict(msgspec.Struct):
     """A summary of the refusals that are about a header's generation.
 
-    - `count`: how many nodes show or claim another generation, or none. Against a new base, only proofs count.
+    - `count`: how many nodes refused because they have another generation, or have dropped the key. If the header
+      begins a generation, a refusal counts only with a proof.
     - `newest_us`, `newest`: the latest stamp time and the highest generation among the shown bases.
     - `liars`: the nodes that sent an invalid or irrelevant proof.
     - `shown`, `holders`: the highest base that more than f nodes show, and how many show it.

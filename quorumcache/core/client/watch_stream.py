@@ -112,7 +112,7 @@ class WatchStream(Operation):
     # --- helpers ---
 
     def _answered_us(self, reply: m.Reply, now_us: int) -> int:
-        """Return the earliest time at which a correct node can have sent `reply`. It may have been delayed a lot."""
+        """Return the earliest time at which a correct node can have sent `reply`. Replies may arrive very late."""
         context = self._context
         age_us = context.clock.time_us(now_us) - reply.clock_us + 2 * context.configuration.max_skew_us
         return now_us - max(age_us, 0)

@@ -286,9 +286,9 @@ class WriteBatch(Operation):
                 self._generations.relearn(write, now_us, conflict)
                 return
         if write.first_bound_us is None:
-            # The write needs a bound to end as overtaken, or it could be refused for ever. Any attempt can give it: an
-            # entry that q answers do not show was not complete when the write began. A liar's answer may be useless for
-            # the bound, so wait for more answers if possible.
+            # The bound is the latest time that q answers show (protocol 4, write 3a). A later entry was not complete
+            # when the write began, so it may overtake the write. Without a bound, the write could be refused for ever.
+            # Any attempt can give the bound. A liar's answer may give no time, so wait for more answers if possible.
             write.first_bound_us = judgement.bound_us(q)
             if write.first_bound_us is None and may_wait:
                 return
@@ -302,7 +302,8 @@ class WriteBatch(Operation):
     def _may_precede(self, write: PendingWrite, judgement: Judgement) -> bool:
         """Return whether `write` may be ordered just before the entry that overtook it.
 
-        The delete of a key may not precede a base that continues the generation to be deleted.
+        If `write` deletes a key with fields, that entry must not be a touch. A touch keeps the key's fields, so the
+        delete would be lost.
         """
         if isinstance(write, FieldWrite) or not self._context.is_keyed(write.slot):
             return True
@@ -625,7 +626,7 @@ class WriteBatch(Operation):
             for node in again:
                 self._tally.withdraw(node)
                 self._grants.pop(node, None)
-            # If the other nodes are a quorum, these nodes get only the grace time.
+            # If q answers remain, wait only one more grace time for the nodes in `again`.
             self._tally.restart_grace(now_us)
             if again:
                 self._asked_us = now_us
@@ -644,7 +645,9 @@ class WriteBatch(Operation):
         if ASKED in self._states:
             silent = self._tally.to_ask_again()
             if silent:
-                self._asked_us = now_us  # Otherwise a liar could delay its answers, and say AHEAD for ever.
+                # `_refused` judges AHEAD by the time of the last send. With an old time here, a liar could delay its
+                # answers, and say AHEAD for ever.
+                self._asked_us = now_us
                 context.send(silent, self._prepare)
                 for node in silent:
                     context.ranking.note_late(node)

@@ -165,9 +165,9 @@ def set_readers(config: Configuration, namespace: str, readers: Sequence[str]) -
 
 
 def add_right(config: Configuration, right: RightInfo) -> Configuration:
-    """Add a right, even if another right already allows its writers the same. That other right can then be removed.
+    """Add a right, even if a wider right already covers it. Administrators can then remove the wider one.
 
-    If the same writers have another right at the same place, the two become one entry of the configuration.
+    If the same writers have another right for the same namespace and prefix, the two are merged.
     """
     wanted = {(x.who, x.role) for x in _reached(config, right)}
     rights, added = list(config.rights), right
@@ -280,7 +280,8 @@ def add_node(
 def form_teams(config: Configuration) -> Configuration:
     """Take one step towards full teams: let one node join a team, or move to a fuller one.
 
-    So at most one member of each shard changes. If the cluster has only one group, all nodes join a team at once.
+    Only one node moves, so that at most one member of each shard's group changes. If the cluster has only one group,
+    all nodes join a team at once.
     """
     nodes = config.nodes
     if len(nodes) == config.n and not config.has_teams:

@@ -17,7 +17,7 @@ from quorumcache.core.config.rights import ADMIN, DELETE_ROLE, READ, RIGHT_ROLES
 _EVERY: Final = EVERY_WRITER[0]
 _OPEN: Final = ""
 _NO_WRITER: Final = "!"
-# Each has a space, so it cannot be confused with a writer that is called "anyone".
+# Each text contains a space, which no writer's name can. So it cannot be confused with a writer called "anyone".
 _WHO: Final = {_EVERY: "every writer", _OPEN: "anyone at all", _NO_WRITER: "no writer"}
 _ROLE: Final = {ADMIN: "exceed limits (admin)"}
 

@@ -1,6 +1,8 @@
 """Checks which configuration may follow another, and whose signatures it needs (protocol 9).
 
 It also describes a change for administrators. core/config/amend.py makes the changes.
+
+If a function compares two configurations, `after` is the *predecessor*: the other one comes after it.
 """
 
 from __future__ import annotations
@@ -94,8 +96,8 @@ def check_successor(successor: Configuration, after: Configuration) -> None:
 def check_distinct(draft: Configuration, after: Configuration | None = None) -> None:
     """Raise ConfigurationError if two nodes share an address, or a node, a writer and an administrator share a key.
 
-    Such a node could not be reached, and such a key could do more than anybody meant. Also, a new node may not take the
-    address of a leaving node whose data it needs, because both run for a while.
+    Only one node can be reached at an address, and a key with two roles has more power than intended. Also, a new node
+    may not take the address of a leaving node whose data it needs, because both run for a while.
 
     Drafts are checked before anybody signs them. A fault that `after` already has may stay. `Configuration` itself does
     not check this, because chains from earlier versions may have such faults and have to stay valid.
@@ -176,15 +178,19 @@ def check_link(signed: SignedConfiguration, after: Configuration, verify: Verify
 def all_nodes_rejoin(successor: Configuration, before: Configuration) -> bool:
     """Return whether every node joins its groups like a new member.
 
-    That happens if f falls, because quorums of the two epochs need not meet then, and if the number of shards changes,
-    because each floor belongs to a shard.
+    That happens in two cases:
+
+    - f falls. A quorum of the new epoch may then share no correct node with one of the old epoch.
+    - The number of shards changes. Each floor belongs to a shard, so the floors cannot be kept.
     """
     return successor.f < before.f or successor.shards != before.shards
 
 
 def valid_configurations(after: Configuration, before: Sequence[Configuration]) -> list[Configuration]:
-    """Return the configurations whose certificates count in an epoch: its own and the earlier ones from
-    `oldest_epoch`."""
+    """Return the configurations whose certificates count in the epoch of `after`.
+
+    These are `after` itself, and the earlier ones in `before` from `oldest_epoch` on.
+    """
     return [after, *(x for x in before if after.oldest_epoch <= x.epoch < after.epoch)]
 
 
@@ -240,7 +246,7 @@ def changes(successor: Configuration, after: Configuration) -> tuple[str, ...]:
     lines += _namespaces(successor.namespaces, after.namespaces)
     lines += right_changes(successor, after)
     if not lines and replace(successor, epoch=after.epoch, previous=after.previous) != after:
-        lines.append("the order in which nodes, writers or namespaces are listed, and nothing else")
+        lines.append("only the order in which nodes, writers or namespaces are listed changes")
     return tuple(lines)
 
 

@@ -83,7 +83,8 @@ def plain_size_max(node: NodeState, writer: bytes, namespace: bytes) -> int:
 def has_room_for_all(slots: Slots, headers: list[Header]) -> bool:
     """Return whether `may_promise` and `may_store` certainly find room for each of `headers`, without evicting.
 
-    Room for one entry of the largest size is enough, because a prepare adds no entries.
+    A prepare stores no entries, so `may_store` sees the same free room for every header. Room for one entry of the
+    largest size is therefore enough.
     """
     memory = slots.memory
     return (

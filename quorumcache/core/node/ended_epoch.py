@@ -14,7 +14,7 @@ from quorumcache.core.proofs.seals import EpochSealer
 
 #: A node keeps the data of shards that it left for this time after the last report.
 LEFT_KEPT_US: Final = 3_600_000_000
-_FOR_JOINERS: Final = "reports of an epoch that has ended are for the nodes of the next"
+_FOR_JOINERS: Final = "this epoch has ended, so only nodes of the next epoch may ask for its reports"
 
 
 class EndedEpoch:

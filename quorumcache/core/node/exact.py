@@ -298,8 +298,8 @@ def report(node: NodeState, request: m.ExactReport, now_us: int) -> m.Reply:
     if request.after:
         slot_parts(request.after)
     if request.shard in instances.joining:
-        # An empty report could take the place of one that shows a lock. A node that only lost its state does report,
-        # because otherwise a group in which all nodes lost theirs could never recover.
+        # This node's empty report would count among the q that the asker needs, so the asker could miss a lock. A node
+        # that only lost its state does report. Otherwise a group could never recover if all nodes lost theirs.
         return m.Reject(request.id, now_us, m.NOT_ALLOWED, "this node joined the shard, and has not recovered it yet")
     named = {slot for slot in shard.slots if instances.of(slot)}.union(instances.locked_in(shard))
     after = request.after

@@ -171,7 +171,7 @@ def store(node: NodeState, kind: FieldType, header: Header, held: Held, now_us: 
             return m.NO_BASE
     elif slot == base_slot:
         if rank <= rank_of(key.base.header):
-            # A base that continues an older or deleted generation has no effect, and its writer has to know that.
+            # A touch of an older or deleted generation has no effect. OTHER tells its writer so.
             return m.OK if generation == stamp or (generation == key.generation and not key.is_deleted) else m.OTHER
     else:
         if generation > key.generation:

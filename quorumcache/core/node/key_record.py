@@ -39,7 +39,10 @@ class KeyRecord(Protocol):
         """Return whether `serves` was called for this epoch."""
 
     def joined(self, before: Configuration) -> None:
-        """Note that the node need not ask the members of `before` for the shards that it joined afterwards."""
+        """Note that the node has finished joining shards in the epoch after `before`.
+
+        It no longer asks the members of `before` for those shards.
+        """
 
     def has_joined(self, before: Configuration) -> bool:
         """Return whether `joined` was called for this epoch."""

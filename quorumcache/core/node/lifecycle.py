@@ -85,7 +85,8 @@ class Lifecycle:
         self.is_stuck = False
         self._loaded: Resumed | None = None
         self._joining: Joining = ()
-        #: Digest -> the epoch before the node joined shards. The record notes the join once the recovery is stored.
+        #: For each unfinished join, the configuration that preceded it, by digest. The record notes a join as finished
+        #: once the recovered shards are stored.
         self._joins_open: dict[bytes, Configuration] = {}
         self._joins_recovered: list[Configuration] = []
         configuration, self._has_left = _find_epoch(trusted, key, record)

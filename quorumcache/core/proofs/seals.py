@@ -132,7 +132,7 @@ def follow(trusted: Configuration, steps: Sequence[Step], verify: Verify) -> tup
 class EpochSealer:
     """Tracks how one node ends an epoch: the node serves, then seals, and then may begin the next epoch.
 
-    `key` is the node's public key. `remembered` is the successor for which it sealed before it restarted. Every step
+    `key` is the node's public key. `remembered` is the successor for which it sealed before it restarted. Every call
     may be repeated. Seals that arrive before the successor are ignored and have to be sent again.
     """
 

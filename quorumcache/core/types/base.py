@@ -1,9 +1,9 @@
 """The common part of counters, sets, maps and siblings (protocol 6).
 
 A key of these types consists of fields, each an entry in a slot of its own. The entry of the empty field is the key's
-*base*. The stamp of the base that began the key is its *generation*. Fields, and later bases such as those with a new
-time to live, name the generation in the first 48 bytes of their metadata. The entries of a key are ordered by rank:
-first the generation, then the stamp.
+*base*. The stamp of the base that began the key is its *generation*. Each field names the generation in the first 48
+bytes of its metadata. So does a later base that only changes the time to live. The entries of a key are ordered by
+rank: first the generation, then the stamp.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Ranges of a key's buckets: the parts in which a key of many fields is read (protocol 6, ranges).
 
-A range has a slot that can be read like a field's, and that nobody can write. A node answers with the range's digest,
-and with its fields or only their number.
+To read a range, a client reads a made-up slot that names the buckets. Nobody can write that slot. A node answers with
+the range's digest, and with its fields or only their number.
 """
 
 from __future__ import annotations

@@ -143,9 +143,9 @@ def change_of(changer: Changer, header: bytes, salted: bytes, cluster_us: int) -
 def first_ballot_us(context: Context, ballot_us: int, now_us: int) -> int:
     """Return the time for a new header and its first ballot.
 
-    `ballot_us` is the ballot time of the entry to replace, or 0. The result is just above `ballot_us`. The sooner a
-    client proposes, the higher its result is. So a later client stays below an earlier one, and learns of that
-    rival from the nodes' refusals.
+    `ballot_us` is the ballot time of the entry to replace, or 0. The result is just above `ballot_us`, by a margin that
+    shrinks as that entry gets older. So a client that proposes later gets a lower ballot, and does not outbid a rival
+    that is already at work. The nodes refuse the lower ballot, which tells the client about the rival.
 
     Without an entry, or if `ballot_us` is too old, the result is cluster time.
     """

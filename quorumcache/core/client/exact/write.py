@@ -162,7 +162,8 @@ class ExactWrite(Operation):
     def outcomes_at_epoch_end(self, why: str) -> list[tuple[list[Any], Outcome]]:
         """End as unknown if the proposal was sent.
 
-        A read in the next epoch cannot tell the outcome, because nodes forget the entries of revoked writers early.
+        A read in the next epoch cannot tell the outcome. `verdict_of` needs nodes to keep entries for `gap + life`, but
+        a new epoch drops the entries of revoked writers at once.
         """
         if not self._is_sent:
             return []
@@ -369,7 +370,7 @@ class ExactWrite(Operation):
         self._phase = _PAUSE_PHASE
         round_us, f = self._context.round_us, self._context.configuration.f
         if len(self._turns_us) > f:
-            # At least one correct node announced this wait or a shorter one.
+            # Take the (f+1)-th shortest of the announced waits, so that f liars cannot shorten the pause.
             self._reads_first = False
             turns_us = sorted(self._turns_us.values())[f]
             last_look_us = self.end_us - now_us - _ROUNDS_FOR_LAST_LOOK * round_us
@@ -551,7 +552,8 @@ class ExactWrite(Operation):
             and self._verdict(blocker) == LOST
             and self._is_wanted_after(blocker, now_us)
         ):
-            # The blocker follows a settled entry, so it is decided. No caller sees it, so it needs no write-back.
+            # A rival's entry has won. Propose on top of it without a read: it descends from a settled entry, so it is
+            # decided. It needs no write-back, because no caller sees it.
             self._begin(blocker, now_us)
             return
         if blocker is not None or self._lacks_before:

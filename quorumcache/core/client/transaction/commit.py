@@ -100,7 +100,7 @@ class Commit:
     def _confirm_reads(self) -> Program[Conflict | Failed | None]:
         """Validate a transaction without writes, if it read several keys and one of them is missing.
 
-        A missing key has no version that would show that it was created and deleted in the meantime.
+        Versions alone are not enough then: a key that was created and deleted in the meantime still looks missing.
         """
         if len(self._before) == 1 or all(each.content is not None for each in self._before.values()):
             return None

@@ -35,7 +35,7 @@ _Key = Annotated[bytes, msgspec.Meta(min_length=1, max_length=KEY_BYTES_MAX)]
 
 
 class Content(msgspec.Struct, frozen=True, array_like=True):
-    """A salted value with its expiry time (0: never). None stands for the content of a slot without a value."""
+    """A salted value with its expiry time (0: never). For a slot without a value, None is used instead."""
 
     salted: Annotated[bytes, msgspec.Meta(min_length=SALT_BYTES)]
     expires_at_us: Annotated[int, msgspec.Meta(ge=0, le=TIME_US_MAX)]

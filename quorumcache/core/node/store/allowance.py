@@ -114,7 +114,8 @@ class Allowances:
     def denial(self, header: Header, held: Held | None) -> str:
         """Return which limit the writer has reached with its stored entries, or an empty string.
 
-        `held` is the slot's current entry. Only the rate limits a deletion, because it makes room.
+        `held` is the slot's current entry. A deletion makes room, so it is never denied here. Only the limit on the
+        rate applies to it, in `delay`.
         """
         used = self._limited(header.writer, header.slot)
         if used is None or header.kind == DELETE:

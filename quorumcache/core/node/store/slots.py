@@ -284,8 +284,8 @@ class Slots(Promises):
             if self.instances is not None:
                 self.instances.put_back(slot, instance)
         for number, floor_us in journal.floors.items():
-            # Restored keys have lost their barriers. Dropping a key raised the floor over its barrier, so the barrier
-            # of all keys takes that floor's time before the floor goes back down.
+            # A key that was put back has lost its barrier. The raised floor covers that barrier, but is about to go
+            # back down. So keep its time in `key_barrier_us`, which applies to all keys with fields.
             self.key_barrier_us = max(self.key_barrier_us, self.shards[number].floor_us if self.types else 0)
             self.shards[number].floor_us = floor_us
         journal.clear_undone()

@@ -119,7 +119,8 @@ def join_without_state(chain: Sequence[Configuration], slots: Slots, key: bytes,
     The node can recover these shards from their earlier members.
 
     If the node has served a shard, it may have lost an entry or a vote that the earlier members never saw. It then
-    recovers the shard like any other loss. `notes` records this, because the node's next start may find stored state.
+    recovers the shard like any other loss. `notes` marks that join as finished. Otherwise a later start with stored
+    state would mistake the lost shard for a joined one.
     """
     joining = unrecovered_joins(chain, slots.behind, key, notes.has_joined)
     served = max((each.epoch for each in chain if notes.has_served(each)), default=0)
@@ -153,15 +154,16 @@ def carry(old: Slots, new: Slots, key: bytes, now_us: int, counting: Container[b
     certificates count in the next epoch. `new` was made as for a start with stored state: floors at 0, nothing
     recovering, and values wherever `old` has them.
 
-    Entries that stay are handed over, not copied, so most of the move costs nothing. `old` keeps the entries of shards
-    that the node leaves, without values that storage has too, and its floors: it answers the reports of joining nodes
-    (core/node/ended_epoch.py). The journal is handed over as well. It then names everything that differs from storage,
-    except the configuration itself.
+    Entries that stay are handed over, not copied, so most of the move costs nothing. The journal is handed over as
+    well. It then names everything that differs from storage, except the configuration itself.
+
+    `old` keeps its floors and the entries of the shards that the node leaves, to report them to joining nodes
+    (core/node/ended_epoch.py). It drops their values from memory if storage has them.
 
     1. A shard in which the node stays keeps its floor, entries and open promises, and goes on recovering if it was.
-    2. A shard that the node joins recovers, with a floor 2 max_skew above `now_us`. The node holds the seals, so all
-       grants of the last epoch are below that floor, and so are all ballots of exact namespaces that q nodes voted in.
-       The node does not vote there until it has learned what others locked.
+    2. A shard that the node joins recovers, with a floor 2 max_skew above `now_us`. The previous epoch was sealed
+       before `now_us`. So that floor is above all its grants, and above all ballots in which q nodes voted. The node
+       does not vote in the shard until it has learned what others locked.
     3. Entries of revoked writers, and entries whose certificates no longer count, are dropped, and the floor rises to
        their stamps. If the base or one field of a key is dropped, the whole key is: otherwise a removed field could
        come back. Entries for which there is no room are dropped too.

@@ -226,8 +226,11 @@ class ExactRecovery(ReportCollector[_PeerReport, m.ExactReportReply]):
     def _recover(self, slot: bytes, reports: list[_PeerReport], now_us: int) -> bool:
         """Store the entry and lock that `reports` show for `slot`. Return False if the slot stays doubtful.
 
-        Any q reports contain the decided header. With more than q, reports that cause doubt may be left out. If a
-        loss is accepted, the floor of a report causes no doubt.
+        A report causes doubt if it has a lock that cannot be verified. It also does if it has no entry, and its floor
+        reaches the entry or lock to be stored: that peer may have forgotten a newer one. If a loss is accepted, the
+        shard's floor in a report is ignored.
+
+        Any q reports contain the decided header. So reports that cause doubt may be left out, as long as q remain.
         """
         own = self.node.slots.current.get(slot)
         shard = self.node.slots.shard(slot)

@@ -57,8 +57,8 @@ def settling_us(configuration: Configuration) -> int:
 class Recovery(ReportCollector[_PeerReport, m.ReportReply]):
     """Recovers the recovering shards of `node`, except those in `joined`.
 
-    It begins `settling_us` after `started_us`. By then two kinds of writes have ended: those that count an answer older
-    than the restart, and those below the node's first floor.
+    It begins `settling_us` after `started_us`. By then two kinds of writes have ended: writes that rely on an answer
+    which the node gave before its restart, and writes with a stamp below its first floor.
 
     With `before`, an earlier epoch's configuration, it recovers the shards in `joined` instead:
 
@@ -143,8 +143,8 @@ class Recovery(ReportCollector[_PeerReport, m.ReportReply]):
     def _since_us(self, shard: Shard) -> int:
         """Return the time of the oldest entries to ask for.
 
-        The node must not take older entries. Correct peers leave them out, so nobody would contradict a liar who
-        reports one that was replaced long ago.
+        The node must not take entries older than that time. Correct peers leave them out. A liar could therefore
+        report an entry that was replaced long ago, and no report would show its replacement.
         """
         return self._recent_us if shard.number in self._reported else 0
 
@@ -263,8 +263,8 @@ class Recovery(ReportCollector[_PeerReport, m.ReportReply]):
             return
         found = [report.entries[slot] for report in reports if slot in report.entries]
         if is_primary:
-            # In mode primary, no quorum agreed on the entries, so no report casts doubt on one. The current entry may
-            # be older, because floors do not apply. If the rules refuse the highest entry, the next one is tried.
+            # Mode primary uses neither quorums nor floors, so it skips `_is_doubtful`. For the same reason, the
+            # node's current entry may be older than a reported one. Store the highest entry that the rules accept.
             for header, entry in sorted(found, key=lambda pair: pair[0].stamp + pair[0].digest, reverse=True):
                 if commit.store(node, header, held_of(node, header, entry), now_us) == m.OK:
                     self.recovered_count += 1
