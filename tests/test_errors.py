@@ -35,7 +35,7 @@ def test_errors_survive_the_way_between_processes(kind: type[errors.QuorumCacheE
         assert getattr(twin, "node", None) == getattr(error, "node", None)
 
 
-def test_nothing_happened_and_outcome_unknown_are_never_caught_as_one() -> None:
+def test_unavailable_and_outcome_unknown_are_separate_branches_of_errors() -> None:
     nothing_happened = [kind for kind in ALL if issubclass(kind, errors.Unavailable)]
     assert {kind.__name__ for kind in nothing_happened} == {
         "TransactionConflict",

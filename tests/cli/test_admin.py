@@ -106,7 +106,7 @@ def test_a_key_without_a_file_needs_a_directory_for_its_record(
     assert f"--signed {tmp_path / 'notes'}" in " ".join(output.split())
 
 
-def test_sign_asks_first_and_takes_no_strangers_key_and_no_changed_file(cluster: Path, tmp_path: Path) -> None:
+def test_sign_needs_a_confirmation_an_administrators_key_and_a_valid_draft(cluster: Path, tmp_path: Path) -> None:
     """`admin sign` needs a confirmation, an administrator's key and a valid draft."""
     code, output = run("admin", "sign", "--cluster", cluster, "--key", cluster / "keys" / "admin.key")
     assert code == exit_codes.EXIT_MISUSE
@@ -137,7 +137,7 @@ def test_an_impossible_draft_is_refused_before_signing(tmp_path: Path) -> None:
     (cluster / "next.toml").unlink()
     code, output = run("admin", "add-node", "n9", NEW, "--address", "h:1", "--cluster", cluster)
     assert code == exit_codes.EXIT_OK, output
-    assert "apply will refuse" not in output, "exact namespaces or not"
+    assert "apply will refuse" not in output, "adding a node must be possible with an exact namespace too"
     before = read_cluster_file(cluster / "cluster.toml").configuration
     write_draft(cluster / "next.toml", SignedConfiguration(amend.successor_of(before, shards=2 * before.shards)))
     code, output = run("admin", "show", "--cluster", cluster)

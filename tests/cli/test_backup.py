@@ -34,7 +34,7 @@ async def _run(*arguments: object, code: int = exit_codes.EXIT_OK) -> str:
     return output
 
 
-async def test_every_type_moves_to_another_cluster_past_a_forging_node(tmp_path: Path) -> None:
+async def test_every_type_is_restored_in_another_cluster_despite_a_forging_node(tmp_path: Path) -> None:
     file, old, new, secrets = (tmp_path / name for name in ("backup", "old.toml", "new", "data.keys"))
     await _run("keygen", secrets, "--role", "data")
     data_keys = read_data_keys(secrets)

@@ -38,7 +38,7 @@ print([name for name in ("aiohttp", "cryptography", "nacl", "quorumcache.client"
     assert ended.stdout.splitlines()[-1] == "[]"
 
 
-def test_init_founds_a_cluster_and_never_writes_one_over(tmp_path: Path) -> None:
+def test_init_founds_a_cluster_and_never_overwrites_one(tmp_path: Path) -> None:
     code, output = run("init", tmp_path / "c", "--f", 2, "--writers", "alice,bob", "--namespaces", "a,b=bob")
     assert code == exit_codes.EXIT_OK, output
     configuration = read_cluster_file(tmp_path / "c").configuration
@@ -53,7 +53,7 @@ def test_init_founds_a_cluster_and_never_writes_one_over(tmp_path: Path) -> None
 
 
 @pytest.mark.parametrize("looking", [True, False])
-def test_a_terminal_is_told_that_nodes_are_waited_for(
+def test_the_waiting_message_appears_only_in_a_terminal(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], looking: bool
 ) -> None:
     """A command that waits for nodes says so in a terminal, but not in a pipe. No node answers in this test."""
@@ -201,7 +201,7 @@ def test_init_refuses_invalid_settings_and_writes_nothing(tmp_path: Path, option
     assert not (tmp_path / "c").exists()
 
 
-def test_keygen_makes_a_key_of_a_role_once(tmp_path: Path) -> None:
+def test_keygen_makes_a_key_for_a_role_and_overwrites_no_file(tmp_path: Path) -> None:
     code, output = run("keygen", tmp_path / "k", "--role", "node")
     assert code == exit_codes.EXIT_OK
     assert read_key_file(tmp_path / "k", role="node").public.hex() in output

@@ -1,4 +1,4 @@
-"""Administrators sign a plan of spares, and the supervisor follows it. No second successor of an epoch gets out."""
+"""Administrators sign a plan of spares, and the supervisor follows it. Each epoch gets only one successor."""
 
 from __future__ import annotations
 

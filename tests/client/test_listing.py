@@ -366,9 +366,9 @@ def test_each_stable_key_is_listed_once_while_other_keys_change(
     shards: int,
     data: st.DataObject,
 ) -> None:
-    """A listing has each complete key that stays exactly once, and in order, while other keys change.
+    """A key that exists during the whole listing is listed exactly once and in order, while other keys change.
 
-    It has no key that never existed or was deleted before.
+    The listing has no key that never existed or was deleted before it began.
     """
     keys = list(dict.fromkeys(f"{kind} {number}" for kind, number in made if kind != "late"))
     late = list(dict.fromkeys(f"{kind} {number}" for kind, number in made if kind == "late"))

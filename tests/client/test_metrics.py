@@ -37,7 +37,7 @@ async def test_outcomes_and_durations_count_each_key(monkeypatch: pytest.MonkeyP
     assert not client._engine.statistics._timed
 
 
-def test_a_sample_stands_for_the_batches_that_were_skipped() -> None:
+def test_a_sampled_batch_also_counts_for_the_skipped_batches() -> None:
     now_us, token = 0, Future()
     counted = statistics.Statistics(lambda: now_us)
     while now_us <= 2 * statistics.SAMPLE_US_MIN:

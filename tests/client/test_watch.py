@@ -74,7 +74,7 @@ async def test_a_value_that_no_read_shows_yet_is_waited_for(
         assert (change.value, lies) == (b"new", [])
 
 
-async def test_a_value_that_cannot_be_read_is_told_once(cluster: LocalCluster) -> None:
+async def test_an_undecodable_value_raises_once_and_the_watch_continues(cluster: LocalCluster) -> None:
     client = await cluster.client()
     async with client.namespace(serializer="json").watch(values=True, interval=0.01) as watch:
         await client.set("k", b"no JSON")

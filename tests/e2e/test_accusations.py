@@ -77,7 +77,7 @@ async def test_writers_and_junk_accuse_nobody() -> None:
             await examine(four, timeout_s=10, trusted_writers=["c"])
 
 
-async def test_a_closing_client_reports_its_last_lies(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_closing_client_reports_the_lies_that_it_has_caught(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(witness, "LAST_POST_S_MAX", 10)
     async with LocalCluster(byzantine={0: "equivocating-grants"}, tls=False) as cluster:
         async with await cluster.client() as client:

@@ -14,7 +14,7 @@ from quorumcache.errors import ConfigurationError
 from tests.support.changing_cluster import live
 
 
-async def test_a_liar_that_says_the_next_epoch_has_begun_begins_none(tmp_path: Path) -> None:
+async def test_a_false_claim_that_the_next_epoch_has_begun_is_not_believed(tmp_path: Path) -> None:
     """A liar that claims that the next epoch has begun is not believed.
 
     Otherwise `admin apply` would replace the cluster file by a configuration that no node uses.

@@ -12,7 +12,7 @@ pytestmark = pytest.mark.asyncio
 
 
 async def test_many_large_reads_at_once_right_after_the_writes() -> None:
-    """The fast path answers many large reads at once, although each round takes longer than a small read."""
+    """Many concurrent `get_many` calls stay fast reads, although their answers take longer than those of one key."""
     items = {f"k{i}": b"%d" % i for i in range(3200)}
     keys = list(items)
     async with LocalCluster(processes=True) as cluster:

@@ -63,7 +63,7 @@ class Up:
 @pytest.fixture(scope="module")
 def up(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Up]:
     directory = tmp_path_factory.mktemp("up")
-    # The cluster exists already, because a fresh one would not have the closed namespace.
+    # Found the cluster here, because `up` would not create the encrypted namespace that only writers may read.
     closed = NamespaceInfo("private", encryption="client", hide_keys=True, readers=("*",))
     addresses = [f"127.0.0.1:{port}" for port in free_ports(4)]
     spaces = (NamespaceInfo("default"), closed)

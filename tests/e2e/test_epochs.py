@@ -251,7 +251,7 @@ async def test_a_node_that_was_away_shows_old_clients_the_later_epochs(tmp_path:
 async def test_a_node_whose_disk_is_full_changes_its_epoch_at_its_next_start(tmp_path: Path) -> None:
     """Decision 0022: A node whose disk is full moves to the next epoch at its next start.
 
-    Its record says that the next epoch has begun, and its database is still of the epoch before.
+    Its record says that the next epoch has begun, but its database still has the previous epoch's state.
     """
     async with live(tmp_path, op_time_us=1_000_000, is_new=True, storage="sqlite") as cluster:
         founded = cluster.founded

@@ -115,7 +115,7 @@ async def test_a_node_that_retracts_a_signed_answer_is_convicted(behaviour: str)
         async with await cluster.client("a") as client:
             await client.set("k", b"1")
             await cluster.make_byzantine(1, behaviour)
-            # The stale liar keeps its state when something newer arrives.
+            # At this write, the liar "stale" remembers the old value, which it shows later.
             await client.set("k", b"2")
             frozen = cluster.node(1)._behaviour
             await cluster.make_byzantine(1, "honest")

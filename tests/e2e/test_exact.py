@@ -143,7 +143,7 @@ def _judge_count(noted: dict[str, list[Line]], last: int) -> None:
     for begun, result in sorted((begun, result) for result, begun, _ in done):
         while at < len(ends) and ends[at][0] < begun:
             highest, at = max(highest, ends[at][1]), at + 1
-        assert result > highest, f"{result} for what began after {highest} was acknowledged"
+        assert result > highest, f"an increment returned {result}, but began after {highest} was acknowledged"
 
 
 def _judge_locks(noted: dict[str, list[Line]]) -> None:

@@ -81,8 +81,8 @@ async def test_only_the_first_start_without_stored_state_skips_recovery(tmp_path
     assert await unsure(node_of(founded, tmp_path, storage=storage)) == (8, 8, True)
 
 
-async def test_a_node_that_ended_before_it_listened_counts_as_used(tmp_path: Path) -> None:
-    """A node that ended before it listened counts as used, because it marks its key before it answers anything."""
+async def test_a_node_recovers_even_if_its_first_run_ended_before_it_listened(tmp_path: Path) -> None:
+    """A node notes its first start in its record before it listens. So the next start is never taken for the first."""
     founded = founded_in(tmp_path)
     node_of(founded, tmp_path)
     assert await unsure(node_of(founded, tmp_path)) == (8, 8, True)

@@ -43,10 +43,12 @@ def take_step(node: RunningNode, step: Step) -> None:
 
 @pytest.mark.parametrize("storage", ["memory", "sqlite"])
 async def test_a_node_that_starts_again_goes_on_joining_if_it_kept_its_state(tmp_path: Path, storage: str) -> None:
-    """A node that restarts with its state goes on joining. A node that lost its state recovers as after any loss.
+    """A joining node that restarts with its state goes on joining. Without its state, it recovers from its new group.
 
-    Otherwise two joining nodes could count each other's empty reports towards a quorum, and entries would be
-    gone for every reader. A node that lost its state may have confirmed a write that the old group does not know.
+    With its state, the node has to ask the old group. Otherwise two joining nodes could count each other's empty
+    reports towards a quorum, and entries would be gone for every reader.
+
+    Without its state, the old group is not enough. The node may have confirmed a write that this group does not know.
     """
     key = SigningKey.generate()
     *ports, own = free_ports(5)
@@ -102,12 +104,12 @@ async def test_a_node_that_stays_goes_on_joining_the_shards_that_are_new_to_it(t
             record.began(before, step)
 
 
-async def test_a_node_that_cannot_note_that_it_serves_an_epoch_says_nothing_there(
+async def test_a_node_answers_in_an_epoch_only_after_it_has_recorded_that_it_serves_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A node that cannot note that it serves an epoch gives no answers there.
+    """A node gives no answers in an epoch until its record says that it serves this epoch.
 
-    If it later lost its state, it would recover from nodes that know nothing of its answers.
+    Without that note, a node that lost its state would recover from the old group, which knows nothing of its answers.
     """
     founded = found_cluster(nodes=4, addresses=[f"127.0.0.1:{port}" for port in free_ports(4)], shards=8)
     before, key = founded.configuration, founded.nodes[0]

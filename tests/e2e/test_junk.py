@@ -91,7 +91,7 @@ class _Attacker:
         await websocket.send_bytes(self._mutated(hello) if spoilt else hello)
         answer = await websocket.receive()
         if spoilt:
-            # If only the fresh key was altered, the session opens, but this side cannot use it.
+            # If only the Hello's one-time key was altered, the node opens a session that the attacker cannot use.
             await websocket.close()
             self.ended += 1
             return

@@ -49,8 +49,8 @@ async def _run(directory: Path, writers: int, count: int, kills: int) -> None:
         for name, key in cluster.writers.items():
             write_key_file(directory / f"{name}.key", key, role="writer")
         async with await cluster.client(names[0]) as client:
-            # One client makes the keys first. If several clients make a key at the same moment, one of them may see its
-            # generation end.
+            # One client makes the keys first. Clients that create a key at the same moment begin different
+            # generations, and only one generation survives.
             await client.counter("count").add()
             await client.set_("members").add("first")
             await client.map_("items").set("first", b"0")

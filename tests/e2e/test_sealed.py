@@ -129,7 +129,7 @@ async def test_a_writer_without_the_key_cannot_swap_or_bring_back_values(cluster
     assert await client.get("rich") == b"7"
 
 
-async def test_keys_that_are_missing_or_of_no_use_are_misuse(cluster: LocalCluster, tmp_path: Path) -> None:
+async def test_missing_or_unsuitable_data_keys_are_misuse(cluster: LocalCluster, tmp_path: Path) -> None:
     with pytest.raises(Misuse, match="data_keys="):
         await cluster.client(namespace="sealed")
     with pytest.raises(Misuse, match="data keys of type bytes"):
@@ -147,7 +147,8 @@ async def test_keys_that_are_missing_or_of_no_use_are_misuse(cluster: LocalClust
         asked.append(namespace)
         return path
 
-    # The data keys come from a file, or from a function of the namespace. Other namespaces need none.
+    # The data keys come from a file, or from a function that gets the namespace's name.
+    # That function is called only for encrypted namespaces.
     both = await client_of(cluster, "default", source)
     await both.set("k", b"in sight")
     await both.within("sealed").set("k", b"out of sight")

@@ -207,8 +207,8 @@ async def test_full_disks_refuse_writes_until_there_is_room_and_reads_continue()
         await client.set_many(dict.fromkeys(KEYS, b"before"))
         no_limit = resource.prlimit(cluster.pid(0), resource.RLIMIT_FSIZE)
         for node in (0, 1):
-            # A write ends with three of four nodes. If the fourth missed an entry, its full disk could not store the
-            # entry later.
+            # A write is complete with three of four nodes, so this node may still lack entries. Wait for them, because
+            # it cannot store them after its disk is full.
             await _when(cluster, node, lambda status: status["entries"] == len(KEYS))
             log = cluster.data_directory(node) / "entries.sqlite-wal"
             resource.prlimit(cluster.pid(node), resource.RLIMIT_FSIZE, (log.stat().st_size, no_limit[1]))
@@ -273,7 +273,7 @@ async def test_with_power_a_reply_waits_until_its_data_is_on_disk() -> None:
         assert await client.get("k") == b"after"
 
 
-async def test_a_node_whose_disk_fails_to_sync_ends_and_does_not_trust_it_again() -> None:
+async def test_a_node_ends_after_a_failed_sync_and_restarts_without_its_stored_state() -> None:
     async with (
         LocalCluster(storage="sqlite", durability="power", tls=False) as cluster,
         await cluster.client() as client,

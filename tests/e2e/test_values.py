@@ -104,7 +104,7 @@ async def test_a_wiped_node_recovers_from_peers_whose_values_are_on_disk() -> No
         assert await client.get_many(list(VALUES)) == VALUES
 
 
-async def test_keys_with_fields_are_whole_wherever_their_values_are() -> None:
+async def test_keys_with_fields_are_complete_if_some_values_are_only_on_disk() -> None:
     spaces = [NamespaceInfo("map", "map"), NamespaceInfo("set", "set")]
     async with (
         LocalCluster(storage="sqlite", bytes_max=MEMORY, namespaces=spaces, tls=False) as cluster,

@@ -186,7 +186,7 @@ async def test_half_sent_uploads_take_no_place_and_end(client: Client, monkeypat
         assert {(status, json.loads(body)["error"]) for status, body in answers} == {(408, "too_slow")}
 
 
-async def test_unfinished_uploads_have_a_bound_together(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_incomplete_uploads_share_one_memory_limit(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     """If incomplete uploads need too much memory, one of them is refused, and the others can finish."""
     monkeypatch.setattr(requests, "UPLOADS_BYTES_MAX", 2 * MIB)
     monkeypatch.setattr(slow_clients, "GRACE_S", 0.0)

@@ -81,7 +81,9 @@ def test_short_lags_and_invalid_reports_of_lag_are_ignored(lag: object, count: i
 
 
 @pytest.mark.parametrize(("figure", "left", "kind"), [("unanswered", 0, "mute"), ("answer_s", 1, "slow")])
-def test_a_mute_node_counts_as_failed_and_a_slow_one_does_not(figure: str, left: int, kind: str) -> None:
+def test_a_node_that_answers_no_reads_counts_as_failed_and_a_slow_one_does_not(
+    figure: str, left: int, kind: str
+) -> None:
     checked = _healthy(peer_checks={"n3": {figure: 2}, "n2": "nonsense", "nobody": {figure: 2}})
     assert judge(FOUR, checked[:1] + _healthy()[1:]) == judge(FOUR, _healthy())
     health = judge(FOUR, checked[:2] + _healthy()[2:])

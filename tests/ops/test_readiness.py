@@ -57,7 +57,7 @@ def test_a_silent_node_blocks_and_an_old_version_need_not_count_its_clients() ->
 
 
 def test_shards_that_a_node_gave_up_are_named_and_do_not_block() -> None:
-    """Waiting would not bring their entries back."""
+    """If a node has given up the recovery of shards, waiting would not bring their entries back."""
     assert readiness.shards_given_up(_reports(shards_given_up=3)) == {"n3": 3}
     assert blockers(CONFIGURATION, _reports(shards_given_up=3)) == {}
 

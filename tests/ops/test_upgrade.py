@@ -17,7 +17,8 @@ from quorumcache.net.http_server import free_ports
 from tests.support.command_line import run
 
 OLDEST_COMMIT = "1330996"
-#: Old clients return to a restarted node within this time, and old nodes do not tell `admin wait` their clients.
+#: Old clients reconnect to a restarted node within this time. The test sleeps that long, because old nodes do not
+#: report their number of clients to `admin wait`.
 RECONNECT_S = 5
 NEW = Path(__file__).parents[2]
 WORKER = Path(__file__).with_name("upgrade_worker.py")

@@ -243,7 +243,7 @@ async def test_a_slow_refusal_does_not_hold_up_others_for_long(
 ) -> None:
     """If the database is slow to refuse one write, the other writes soon go on.
 
-    As soon as the slow write is known, it is tried beside the others.
+    After the slow write has timed out, it is retried separately, while the other writes are saved.
     """
     store = FakeStore()
     save, slow = store.save, asyncio.Event()

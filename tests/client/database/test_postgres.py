@@ -192,7 +192,7 @@ async def test_two_processes_that_save_the_same_keys_in_other_orders_do_not_bloc
     await second.close()
 
 
-async def test_a_server_that_crashes_is_a_clear_error_and_is_found_again(
+async def test_a_server_crash_gives_a_clear_error_and_the_store_reconnects(
     server: postgres.Postgres, store: PostgresStore
 ) -> None:
     await store.save([put("k", b"1", 1)])

@@ -110,7 +110,7 @@ async def test_an_invalid_table_or_database_gives_a_clear_error(tmp_path: Path) 
     await store.close()
 
 
-async def test_a_locked_database_fails_the_save_and_takes_it_later(
+async def test_a_save_fails_while_the_database_is_locked_and_succeeds_afterwards(
     store: SqliteStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("quorumcache.client.database.sqlite.BUSY_S", 0.05)

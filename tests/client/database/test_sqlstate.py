@@ -1,4 +1,4 @@
-"""Each error code of PostgreSQL has one meaning for the writes that it ends."""
+"""Each error code of PostgreSQL maps to one exception, which decides whether the write is tried again."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def test_each_class_of_error_codes_is_in_exactly_one_list() -> None:
     classes = {code[:2] for code in codes if code}
     assert len(classes) > 30
     assert classes - {"00", "01", "02"} <= set(decided), (
-        "every class of errors must be decided, except for these three, which are no errors"
+        "every class of codes must be in a list, except for these three, which are no errors"
     )
 
 

@@ -138,7 +138,7 @@ async def test_a_value_that_the_cache_cannot_hold_is_served_and_counted(client: 
 async def test_each_caller_gets_a_copy_of_a_value_that_the_serializer_refuses(client: Client) -> None:
     async def load(key: Any) -> Any:
         await asyncio.sleep(0.01)
-        return {"name": "Ada"}  # The client holds bytes.
+        return {"name": "Ada"}  # The client's serializer accepts only bytes.
 
     async with ReadThrough(client, load) as cache:
         first, second = await asyncio.gather(cache.get("user:7"), cache.get("user:7"))

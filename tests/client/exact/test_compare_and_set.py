@@ -67,7 +67,7 @@ async def test_concurrent_changes_are_signed_together(
 ) -> None:
     """Protocol 17, "Signed together": changes that are requested together get one signature that anyone can verify."""
     cluster, client = exact
-    monkeypatch.setattr(answers, "SLICE_NS", 1 << 60)  # This holds on slow machines too.
+    monkeypatch.setattr(answers, "SLICE_NS", 1 << 60)  # Otherwise a slow machine would split the changes.
     for _ in range(2):
         await asyncio.gather(*(client.incr(f"many {i}") for i in range(12)))
     other = (await cluster.client()).namespace("locks")

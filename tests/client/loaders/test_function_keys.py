@@ -136,7 +136,7 @@ def test_closures_over_different_values_have_different_keys() -> None:
     assert key(without_variables).endswith(".<locals>.without_variables")
 
 
-def test_objects_that_no_key_can_hold_are_not_mixed_up() -> None:
+def test_a_second_closure_is_refused_if_its_object_cannot_be_part_of_a_key() -> None:
     def reports(database: Any) -> Callable[[int], Any]:
         def report(day: int) -> Any:
             return database, day
@@ -273,7 +273,7 @@ def test_scripts_are_modules_and_a_console_tells_functions_apart_by_their_code()
     assert key(cells[0], 7) != key(cells[1], 7) == key(cells[2], 7)
 
 
-def test_a_default_that_no_key_can_hold_is_no_obstacle() -> None:
+def test_a_default_that_cannot_be_part_of_a_key_is_allowed_unless_it_is_passed() -> None:
     missing = object()
 
     def load(user: int, database: Any = missing) -> None: ...

@@ -154,7 +154,7 @@ async def test_none_is_kept_unless_told_otherwise(client: Client) -> None:
 
     assert [await find("a") for _ in range(4)] == [None, None, b"found", b"found"]
     assert len(calls) == 3
-    # A None that another call kept is not an answer to this call.
+    # A call with `keep_none=False` ignores a None that another call has cached.
     await client.get_or_set("k", lambda: None, 60)
     await _quiet(client)
     assert await client.get_or_set("k", lambda: b"v", 60, keep_none=False) == b"v"

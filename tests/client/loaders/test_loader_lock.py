@@ -54,7 +54,7 @@ async def test_one_of_several_processes_loads(exact: tuple[LocalCluster, Client]
     assert await twice(4) == b"8"
 
 
-async def test_without_its_holder_others_load_after_a_while(
+async def test_others_load_when_the_lock_of_a_hanging_loader_expires(
     exact: tuple[LocalCluster, Client], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A process that died holds the lock for `lock_ttl` at most.

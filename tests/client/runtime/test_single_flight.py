@@ -141,7 +141,7 @@ async def test_two_runs_that_ask_for_each_other_are_refused_rather_than_waiting_
     assert len(loads) == 0
 
 
-async def test_an_answer_waits_briefly_until_it_is_stored(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_callers_wait_a_limited_time_for_the_result_to_be_stored(monkeypatch: pytest.MonkeyPatch) -> None:
     loads, kept = SingleFlight[int](), asyncio.Event()
 
     async def keep() -> None:

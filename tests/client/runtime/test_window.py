@@ -50,7 +50,7 @@ async def test_a_place_that_was_given_to_a_cancelled_task_goes_to_the_next() -> 
     assert late.cancelled()
 
 
-async def test_large_values_take_the_room_of_others() -> None:
+async def test_a_large_value_fills_the_window_and_a_small_one_does_not() -> None:
     here = Window()
     assert not here.take_all(2, 101)
     assert here.take_all(1, 101)  # An operation that is too large is sent alone, or it could never be sent.

@@ -78,7 +78,7 @@ def test_each_thread_gets_a_value_of_its_own(sync_client: SyncClient) -> None:
         assert baskets[1:] == [{"items": [], "size": [1, 2]}] * 2
 
 
-def test_a_loader_may_use_its_threads_own_things_and_the_client(sync_client: SyncClient) -> None:
+def test_a_loader_may_use_thread_local_data_and_the_client(sync_client: SyncClient) -> None:
     mine = threading.local()
     mine.value = b"of this thread"
 

@@ -50,7 +50,7 @@ TWINS = [
 
 
 @pytest.mark.parametrize(("kind", "twin"), TWINS, ids=lambda kind: kind.__name__)
-def test_help_explains_every_method_itself(kind: type, twin: type) -> None:
+def test_every_method_has_its_own_docstring_without_await(kind: type, twin: type) -> None:
     assert inspect.getdoc(kind)
     names = [name for name in dir(kind) if not name.startswith("_")]
     assert names

@@ -119,7 +119,7 @@ async def test_the_result_of_ttl_is_a_valid_ttl() -> None:
             await client.within("short").set("k", b"v", ttl=math.inf)
 
 
-async def test_locks_and_connections_take_them_and_a_lock_always_ends() -> None:
+async def test_locks_and_connect_accept_these_durations_and_locks_refuse_infinity() -> None:
     async with LocalCluster(tls=False, namespaces=(NamespaceInfo("locks", type="exact"),), max_skew=0.02) as cluster:
         key = cluster.writers["default"]
         async with await Client.connect(cluster.signed, key=key, namespace="locks", timeout="10s") as client:
@@ -132,6 +132,6 @@ async def test_locks_and_connections_take_them_and_a_lock_always_ends() -> None:
                 client.lock("job", math.inf)
 
 
-def test_the_blocking_client_takes_them_too(sync_client: SyncClient) -> None:
+def test_the_blocking_client_accepts_a_duration_as_text(sync_client: SyncClient) -> None:
     sync_client.set("ttl", b"v", ttl="1m")
     assert 50 < (sync_client.ttl("ttl") or 0) <= 60

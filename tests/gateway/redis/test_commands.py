@@ -297,7 +297,7 @@ async def test_the_connection(r: Any) -> None:
     assert await r.command_getkeys("MSET", "a", "1", "b", "2") in (["a", "b"], [b"a", b"b"])
 
 
-async def test_the_table_is_what_redis_says_of_the_same_commands(gateway: RedisGateway) -> None:
+async def test_the_command_table_has_the_arities_and_key_positions_of_redis(gateway: RedisGateway) -> None:
     """The table of commands has the same numbers of arguments as Redis 7, and finds the keys of each command."""
     arities = {
         "get": 2,

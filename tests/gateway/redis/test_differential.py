@@ -184,7 +184,7 @@ def test_keyspace_events_are_those_of_redis(server: str, real: Connection, group
                 assert [event[1:3] for event in database.view.events] == expected, words
 
 
-def test_hyperloglogs_count_like_redis_and_move_in_both_directions(real: Connection) -> None:
+def test_hyperloglogs_count_like_redis_and_can_be_copied_to_and_from_it(real: Connection) -> None:
     draw, ours = Random(1), in_memory(2)
     for count in (0, 10, 500, 20_000):
         compare(ours, real, [[b"PFADD", b"p", *(draw.randbytes(draw.randrange(20)) for _ in range(count))]])

@@ -41,7 +41,7 @@ async def test_a_map_follows_the_hash_that_a_gateway_changed(gateway: RedisGatew
         assert (await r.exists("person"), await person.exists()) == (0, False)
 
 
-async def test_python_and_redis_share_a_set_and_a_map_does_not_show_it(
+async def test_python_and_redis_share_a_set_and_the_map_of_that_key_stays_empty(
     gateway: RedisGateway, client: Client, cluster: LocalCluster
 ) -> None:
     tags, readers_tags = client.set_("tags"), (await cluster.client(None)).set_("tags")

@@ -37,7 +37,7 @@ async def r(gateway: RedisGateway, request: pytest.FixtureRequest) -> AsyncItera
         yield connected
 
 
-async def test_strings_are_exact_and_the_rest_is_by_fields(client: Client, r: Any) -> None:
+async def test_strings_hashes_and_sets_are_stored_in_their_own_namespaces(client: Client, r: Any) -> None:
     """The client library finds each value in the namespace that `quorumcache up` makes for it."""
     assert [await r.incr("n"), await r.incr("n", 41)] == [1, 42]
     assert (await r.set("lock", "1", nx=True, ex=100), await r.set("lock", "2", nx=True)) == (True, None)

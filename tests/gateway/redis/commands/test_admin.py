@@ -68,7 +68,10 @@ async def test_a_huge_value_gets_an_error_and_the_connection_stays(raw: Any) -> 
 async def test_a_reply_above_the_memory_limit_arrives_whole_if_the_client_reads(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The client reads for longer than the grace time, which is long enough for the pauses of a busy machine."""
+    """A client that keeps reading stays connected, even if the whole reply takes longer than `GRACE_S`.
+
+    The test sets 4 s, so that a pause of a busy machine does not look like a client that has stopped reading.
+    """
     monkeypatch.setattr("quorumcache.net.slow_clients.GRACE_S", 4.0)
     async with serving(client, replies_bytes_max=1 << 20) as gateway:
         connection = await Raw.open(gateway.port, receive_bytes=1 << 18)

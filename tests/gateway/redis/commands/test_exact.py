@@ -188,7 +188,7 @@ async def _add_by_hand(port: int) -> int:
     return done
 
 
-async def test_hashes_and_sets_are_whole_and_exact(r: Any) -> None:
+async def test_commands_on_hashes_and_sets_use_the_current_value(r: Any) -> None:
     assert await r.hset("h", mapping={"a": "1", "b": "2"}) == 2
     assert await r.hset("h", mapping={"b": "3", "c": "4"}) == 1
     assert (await r.hsetnx("h", "a", "x"), await r.hsetnx("h", "d", "5")) == (False, True)

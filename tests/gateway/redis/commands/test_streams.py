@@ -24,7 +24,7 @@ def test_ids_rise_even_if_the_clock_goes_back(redis: InMemory) -> None:
     assert ids == [b"1000-0", b"1000-1", b"1000-2", b"1001-0"]
 
 
-def test_a_blocked_xread_keeps_the_position_that_the_dollar_meant(redis: InMemory) -> None:
+def test_a_blocked_xread_resolves_the_dollar_id_only_once(redis: InMemory) -> None:
     redis.run("xadd", "s", "1-1", "f", "old")
     blocked = redis.run("xread", "block", 1500, "streams", "s", "other", "$", "$")
     assert (blocked.keys, blocked.timeout_s) == ([b"s", b"other"], 1.5)

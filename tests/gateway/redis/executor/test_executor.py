@@ -178,7 +178,9 @@ async def test_the_second_sweep_frees_pages_that_no_root_points_to(two: Two, cli
     )
 
 
-async def test_maps_and_sets_are_read_in_place_until_their_first_change(two: Two, client: Client) -> None:
+async def test_the_librarys_maps_and_sets_stay_in_their_namespace_until_redis_changes_them(
+    two: Two, client: Client
+) -> None:
     await client.map_("person", ttl=1000).set("name", b"Ada")
     await client.set_("tags").add("red")
     assert (await two.a.hget("person", "name"), await two.a.type("tags")) == (b"Ada", b"set")
@@ -192,7 +194,7 @@ async def test_maps_and_sets_are_read_in_place_until_their_first_change(two: Two
     assert await two.a.exists("person", "tags", "labels") == 0
 
 
-async def test_hashes_that_were_stored_whole_can_be_changed(two: Two, client: Client) -> None:
+async def test_hashes_in_the_format_without_pages_can_be_changed(two: Two, client: Client) -> None:
     operations = client.namespace("exact")._operations
     await operations.write(operations.slot("whole"), PUT, b"\xc1qh\x01" + msgspec.msgpack.encode([b"f", b"1"]), 0)
     assert (await two.a.hset("whole", "g", 2), await two.a.hgetall("whole")) == (1, {b"f": b"1", b"g": b"2"})

@@ -116,7 +116,7 @@ def test_a_thousand_levels_of_nesting_are_allowed() -> None:
     ],
 )
 @pytest.mark.usefixtures("small_limits")
-def test_the_bounds_of_a_script_hold_inside(source: str) -> None:
+def test_the_limits_of_a_script_also_hold_inside_cjson(source: str) -> None:
     with pytest.raises(Fault, match="more than"):
         plainly(source)
 

@@ -134,7 +134,7 @@ def test_loaded_scripts_are_bounded() -> None:
 @pytest.mark.parametrize(
     "call", ["redis.pcall('get')", "pcall(redis.call, 'get')", "xpcall(function() redis.call('get') end, redis.call)"]
 )
-def test_a_script_cannot_catch_a_signal_of_the_gateway(call: str) -> None:
+def test_a_script_cannot_catch_an_internal_exception_of_the_gateway(call: str) -> None:
     asked = []
 
     def ask(words: list[bytes]) -> None:

@@ -69,7 +69,7 @@ async def test_messages_cross_gateways_whole_and_in_order(listener: Connection, 
     assert await far.publish("news", "too late") == 0
 
 
-async def test_too_many_channels_for_the_directory_still_get_messages(listener: Connection, far: Any) -> None:
+async def test_messages_arrive_if_a_gateway_has_too_many_channels_to_announce(listener: Connection, far: Any) -> None:
     names = [b"%01000d" % number for number in range(20)]
     await listener.send_command("SUBSCRIBE", *names)
     await heard(listener, len(names))
@@ -119,7 +119,9 @@ async def test_optin_tracks_only_the_command_after_caching_yes(raw: Any, far: An
     await connection.ask(b"", invalidation(b"chosen"))
 
 
-async def test_a_broadcast_is_redirected_and_includes_expiry(listener: Connection, near: Any, far: Any) -> None:
+async def test_bcast_tracking_redirects_invalidations_of_writes_and_expiry(
+    listener: Connection, near: Any, far: Any
+) -> None:
     number = await ask(listener, "CLIENT", "ID")
     await ask(listener, "SUBSCRIBE", "__redis__:invalidate")
     with refused("requires BCAST"):
