@@ -1,6 +1,7 @@
 """The client library: `Client` for asyncio, and `SyncClient` for blocking code.
 
-A call goes from client.py through namespace/operations.py and runtime/engine.py to the core's coordinator.
+A call goes from client.py through namespace/operations.py and runtime/engine.py to the *coordinator*,
+which is the client's state machine in core/client/coordinator.py.
 """
 
 from quorumcache.client.client import Client

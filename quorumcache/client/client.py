@@ -579,8 +579,8 @@ class Client:
         - `on_unavailable`: "load" runs the loader if the cache cannot be reached, "raise" raises Unavailable.
           During such an outage, only the client's `outage_loaders_max` loaders run at a time.
         - `keep_none`: with False, a result of None is not stored, so the next call runs the loader again.
-        - `eagerness`: how long before the expiry the loader runs again, as a factor on the loader's own duration. The
-          moment is random. 1 suits most uses, and with 0 the loader runs only after the expiry.
+        - `eagerness`: how early the loader runs again. The moment is random, roughly `eagerness` times the loader's
+          duration before the expiry. 1 suits most uses. With 0, the loader runs only after the expiry.
         - `lock`: a namespace of type exact. With it, one loader at a time runs for a key in all processes. The others
           wait for its value, for `lock_ttl` at most.
 
@@ -683,7 +683,8 @@ class Client:
         """Set the key to `function(value)` atomically, and return the new value.
 
         `function` gets None if the key has no value. It is called again whenever another client changed the key first.
-        If it blocks, the whole client waits. It may be async: then this raises Unavailable after 64 lost races.
+        If `function` blocks, the whole client waits. An async `function` is called at most 64 times. If other clients
+        change the key during each of these calls, `update` raises Unavailable.
         """
         return await compare_and_set.update(self._operations, key, function, ttl)
 

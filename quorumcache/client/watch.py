@@ -110,8 +110,9 @@ class Watch:
         self._standings: dict[int, Standing] = {}
         # Nodes may report a write before a read can find its value. `_early` has these writes, each with the time at
         # which the watch stops waiting for the value. The resume token must not move past them, or a resumed watch
-        # would skip them. So `_later` holds the token's next positions, and a time. The token takes these positions
-        # when all writes in `_early` have a later time, which means that they were reported after the positions.
+        # would skip them. So `_later` keeps the token's next positions, with the deadline that a write would have got
+        # when they were noted. A write with a later deadline was reported after these positions. The token moves to
+        # them when `_early` has only such writes.
         self._early: dict[Told, int] = {}
         self._later: tuple[int, dict[int, Standing]] | None = None
         self._is_new_configuration = False

@@ -21,7 +21,7 @@ from quorumcache.wire import handshake as h
 SEND_S_MAX: Final = 30.0
 #: The target size of a frame of replies. Other sessions have their turn between two frames.
 REPLIES_BYTES_GOAL: Final = 256 << 10
-#: To save time, only one in `_QUICK_WEIGHT` of the answers that are this quick goes into the histograms.
+#: To save time, answers faster than this are only sampled for the histograms: one in `_QUICK_WEIGHT`.
 _QUICK_NS: Final = 1_000_000
 _QUICK_WEIGHT: Final = 11
 

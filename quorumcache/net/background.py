@@ -1,7 +1,7 @@
 """Keeps a background job from taking more than half of an event loop's time.
 
-A client's key gets only a millisecond in each turn of the loop (fair_turns.py), and one step of a recovery takes much
-longer. Without this limit, writes would reach a recovering node seconds late, when they are below its floor.
+All sessions of a client's key share one millisecond in each turn of the loop (fair_turns.py). One step of a recovery
+takes much longer. Without this limit, writes would reach a recovering node seconds late, when they are below its floor.
 """
 
 from __future__ import annotations

@@ -75,8 +75,8 @@ async def move(
 
     If too few nodes can be reached, no node is asked to seal, and `sealed` of the result is empty.
 
-    Raises ConfigurationError, before any node is asked to seal, in three cases. The successor may not follow `before`,
-    the change needs stopped nodes, or a node has ended the epoch for another successor.
+    Raises ConfigurationError, before any node is asked to seal, in three cases. The successor is not valid after
+    `before`, the change needs stopped nodes, or a node has ended the epoch for another successor.
     """
     check_link(signed, before, verify)
     check_movable(signed.configuration, before)
@@ -141,8 +141,8 @@ async def move(
 async def _check_not_ended(before: Configuration, signed: SignedConfiguration, peers: Peers) -> None:
     """Raise ConfigurationError if a node has ended the epoch for another successor.
 
-    Administrators may have withdrawn that successor in the belief that no node had it. If other nodes sealed for this
-    one, neither would ever get enough seals.
+    Administrators may have withdrawn the other successor in the belief that no node had it. If the remaining nodes
+    sealed for `signed`, both successors could lack seals for ever.
     """
     ids = itertools.count(int.from_bytes(os.urandom(7), "big"))
     following = EpochSearch(before, verify, lambda: next(ids), 0, history=False)

@@ -22,9 +22,9 @@ from quorumcache.net.slow_clients import SlowPeers
 
 BACKLOG: Final = 512
 SHUTDOWN_S_MAX: Final = 1.0
-#: The time for a connection's first request, TLS handshake and headers included, and how many connections may be
-#: waiting for it.
+#: A connection has this long for its TLS handshake and the headers of its first request.
 HEAD_S_MAX: Final = 10.0
+#: How many connections that have not sent their first request may be open.
 SILENT_MAX: Final = 512
 KEEPALIVE_S_MAX: Final = 75.0
 #: Messages above this size usually arrive in several parts.
@@ -39,9 +39,9 @@ _log: Final = logging.getLogger("quorumcache.http")
 
 
 def _is_ours(record: logging.LogRecord) -> bool:
-    """Return whether the server caused an error that aiohttp logs.
+    """Return whether to keep a log record of aiohttp: False for errors that a client's invalid request caused.
 
-    Clients could fill the disk with errors of their own.
+    Otherwise clients could fill the disk with log lines.
     """
     fault = record.exc_info[1] if record.exc_info else None
     return not isinstance(fault, HttpProcessingError | web.RequestPayloadError)

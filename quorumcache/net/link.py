@@ -36,8 +36,8 @@ from quorumcache.wire.versions import OWN_PROTOCOLS, PROTOCOLS_HEADER
 CONNECT_S_MAX: Final = 5.0
 RETRY_S_MIN: Final = 0.1
 RETRY_S_MAX: Final = 5.0
-#: While no node runs at the address, the pause is the time since the last session divided by `AWAY_RATIO`. It is at
-#: least `ABSENT_S`, because an attempt costs next to nothing, and at most `RETRY_S_MAX`.
+#: The shortest pause between attempts to connect while no node runs at the address. Such attempts cost almost nothing.
+#: The pause grows to the time since the last session divided by `AWAY_RATIO`, but not beyond `RETRY_S_MAX`.
 ABSENT_S: Final = 0.12
 AWAY_RATIO: Final = 5000
 #: If a session ends sooner than this, the pause before the next one doubles.
@@ -166,9 +166,9 @@ class Link:
         return ids
 
     def forget(self) -> None:
-        """Drop requests from the backlog that nobody waits for.
+        """Drop the requests in the backlog whose answers nobody waits for.
 
-        Without a session, drop such unanswered requests too.
+        If there is no session, do the same with requests that were already sent, so that they are not sent again.
         """
         is_wanted = self._is_wanted
         self._backlog = deque(pair for pair in self._backlog if is_wanted(pair[0]))

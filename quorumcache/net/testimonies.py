@@ -68,7 +68,7 @@ async def _exchange(
     """Send `signed` to `node`. If it is None, return the node's testimonies instead."""
     url = f"{'https' if configuration.tls else 'http'}://{node.address}{TESTIMONIES_PATH}"
     method, headers = ("GET", {}) if signed is None else ("POST", {"Testimony": base64.b64encode(signed).decode()})
-    headers["Connection"] = "close"  # Nodes close connections without a session before the next testimony.
+    headers["Connection"] = "close"  # The node would close it anyway, before the next testimony could use it.
     pin = NodePin(node) if configuration.tls else None
     try:
         async with (

@@ -21,7 +21,10 @@ _log: Final = logging.getLogger("quorumcache.node")
 
 
 class Accusations:
-    """The testimonies of the node with `key`, in memory only. `configuration` returns the present epoch's."""
+    """Keeps the testimonies that the node with `key` makes and receives, in memory only.
+
+    `configuration()` returns the configuration of the present epoch.
+    """
 
     def __init__(
         self, key: SigningKey, configuration: Callable[[], Configuration], clock_us: Callable[[], int]

@@ -24,7 +24,7 @@ from quorumcache.core.node.node import Node
 from quorumcache.core.testimony import OFFENCES
 from quorumcache.net.peers import Peers
 
-#: A round checks one peer, or as many as it takes to check all of them in this many rounds.
+#: Each peer is checked at least once in this many rounds. With more peers than that, a round checks several.
 CHECK_ROUNDS_MAX: Final = 10
 #: The time that a peer needs to answer is the shortest of this many answers.
 TIMED_ANSWERS: Final = 3

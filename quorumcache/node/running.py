@@ -398,7 +398,7 @@ class RunningNode:
     def _forget_left(self) -> None:
         """Delete some stored entries of shards that the node left.
 
-        Entries that it left when the last epoch ended stay for as long as other nodes may ask for them.
+        Shards that it left in the latest change of epoch keep their entries while other nodes may ask for them.
         """
         ended = self.membership.ended
         keeps = ended is not None and ended.keeps_left(self.clock_us())

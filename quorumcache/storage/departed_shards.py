@@ -29,7 +29,7 @@ class DepartedEntries:
         self.batches: dict[Batch, int] = {}
 
     def move(self, journal: Journal, left: Iterable[Held]) -> None:
-        """Keep the rows of the entries in `left` that `journal` would delete, and remove them from the journal."""
+        """Keep the rows of the entries in `left`, by removing their deletions from `journal`."""
         self.before.update(self.latest)
         self.latest = {}
         for held in left:
@@ -40,7 +40,10 @@ class DepartedEntries:
                 self.batches[held.batch] = self.batches.get(held.batch, 0) + 1
 
     def served_again(self, configuration: Configuration, key: bytes) -> list[Held]:
-        """Return the entries of earlier moves whose shards the node serves again. It may get newer entries for them."""
+        """Return the entries of earlier moves whose shards the node serves again.
+
+        Their rows have to be deleted, because the node may store newer entries in the same slots.
+        """
         info = configuration.node_by_key(key)
         return [
             held

@@ -55,10 +55,11 @@ class Storage(Protocol):
     def move(self, identity: Identity, journal: Journal, slots: Slots, left: Sequence[Held] = ()) -> None:
         """Write as `write` does, and make the stored state that of `identity`, the node in its next epoch.
 
-        `carry` (core/node/upkeep/epoch_state.py) has filled the slots and the journal. The entries in `left` that the
-        node no longer has can be fetched until `forget_left`, or until the next start. Raises NotStored. The stored
-        state then belongs to the previous epoch, and the node has to stop, because the next epoch has begun. The next
-        start moves again.
+        `carry` (core/node/upkeep/epoch_state.py) has filled the slots and the journal. `left` has the entries of
+        shards that the node leaves. `fetch` can still return their values, until `forget_left` or the next start.
+
+        Raises NotStored. The node has to stop then, because its stored state still belongs to the previous epoch. The
+        next start repeats the move.
         """
 
     def forget_left(self, count: int, *, latest: bool) -> int:

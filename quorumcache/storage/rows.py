@@ -255,7 +255,7 @@ class Change:
         return count, total
 
     def _instance_changes(self, journal: Journal, slots: Slots) -> tuple[int, int]:
-        """Collect the changed instances, and return by how much they change the totals of promises."""
+        """Collect the changed instances, and return what they add to `prepares` and `prepares_sum` of `Totals`."""
         count = total = 0
         table = slots.instances
         for slot, before in journal.instances.items():

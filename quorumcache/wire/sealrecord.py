@@ -191,9 +191,10 @@ class SealRecord:
         return found, troubles
 
     def past(self, configuration: Configuration) -> tuple[list[Configuration], list[Step]]:
-        """Return the known configurations before this one, and the steps that led from one of them to here.
+        """Return the known configurations before `configuration`, and the steps that led up to it.
 
-        Both lists begin with the oldest. The steps are not verified here. The nodes or clients that receive them do it.
+        Both lists begin with the oldest. If the record lacks a step, only the steps after that gap are returned. The
+        steps are not verified here. The nodes or clients that receive them do it.
         """
         successors, kept = self._configurations()
         known: list[Configuration] = []

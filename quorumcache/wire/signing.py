@@ -40,9 +40,9 @@ def sign_successor(
     Any two majorities of the administrators have a member in common. That member signs only one of two drafts that can
     be completed, so no configuration ever has two successors.
 
-    Raises ConfigurationError if the draft may not follow `after`, or if the key is not an administrator's. The same
-    happens if two nodes in the draft share an address, or if one key has two uses. Raises SignedAnother if the key
-    signed another draft that may still be completed.
+    Raises ConfigurationError if the draft is not a valid successor of `after`, or if the key is not an administrator's.
+    The same happens if two nodes in the draft share an address, or if one key has two uses. Raises SignedAnother if the
+    key signed another draft that may still be completed.
     """
     check_successor(draft.configuration, after)
     check_distinct(draft.configuration, after)

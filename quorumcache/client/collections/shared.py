@@ -1,6 +1,6 @@
-"""Lets maps and sets follow a key that a Redis gateway has moved to the exact namespace (docs/redis-databases.md).
+"""Keeps a map or set usable after a Redis gateway has moved it to the exact namespace (docs/redis-databases.md).
 
-A read checks the exact namespace only if the key's own namespace has nothing. A write checks it first.
+A write checks the exact namespace first. A read checks there only if the key's own namespace has nothing.
 """
 
 from __future__ import annotations

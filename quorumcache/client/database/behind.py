@@ -54,7 +54,8 @@ class WriteBehind(ReadThrough):
         await cache.close()
 
     - `queue`: an SQLite file, one for each process. Writes that an earlier process left there are saved first.
-    - `durability`: "power", if writes have to survive a loss of power, or "process", if only the end of the process.
+    - `durability`: with "process", writes survive a crash of the process. With "power", they also survive a loss of
+      power.
     - `delay`, `batch_max`: a write waits up to `delay` seconds for others, in a batch of at most `batch_max`.
     - `entries_max`, `bytes_max`: the bounds of the queue. If it is full, a write waits `full_timeout` seconds, and then
       raises QueueFull.

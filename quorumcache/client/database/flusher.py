@@ -321,8 +321,8 @@ class Flusher:
     async def _suspects(self, left: list[Pending], done: _Batch) -> set[bytes]:
         """Return the keys for which the cache may show another value than the database.
 
-        Another process may have written a key, to the cache and the database in different orders. The process that
-        saved last notices that here, and deletes the key from the cache.
+        If two processes write the same key, the cache and the database may get the writes in different orders. The
+        process that saves last sees the difference here, and deletes the key from the cache.
         """
         refused = {one.queued.key for one, _ in done.dead}
         last = {one.queued.key: one for one in left}

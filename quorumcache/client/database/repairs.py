@@ -1,5 +1,4 @@
-"""Repairs keys whose value in the cache may differ from the database: it deletes them from the cache, until that
-succeeds.
+"""Deletes keys from the cache if their values may differ from the database. A failed delete is tried again.
 
 A delete is ordered after all earlier writes. So a write with an unknown outcome cannot take effect after the repair.
 """

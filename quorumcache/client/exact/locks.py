@@ -155,7 +155,7 @@ class Lock:
 
     async def _extend(self, ttl_s: float) -> int:
         operations, expires_at_us = self._operations, await self._operations.expiry(ttl_s)
-        # Until the outcome is known, rely on the earlier expiry.
+        # Until the outcome is known, assume that the lock ends at the old or the new expiry, whichever comes first.
         self._expires_at_us = min(self._expires_at_us, expires_at_us)
         outcome = await operations.compare_and_set(
             operations.exact_slot(self._key), self._if_mine(Change(PUT, escape(self._holder), expires_at_us))

@@ -41,8 +41,8 @@ _ADDRESS: Final = re.compile(r" at 0x[0-9a-fA-F]+")
 
 #: How many nested functions a client remembers, to detect two functions with the same keys.
 KNOWN_FUNCTIONS_MAX: Final = 10_000
-#: (a nested function's name, the hash of its `Keys._origin`) -> the hash of its code, and references to the captured
-#: variables that cannot be part of a key.
+#: The nested functions that a client has seen. Each is found by its name and the hash of its `Keys._origin`.
+#: The value has the hash of its code, and references to the captured variables that cannot be part of a key.
 Known = OrderedDict[tuple[str, str], tuple[str, dict[str, Callable[[], Any]]]]
 
 
@@ -364,4 +364,4 @@ def _plain(value: Any, depth: int) -> Any:
         return [kind.__name__, str(value)]
     if isinstance(value, type):
         return ["type", value.__module__, value.__qualname__]
-    raise TypeError(f"a {kind.__name__} has no bytes that are the same in every process")
+    raise TypeError(f"a {kind.__name__} cannot be encoded in the same way in every process")

@@ -26,7 +26,7 @@ from quorumcache.net.epoch_change import chain_from
 STRAGGLERS_WAIT_S: Final = 0.25
 #: If nodes are missing for this long, the client asks the connected ones whether there is a later epoch.
 LOOK_S: Final = 1.0
-#: If the cluster file does not have the writer's key, nodes get this long to show a later epoch that does.
+#: If the cluster file lacks the writer's key, the client asks the nodes for a later epoch, and waits this long.
 LOOK_S_MAX: Final = 2.0
 
 #: Keeps alive the engines that a fork copied into this process. Otherwise garbage collection would close the parent's

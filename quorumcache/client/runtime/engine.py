@@ -30,14 +30,15 @@ from quorumcache.net.reachability import PeerLog, quorum_margin
 from quorumcache.wire.keys import SigningKey, verify
 
 CLEAN_S: Final = 1.0
-#: How long reads and writes wait at most for the previous batch (pacing.py). Compare-and-set counts as a write.
+#: How long reads and writes wait at most for the previous batch while nodes are idle. Busy nodes prolong the wait
+#: (pacing.py). Compare-and-set counts as a write.
 READS_HELD_S: Final = 0.001
 WRITES_HELD_S: Final = 0.004
 #: How often a client asks for a later epoch; sooner if a session ended. An idle client would otherwise miss epochs,
 #: until all nodes that it knows are replaced.
 LOOK_AGAIN_S: Final = 30.0
 LOOK_ROUNDS: Final = 3
-#: If too few nodes for a quorum can be reached for this long, calls fail at once until that changes.
+#: If a group has no reachable quorum for this long, calls stop waiting for the unreachable nodes and fail at once.
 QUORUM_GRACE_S: Final = 0.5
 
 
@@ -126,7 +127,7 @@ class Engine:
         self._timer_us = 0
         self._cleaner: asyncio.TimerHandle | None = None
         self._look_at_s = 0.0
-        #: Runs while too few nodes for a quorum can be reached, and sets `is_lost` after `QUORUM_GRACE_S`.
+        #: Runs while a group has no reachable quorum, and sets `is_lost` after `QUORUM_GRACE_S`.
         self._grace: asyncio.TimerHandle | None = None
         self.is_lost = False
         #: Tasks that close the links to nodes that left the cluster.

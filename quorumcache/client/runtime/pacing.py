@@ -3,7 +3,8 @@
 Concurrent callers then share a few large batches, which saves frames and signatures (Nagle's rule, RFC 896). A single
 caller never waits.
 
-The wait grows while nodes are busy, because small batches would make them busier. It does not grow with their distance.
+The wait grows while nodes are busy, because small batches would make them busier. A constant network delay does not
+make the wait grow.
 """
 
 from __future__ import annotations
