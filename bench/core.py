@@ -146,7 +146,7 @@ def main() -> None:
     parser.add_argument("--batches", default="512,64,1", metavar="N,N", help="how many operations a batch has")
     parser.add_argument("--f", type=int, default=1, help="how many faulty nodes are tolerated")
     parser.add_argument("--nodes", type=int, default=0, metavar="N", help="the number of nodes; 3f+1 by default")
-    parser.add_argument("--no-teams", dest="teams", action="store_false", help="place each node on its own")
+    parser.add_argument("--no-teams", dest="teams", action="store_false", help="do not group the nodes into teams")
     parser.add_argument("--signatures", choices=("real", "fake"), default="real")
     parser.add_argument(
         "--rounds", type=int, default=60, metavar="N", help="the number of rounds, with about 512 operations each"

@@ -34,7 +34,7 @@ from quorumcache.net.tls import NodePin
 from quorumcache.testing import LocalCluster
 from quorumcache.wire.keys import SigningKey
 
-#: The limit of entries for batches of one, because these are slow.
+#: The most entries to write if each batch has only one entry, because such writes are slow.
 ENTRIES_ALONE_MAX: Final = 15_000
 WARM_ENTRIES: Final = 12_000
 NODE: Final = 3

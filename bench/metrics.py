@@ -35,7 +35,10 @@ spent_s = 0.0
 
 
 def add_stopwatch(kind: type, name: str, without: Callable[..., object] = lambda *_: None) -> None:
-    """Add to `spent_s` how much more processor time each call of a method takes than a call of `without`."""
+    """Wrap the method `name` of `kind`, so that each call adds its processor time to `spent_s`.
+
+    The time of one call of `without` is subtracted: it stands for the work that is needed without metrics too.
+    """
     method, clock = getattr(kind, name), time.thread_time
 
     def timed(*given: Any) -> Any:

@@ -73,7 +73,7 @@ def main() -> None:
     parser.add_argument("--nodes", type=int, nargs="+", default=[4, 7, 10], metavar="N")
     parser.add_argument("--tasks", type=int, nargs="+", default=[1, 64], metavar="N")
     parser.add_argument("--shards", type=int, nargs="+", default=[1024], metavar="N")
-    parser.add_argument("--no-teams", dest="teams", action="store_false", help="place each node on its own")
+    parser.add_argument("--no-teams", dest="teams", action="store_false", help="do not group the nodes into teams")
     given = parser.parse_args()
     told: dict[str, float] = {}
     print(

@@ -99,7 +99,7 @@ async def client_rows(ours: Pair, seconds: float) -> AsyncIterator[Row]:
 
 
 async def rows(options: Any) -> AsyncIterator[Row]:
-    """Yield the wanted comparisons. The servers of each one run until the next is asked for."""
+    """Yield the comparisons that `options` asks for. Measure each before you take the next, which may stop servers."""
     seconds = options.seconds
     with running_cluster(tls=options.tls) as (signed, writer, nodes):
         async with quorumcache_pair(signed, writer) as client:

@@ -111,7 +111,7 @@ def main() -> None:
         figures[f"{name}_c{TASKS}_tls_rate_percent"] = round(-rates, 1)
         figures[f"{name}_c{TASKS}_tls_processor_percent"] = round(costs, 1)
         print(f"{name} at {TASKS} tasks: {-rates:+.1f} % operations/s, {costs:+.1f} % processor time (medians)")
-    print("in one process, least of 60 short runs, microseconds of processor:")
+    print("processor time in microseconds, all in one process, the smallest of 60 short runs:")
     least = [run_loop(least_us(tls)) for tls in (False, True, False, True)]
     for name in least[0]:
         plain, encrypted = (min(found[name] for found in least[at::2]) for at in (0, 1))

@@ -72,7 +72,7 @@ def shrink(
                 fails(msgspec.structs.replace(best.plan, **{name: tuple(groups)}))
     for feature in best.plan.features:
         if feature == "types":
-            continue  # Dropping "types" removes no steps, and would double the latency of the distant client.
+            continue  # The plan's steps would still use keys with fields, and the distant client would get slower.
         rest = tuple(other for other in best.plan.features if other != feature)
         fails(msgspec.structs.replace(best.plan, features=rest))
     reduce("steps")

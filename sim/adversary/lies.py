@@ -288,7 +288,7 @@ def _no_commits(node: Liar, source: int, request: m.Request, honest: m.Reply) ->
 
 
 def _complete(node: Liar, source: int, request: m.Request, honest: m.Reply) -> m.Reply | None:
-    """Refuse every prepare. The node then gathers the other nodes' grants for it, to commit it later (nodes.py)."""
+    """Refuse every prepare. nodes.py then asks the other nodes to grant that prepare, and tries to commit it."""
     if isinstance(request, m.Prepare):
         bitmap = bitmap_of([], len(request.headers))
         refusals = [m.Refusal(i, m.BELOW_FLOOR, header_time(h) + 1) for i, h in enumerate(request.headers)]

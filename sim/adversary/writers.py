@@ -52,8 +52,9 @@ class ByzantineWriter:
         self.draw: random.Random = world.random(f"writer {number}")
         self.stopped = False
         self.hoard: list[Proposal] = []
-        #: The slots of compare-and-set namespaces. `exact` has the handler of each open request there, by id.
+        #: The slots of compare-and-set namespaces.
         self.exact_slots: list[bytes] = []
+        #: By request id: the function that takes the replies to an open compare-and-set request.
         self.exact: dict[int, Callable[[int, m.Reply], None]] = {}
         self._waiting: dict[int, Proposal] = {}
         self._next_id = self.draw.getrandbits(62)

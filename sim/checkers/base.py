@@ -65,7 +65,7 @@ class View(Protocol):
     def hampered(self) -> bool:
         """Return whether a correct node cannot finish joining a group.
 
-        That happens if too many members of the old group lost their state or left before they reported it.
+        That happens if too many members of the old group lost their state, or left before they sent their reports.
         """
 
     def node_at(self, index: int, configuration: Configuration | None = None) -> NodeProcess:
@@ -117,8 +117,8 @@ class Checker:
     def signed(self, header: bytes, ops: list[Op]) -> None:
         """Called when a correct client asks for promises for a header of a key with fields.
 
-        The header has the value of the last operation in `ops`. If `ops` is empty, the client made the header as a base
-        on its own.
+        The header has the value of the last operation in `ops`. `ops` is empty for a base that no operation asked for:
+        the client writes one by itself, for example to create the key.
         """
 
     def balloted(self, node: NodeProcess, request: m.Vote | m.Lock, reply: m.BallotReply) -> None:
@@ -140,7 +140,7 @@ class Checker:
         """Called when any node answers a put in mode `primary`. For a Byzantine node, `reply` is the honest answer."""
 
     def forgetting(self, leaving: list[Op]) -> None:
-        """Called before a long run forgets the operations in `leaving`. Check here what still needs them."""
+        """Called before a long run forgets the operations in `leaving`. Run all checks that need them here."""
 
     def quieted(self) -> None:
         """Called some time after the faults ended, and some time before `healed`. Only in runs with mode `primary`."""

@@ -1,8 +1,11 @@
 """Checks that enough correct nodes preserve every completed write (protocol 5, "Why 3 holds").
 
-At least f+1 correct nodes answered for a completed stamp. Each of them must *stand for* it from then on: it holds that
-stamp or a newer one, or it rules out older entries. It does the latter if the slot is absent, the floor is at or above
-the stamp's time, and no promise up to the stamp is open. Reads are fresh only because of this.
+At least f+1 correct nodes answered for a completed stamp. Each of them must *stand for* that stamp from then on. Reads
+are fresh only because of this. A node stands for a stamp in one of two ways:
+
+- It holds the stamp or a newer one.
+- It rules out older entries: the slot is absent, the floor is at or above the stamp's time, and no promise up to the
+  stamp is open.
 """
 
 from __future__ import annotations

@@ -7,8 +7,9 @@ The decided headers of a slot are ordered by their stamps (invariant I3 in docs/
 replace its predecessor, or start over as if the slot was empty. Starting over has two conditions:
 
 - The time `gap` (2 op_time + 4 max_skew) has passed since the predecessor was granted.
-- The predecessor has expired or is a delete. This condition is dropped if nodes may lose their state. It is also
-  dropped if no operation reported the predecessor, because nodes may forget a lock without an entry.
+- The predecessor has expired or is a delete. The checker requires this only if no node loses its state, and an
+  operation has returned or written the predecessor. Otherwise nodes may have forgotten it: they may drop a lock that
+  was never committed.
 """
 
 from __future__ import annotations
@@ -153,7 +154,7 @@ class Exactness(Checker):
         if after.after != ABSENT_DIGEST:
             return "was decided, but replaces another entry than"
         if header_writer(before.header) in self.view.revoked:
-            return ""  # The new epoch dropped this header, and nobody can decide it any more.
+            return ""  # The epoch that revoked the writer dropped `before`, so the slot may start over at once.
         gap_us = 2 * configuration.op_time_us + 4 * configuration.max_skew_us
         if header_time(after.header) <= before.granted_us + gap_us:
             return "starts over too soon after"
@@ -161,7 +162,7 @@ class Exactness(Checker):
             ends_us = header_expires_at(before.header)
             over = header_is_delete(before.header) or 0 < ends_us <= self.view.now_us + configuration.max_skew_us
             if not over:
-                return "starts over, though no node may have forgotten"
+                return "starts over as if the slot was empty, although nodes must still have"
         return ""
 
     # --- results of operations ---
@@ -193,7 +194,7 @@ class Exactness(Checker):
         at = bisect.bisect_left(state.ended_us, op.start_us)
         earlier = state.highest[at - 1] if at else b""
         if op.stamp and (op.stamp < earlier or (op.stamp == earlier and op.kind != "read" and not op.detail)):
-            self.fail(f"{describe(op)} is older than what was there before it began")
+            self.fail(f"{describe(op)} is ordered before an operation that ended before it began")
         if not op.stamp:
             return
         highest = max(op.stamp, state.highest[-1] if state.highest else b"")

@@ -117,10 +117,12 @@ class FreshKeys(Checker):
         elif op.outcome == MISS and op.proven:
             generation, _, _, by, _ = op.known[self.name]
             if generation and by is not None:
-                self.fail(f"{describe(op)} missed a key that nothing had ended: {describe(by)}")
+                self.fail(f"{describe(op)} missed a key whose generation cannot have ended: {describe(by)}")
         elsewhere = op.outcome == OK and bool(op.generation) and op.generation != state.generation
         if elsewhere and state.by is not None and self.view.must_be_whole(op):
-            self.fail(f"{describe(op)} is of another generation of a key that nothing had ended: {describe(state.by)}")
+            self.fail(
+                f"{describe(op)} has another generation, although the first cannot have ended: {describe(state.by)}"
+            )
         note(state, op)
 
     def _check_read(self, op: Op) -> None:
@@ -150,12 +152,12 @@ class FreshKeys(Checker):
         elif is_base_slot(op.slot):
             raw = op.fields[0][0]
             if rank_of(raw) <= rank and not op.overtaken:
-                self.fail(f"{describe(op)} took a rank no higher than what was complete before it began{who}")
+                self.fail(f"{describe(op)} does not rank above a base that was complete before it began{who}")
         elif op.generation < generation or (op.generation == generation and is_deleted):
             self.fail(f"{describe(op)} was written under a generation that was over before it began{who}")
         elif op.generation == generation and op.slot in fields and not op.overtaken:
             before = fields[op.slot][0]
             if op.stamp <= before[STAMP_AT]:
                 self.fail(
-                    f"{describe(op)} took a stamp no higher than what was complete: {describe(fields[op.slot][1])}"
+                    f"{describe(op)} took a stamp no higher than an earlier write: {describe(fields[op.slot][1])}"
                 )

@@ -140,11 +140,11 @@ class ShownSiblings(Checker):
                 self.fail(f"{describe(op)} shows a sibling again that was replaced before it began: {describe(other)}")
                 return
             if raw not in shown and not any(covers(vectors[by], raw) for by in shown):
-                self.fail(f"{describe(op)} lacks a sibling that nothing shown has seen: {describe(other)}")
+                self.fail(f"{describe(op)} lacks a sibling, and returns none that replaces it: {describe(other)}")
                 return
             if raw in shown and shown[raw] not in values and not any(covers(vectors[by], raw) for by in shown):
                 self.fail(
-                    f"{describe(op)} does not show a sibling that it has, and that nothing has seen: {describe(other)}"
+                    f"{describe(op)} read a sibling that none replaces, but left out its value: {describe(other)}"
                 )
                 return
 

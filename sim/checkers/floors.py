@@ -36,7 +36,7 @@ class Floors(Checker):
         if process.life != self._restarts.get(process.number, 0):
             self._restarts[process.number] = process.life
             self._start_us[process.number] = clock_us + 2 * skew_us
-            # A node keeps its counts when it moves to the next epoch.
+            # The counts of evicted and reaped entries survive a change of epoch. Count only those from here on.
             self._gone[process.number] = process.node.slots.evicted_count + process.node.slots.reaped_count
         slots = process.node.slots
         floor_us = slots.shard(op.slot).floor_us

@@ -163,7 +163,8 @@ def history_of(ops: Sequence[Op], *, misses: bool = True) -> tuple[list[Event], 
                     simple = False
                 continue
             if open_end and op.value not in read:
-                # Nobody read this value, so an order without the write exists if any does.
+                # This write may never take effect, and nobody read its value. Leaving it out does not change the
+                # result.
                 continue
             written.add(op.value)
             history.append(Event(op.start_us, end, True, op.value))

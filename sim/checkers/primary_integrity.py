@@ -3,9 +3,11 @@
 The writer must have signed the value for the slot that is read. A value of a write that failed for certain must not be
 read either.
 
-Two things are allowed. A value may appear with two stamps, if its write was refused once and sent again. And a
-Byzantine node may show a retired writer's values that other nodes denied, because nobody can tell when they were
-signed.
+Two cases are allowed:
+
+- A value appears with two stamps, because its write was refused once and sent again.
+- A Byzantine node shows a value of a retired writer, although correct nodes denied that write. A reader cannot tell
+  whether the writer signed the value before it was retired.
 """
 
 from __future__ import annotations

@@ -39,7 +39,7 @@ class Revocation(Checker):
             )
         retired_us = self.view.retired.get(op.writer)
         if not is_read and op.outcome == OK and retired_us is not None and op.start_us > retired_us:
-            self.fail(f"{describe(op)} succeeded, of a writer that was barred at {retired_us % 10**9 / 1000:.3f} ms")
+            self.fail(f"{describe(op)} succeeded, but its writer lost its rights at {retired_us % 10**9 / 1000:.3f} ms")
 
     def finished(self) -> None:
         """Check all slots again."""

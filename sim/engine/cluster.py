@@ -39,8 +39,8 @@ from sim.world.nodes import NodeProcess
 from sim.world.primary import NAMESPACE
 from sim.world.record import MISS, PENDING, Access, Op, Record, Violation
 
-# The most bytes that an entry takes if it shares its batch with no other: header, value and a few leaves. Each grant of
-# its certificate adds `_GRANT_BYTES`.
+# The largest size of an entry that is alone in its batch, with its header and value. Each grant of its certificate adds
+# `_GRANT_BYTES`.
 _ENTRY_BYTES = ENTRY_OVERHEAD_BYTES + BATCH_OVERHEAD_BYTES + 400
 _GRANT_BYTES = GRANT_OVERHEAD_BYTES + 2
 # If memory is limited, a node gets room for this many further entries, for keys with fields.
@@ -243,8 +243,8 @@ class Cluster:
     def hampered(self) -> bool:
         """True if a correct node cannot finish the recovery of a shard that it joined.
 
-        Too many members of the previous group had lost their memory, or had left and moved on before the node asked
-        them. Such a node evicts nothing, and cannot help a read if another node lags.
+        This happens if too many members of the previous group lost their memory, or left and moved to a later epoch
+        before the node asked them. The node then evicts nothing, and cannot help a read if another node lags.
         """
         is_hasty = self.epochs is not None and self.epochs.is_hasty
         if self.phase == "faults" or (self.keeps_state and not is_hasty):

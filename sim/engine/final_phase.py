@@ -32,7 +32,7 @@ def play(cluster: Cluster) -> None:
             cluster.wait_for_all([cluster.clients[r].start("read", slot, phase="final") for r in sorted(readers)])
     _primary_keys(cluster, able)
     list_all(cluster)
-    # The first write after a deletion takes eight messages one after another. That is too slow for a distant client.
+    # The first write after a deletion takes four round trips, which is too slow for the distant client.
     near = [c for c in able if c.number or "far" not in cluster.plan.features]
     for number in range(len(cluster.keys)):
         _key(cluster, number, near)

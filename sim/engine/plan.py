@@ -64,9 +64,10 @@ FIRST_PRIMARY_KEY: Final = 3000
 _TYPES_CHANCE: Final = 0.5
 _UPKEEP_CHANCE: Final = {"large": 0.25, "repair": 0.3, "cold": 0.3, "rolling": 0.1, "exact": 0.3, "primary": 0.2}
 _EPOCHS_CHANCE: Final = 0.25
-#: Features that a seed does not combine with "epochs". "revoke" is an epoch of its own, and with "cold", simulated
-#: nodes could not report the values of shards that they left. "exact" goes with "epochs" only if the settings name
-#: both.
+#: Features that a seed does not combine with "epochs":
+#: - "revoke" orders an epoch by itself.
+#: - With "cold", simulated nodes could not report the values of shards that they left.
+#: - "exact" is combined with "epochs" only if the settings name both.
 _NO_EPOCHS: Final = ("cold", "exact", "revoke")
 #: How many further nodes the epochs of a run can add.
 SPARES: Final = 3

@@ -82,8 +82,8 @@ def _evicted_counts_for_fields(patches: Patches) -> None:
     scenario="begun_again",
 )
 def _read_takes_any_generation(patches: Patches) -> None:
-    # Break both rules, because the second one hides a break of the first. Asking a node again drops its old answer.
-    # Too few answers of other generations are then left to give a wrong result: the read only misses.
+    # This mutant breaks both rules, because a break of the first alone gives no wrong result. A client that asks a node
+    # again drops the node's old answer. Too few answers of other generations then remain, so the read only misses.
     def make(evaluate: Any) -> Any:
         def mutant(self: FullKeyRead, now_us: int) -> None:
             target = self._highest_good(self._context.configuration.q)

@@ -41,7 +41,7 @@ def aimed(config: SimConfig, aim: dict[str, Any], seed: int) -> SimConfig:
     unwanted = changes.pop("features_drop", ())
     if wanted or unwanted:
         drawn = plan_of(config.but(**changes), seed).features
-        # Keep only some of the drawn features, because a feature that hides one bug can show another.
+        # Keep a random half of the drawn features. Any of them may hide this bug, or be needed to expose it.
         draw = random.Random(f"{seed} aim")
         changes["features"] = tuple(
             name

@@ -160,7 +160,10 @@ class Director:
         return next((entry for entry in known if entry.stamp == stamp), None)
 
     def promised(self, nodes: Iterable[NodeProcess], time_us: int | None = None) -> Iterator[int]:
-        """Let the Byzantine writer ask these nodes, and the Byzantine ones, for promises to `proposal`."""
+        """Let the Byzantine writer sign a write, and get promises for it from `nodes` and the Byzantine nodes.
+
+        The write is then in `self.proposal`.
+        """
         self.proposal: Proposal = self.attacker.propose(slot=self.slot, time_us=time_us)
         self.attacker.prepare(self.proposal, [node.index for node in nodes])
         yield self.between(4_000, 10_000)

@@ -212,8 +212,8 @@ class ExactExplorer(Explorer):
 
     def _liar_answers(self, state: State, message: Message, reply: m.Reply | None) -> State:
         if isinstance(message.body, m.CommitAll):
-            # The Byzantine node was sent all parts of the entry. It is easier to take the entry from a node that has
-            # locked or stored it.
+            # The Byzantine node knows this entry, because earlier requests brought it all the parts. Instead of
+            # assembling them, copy the entry from a node that has locked or stored it.
             entries = [entry for node in state.nodes if (entry := entry_in(node, message.body)) is not None]
             known = {entry.header: entry for entry in (*entries[:1], *state.known)}
             state = replace(state, known=tuple(known.values()))

@@ -414,16 +414,17 @@ SKEWED: Final = replace(
     RESTART, headers=((NO_ENTRY, 1), (NO_ENTRY, 7)), ballots=(1, 7), ticks=7, offsets=(0, 1, 0), skew=1
 )
 
+#: The searches, by name. "no time" means that time never advances.
 EXPLORED: Final = {
     "two headers, two ballots, no time": Rules(TWO, (1, 2)),
-    "one that follows, two ballots, no time": Rules(LINE, (1, 2)),
+    "two headers and a successor, two ballots, no time": Rules(LINE, (1, 2)),
     "two headers, three ballots, no time": Rules(TWO, (1, 2, 3)),
     "one restart": RESTART,
     "one restart, clocks that differ": SKEWED,
     "two restarts, one after another or at once": replace(RESTART, restarts=2),
     "reaping": REAP,
     "an old header after reaping": AGAIN,
-    "reaping after a vote that came to nothing": VOTED,
+    "reaping after a vote for a header that was never decided": VOTED,
     "reaping, a restart, and a floor that rises": replace(REAP, reaps=1, restarts=1, rises=1),
 }
 WALKED: Final = {

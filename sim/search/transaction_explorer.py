@@ -110,7 +110,10 @@ class TransactionExplorer:
         self.states = 0
 
     def run(self, tell: Callable[[int], None] = lambda _states: None) -> list[str]:
-        """Return the events of a run that breaks a promise, or an empty list. `tell` gets the number of states."""
+        """Return the events of a run that fails `_is_valid`, or an empty list if all runs are valid.
+
+        `tell` is called from time to time with the number of states so far.
+        """
         reached: dict[_State, tuple[_State, str] | None] = {self._first: None}
         stack = [self._first]
         while stack:

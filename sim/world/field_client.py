@@ -99,9 +99,9 @@ class KeyedClient:
     def signed(self, headers: Iterable[bytes]) -> list[tuple[bytes, list[Op]]]:
         """Remember the new headers of a prepare, and return each with its operations.
 
-        The last operation is the one whose value the header has. A header without operations is a base that the core
-        made by itself. The result leaves out headers that are sent again, because they say nothing about the slot's
-        next write.
+        The header has the value of its last operation. A header without operations is a base that the core wrote by
+        itself, for example to create the key. Headers that are sent again are left out, because the slot's current
+        operation may already be a later one.
         """
         noted = []
         core = self._core

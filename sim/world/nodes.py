@@ -129,7 +129,7 @@ class NodeProcess:
         self.is_byzantine = False
         self.down = True
         self.wiped = False
-        #: How many of its last writes a wiped node has lost. 0 stands for all.
+        #: How many of its last writes a wiped node has lost. 0 means that it lost all its data.
         self.torn = 0
         self.slow_us = 0
         #: How often the node lost or gave up stored data.

@@ -14,7 +14,8 @@ from sim.runner import Engine
 from sim.settings import SimConfig
 from sim.world.record import FAILED
 
-#: In these runs, clients compete for an exact or a plain key while the floor of the joining node refuses their stamps.
+#: The seeds that are not marked as slow. In both, clients compete for one key while the joining node refuses their
+#: stamps as below its floor.
 QUICK_SEEDS = (27, 30)
 
 

@@ -212,7 +212,7 @@ def test_no_false_accusation() -> None:
     assert "proves nothing" in engine.record.violations[0].text
 
 
-def test_no_false_accusation_names_a_correct_writer_convicted() -> None:
+def test_no_false_accusation_rejects_a_proof_against_a_correct_writer() -> None:
     from sim.adversary.shared_knowledge import Proposal, header_for
 
     engine, _ = finished_run()

@@ -104,7 +104,7 @@ def registers(draw: st.DrawFn) -> list[dict[str, Any]]:
 
 
 @given(registers(), st.integers(2, 8))
-def test_windows_accuse_nobody_falsely(ops: list[dict[str, Any]], window: int) -> None:
+def test_checking_in_windows_reports_no_false_violation(ops: list[dict[str, Any]], window: int) -> None:
     """A linearizable history passes if it is checked in windows."""
     view = View()
     checker = Linearizability(view)  # type: ignore[arg-type]

@@ -35,7 +35,7 @@ def test_seeds_that_fail_without_the_mutant_catch_nothing(monkeypatch: pytest.Mo
 
 @pytest.mark.parametrize("name", [name for name, each in MUTANTS.items() if each.fast and "scenario" not in each.aim])
 def test_a_seed_catches_each_fast_mutant(name: str) -> None:
-    """tests/sim/test_scripts.py covers the mutants that need a script."""
+    """Mutants that need a script are left out, because tests/sim/test_scripts.py covers them."""
     assert hunt_one(name, 120, first=LIKELY_SEEDS.get(name, 1)).checker
 
 

@@ -95,7 +95,7 @@ def test_a_failing_run_is_shrunk_and_described_on_one_page() -> None:
 
 
 def test_every_scenario_loads_and_runs() -> None:
-    """tests/sim/test_scripts.py runs the scenarios of scripts."""
+    """Scenarios with a script are left out, because tests/sim/test_scripts.py runs them."""
     for name in sorted(set(scenarios.names()) - set(SCRIPT_NEEDS)):
         assert not sim.run(scenarios.load(name).but(operations=60), 1).violations, name
 
@@ -159,7 +159,7 @@ def test_more_than_f_byzantine_nodes_that_tell_the_truth_break_nothing() -> None
     assert not [seed for seed in range(6) if sim.run(config, seed).violations]
 
 
-def test_checkers_decide_about_all_checks() -> None:
+def test_the_list_of_checkers_also_selects_the_checks_of_the_engine() -> None:
     """Properties that the engine checks itself count only if their class is among the checkers."""
     config = SimConfig(over=True, byzantine_nodes=2, byzantine_writers=0, operations=20, features=())
     runs = (sim.run(config, seed, checkers=(Listings,)) for seed in range(30))

@@ -86,8 +86,9 @@ class Cluster:
         self.down: set[int] = set()
         self.lies: dict[int, Callable[[m.Request, m.Reply], m.Reply | None]] = {}
         self.clients: list[Client] = []
-        #: The requests of watches that wait at each node for a change, and the requests whose node was down.
+        #: By node: the requests of watches that wait there for a change.
         self.waiting: dict[int, HeldWatches[Client]] = {}
+        #: The requests of watches whose node was down. They are delivered again.
         self.undelivered: list[tuple[Client, int, m.Request]] = []
         for info in self.configuration.nodes:
             self.start(info.index, floor_us=0)

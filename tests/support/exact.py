@@ -171,7 +171,7 @@ def restart(cluster: Cluster, index: int, limits: NodeLimits | None = None) -> E
 
 
 def recover(cluster: Cluster, recovery: ExactRecovery, rounds: int = 10) -> bool:
-    """Let the recovery ask and be answered while time stands still. Return whether it finished."""
+    """Deliver the recovery's requests and their replies, without advancing time. Return whether it finished."""
     for _ in range(rounds):
         recovery.wake(cluster.now_us)
         sent, recovery.outbox[:] = list(recovery.outbox), []

@@ -27,7 +27,7 @@ Place = tuple[str, str, bytes]
 
 
 class Known:
-    """The values that a read may find at one place: the last acknowledged one, and those whose writes never ended."""
+    """The values that a read may find in one slot: the last acknowledged one, and those of unfinished writes."""
 
     def __init__(self) -> None:
         self.value: bytes | None = None

@@ -127,7 +127,7 @@ class Postgres:
 
     @contextlib.contextmanager
     def bouncer(self) -> Iterator[str]:
-        """Run PgBouncer in transaction mode before the server.
+        """Run PgBouncer in transaction mode in front of the server.
 
         Yield the DSN that leads to it, or an empty string if there is no PgBouncer.
         """

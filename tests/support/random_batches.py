@@ -54,7 +54,7 @@ headers = st.fixed_dictionaries(
         "at_us": st.integers(-4, 2).map(lambda s: START_US + s * S),
     }
 )
-#: Nodes refuse most of `headers`. These headers are mostly granted, so they reach the node's fast paths.
+#: Headers that nodes usually grant, so they reach the fast paths. Nodes refuse most of those that `headers` draws.
 ordinary_headers = headers.map(lambda h: h | {"namespace": b"test", "field": b"", "metadata": b""})
 #: The positions of the items that are committed, and whether one of their values does not match its header. An empty
 #: list commits all items. None means that there is no commit.

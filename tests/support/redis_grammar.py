@@ -3,8 +3,8 @@
 In a template, `a|b` is a choice, `[a b]` may be left out, and `{a b}` comes one to six times. A lower-case word stands
 for one of its `WORDS`. A template may begin with marks:
 
-- `!`: never garble the command, that is, drop, repeat or change one of its words at random. Its reply could then depend
-  on time or chance, or it could wait forever.
+- `!`: never garble this command. To garble is to drop, repeat or change one word at random. The garbled command could
+  wait forever, or its reply could depend on time or chance.
 - `8`: Redis 7.0 lacks the command or answers differently, so it is compared with Redis 8 only.
 """
 

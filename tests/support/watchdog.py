@@ -21,7 +21,7 @@ LOOK_S: Final = 0.5
 
 
 class Watchdog:
-    """Guards one test at a time. It prints to standard error, as that is at its creation."""
+    """Guards one test at a time. It keeps a copy of standard error, so later redirections do not hide its output."""
 
     def __init__(self, grace_s: float = GRACE_S) -> None:
         self._grace_s = grace_s

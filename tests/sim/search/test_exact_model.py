@@ -7,7 +7,7 @@ import pytest
 from sim.search.exact_model import EXPLORED, MODEL_MUTANTS, WALKED, explore, walk
 
 
-@pytest.mark.parametrize("name", ["one that follows, two ballots, no time", "one restart"])
+@pytest.mark.parametrize("name", ["two headers and a successor, two ballots, no time", "one restart"])
 def test_all_states_keep_the_invariants(name: str) -> None:
     found = explore(EXPLORED[name])
     assert found.complete

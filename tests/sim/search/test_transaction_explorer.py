@@ -13,7 +13,7 @@ LARGE = ("same-anchor", "reader-of-new-keys", "three-keys", "two-helpers", "riva
 
 
 @pytest.mark.parametrize("name", [pytest.param(name, marks=[pytest.mark.slow] * (name in LARGE)) for name in WORLDS])
-def test_no_run_of_a_world_breaks_a_promise(name: str) -> None:
+def test_every_run_of_a_world_is_strictly_serialisable(name: str) -> None:
     assert TransactionExplorer(WORLDS[name]).run() == []
 
 

@@ -22,7 +22,7 @@ def plain() -> Any:
         return sim.sweep(GRID, range(2), base=BASE, executor=pool, progress=False)
 
 
-def test_rows_come_in_the_order_of_the_grid_and_say_what_made_them(plain: Any) -> None:
+def test_rows_come_in_the_order_of_the_grid_and_have_their_settings(plain: Any) -> None:
     assert list(zip(plain["nodes"], plain["byzantine_nodes"], plain["seed"], strict=True)) == [
         (nodes, liars, seed) for nodes in (4, 5) for liars in (0, 1) for seed in (0, 1)
     ]
