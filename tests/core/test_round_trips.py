@@ -38,7 +38,10 @@ def naive_limit(taken: list[int]) -> float:
 
 @given(samples, st.sampled_from((1, 100, 1000, 5000)))
 def test_the_f_slowest_nodes_do_not_decide_when_an_answer_is_late(taken: list[tuple[int, int, int]], cost: int) -> None:
-    """A request is late according to the samples of its size and of smaller ones. The f slowest nodes do not count."""
+    """The time limit for an answer follows from the measured round trips of requests of similar or lower cost.
+
+    The f slowest nodes do not count.
+    """
     trips = RoundTrips(NODES, 1, OP_TIME_US)
     for sample in taken:
         trips.heard(*sample)

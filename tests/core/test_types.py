@@ -137,7 +137,7 @@ def test_the_highest_stamp_of_each_name_wins(entries: list[FieldEntry]) -> None:
 
 @given(sibling_histories())
 def test_each_sibling_is_shown_or_seen_by_a_shown_one(history: list[FieldEntry]) -> None:
-    """No sibling is lost: each one stands, or one that stands has seen it."""
+    """No sibling is lost: a read shows either the sibling, or another sibling that has seen it."""
     headers = [raw for raw, _ in history]
     left = standing(headers)
     assert left or not headers

@@ -35,7 +35,7 @@ async def test_a_key_that_used_its_turn_waits_and_others_do_not() -> None:
     assert turns.wait(b"a") is None
 
 
-async def test_many_sessions_of_one_key_get_no_more_than_one_of_another() -> None:
+async def test_more_sessions_give_a_key_no_extra_time() -> None:
     """A key with 30 busy sessions gets about as much time as a key with one."""
     turns, served = Turns(quantum_ns=100), {b"many": 0, b"one": 0}
 

@@ -1,6 +1,7 @@
-"""The memory for slow peers has one limit for all of them.
+"""Slow clients hold memory: replies that they do not read, and uploads that they do not finish.
 
-If it is exceeded, the longest-waiting peer is disconnected.
+This memory has one limit for all of them. Above the limit, the server disconnects the client that it has waited for
+longest. A *peer* is here such a client, not a node.
 """
 
 import asyncio
@@ -28,7 +29,7 @@ async def test_the_longest_wait_ends_first_and_only_as_many_as_needed(monkeypatc
 
 
 async def test_a_peer_is_not_ended_within_its_grace_time(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A peer is never disconnected before its grace time has passed, however much memory it needs."""
+    """A peer is never disconnected during its first `GRACE_S` seconds, however much memory it needs."""
     monkeypatch.setattr(slow_clients, "GRACE_S", 0.01)
     ended: asyncio.Queue[str] = asyncio.Queue()
     peers = SlowPeers[str](100, 60.0, ended.put_nowait)

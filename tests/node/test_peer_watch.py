@@ -21,7 +21,7 @@ async def test_a_survivor_without_a_quorum_lives_but_is_not_ready(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     caplog.set_level(logging.INFO)
-    monkeypatch.setattr(peer_watch, "UNANSWERED_PINGS_MAX", 10_000)  # A slow machine loses no peer.
+    monkeypatch.setattr(peer_watch, "UNANSWERED_PINGS_MAX", 10_000)  # Otherwise a slow machine could lose a peer.
     async with LocalCluster(tls=False) as cluster:
         node = cluster.node(0)
         url = f"http://{node.info.address}"

@@ -1,4 +1,7 @@
-"""A process that stores frame after frame and reports each one, until it is killed. For test_killed.py."""
+"""A process that stores frame after frame and reports each one, until it is killed. For test_killed.py.
+
+A *frame* is here the changes that one frame of requests causes. Storage writes them in one transaction.
+"""
 
 from __future__ import annotations
 

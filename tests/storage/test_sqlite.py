@@ -222,7 +222,7 @@ def test_a_damaged_file_is_never_taken_for_the_truth(stopped: bool, seed: int) -
         assert found in (None, expected)
 
 
-def test_a_damaged_file_is_set_aside_and_the_next_start_is_a_new_one(
+def test_a_damaged_file_is_set_aside_and_the_node_starts_empty(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     for _ in range(ASIDE_MAX + 2):

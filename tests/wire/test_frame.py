@@ -62,7 +62,7 @@ def test_a_wrong_key_opens_nothing() -> None:
 
 @given(st.binary(max_size=100), st.data())
 @settings(max_examples=50)
-def test_truncated_and_continued_frames_are_refused(payload: bytes, data: st.DataObject) -> None:
+def test_truncated_and_extended_frames_are_refused(payload: bytes, data: st.DataObject) -> None:
     frame = Sealer(KEY).seal(payload)
     with pytest.raises(Unreadable):
         Opener(KEY).open(frame[: data.draw(st.integers(0, len(frame) - 1))])

@@ -189,7 +189,7 @@ def test_arbitrary_bytes_raise_only_unreadable(data: bytes) -> None:
 
 @given(st.data())
 @settings(max_examples=100)
-def test_damaged_openings_raise_nothing_else(data: st.DataObject) -> None:
+def test_a_damaged_welcome_raises_only_unreadable_or_wrong_key(data: st.DataObject) -> None:
     """A Welcome with one changed byte never opens a session."""
     client = opening()
     welcome = bytearray(answered(client.hello)[1])

@@ -99,7 +99,10 @@ def test_a_key_counts_as_unused_only_if_its_record_was_made_with_it(tmp_path: Pa
 
 @pytest.mark.parametrize("made", ["", "soon", "9" * 5000, "-1", str(1 << 40)])
 def test_an_old_copy_of_the_record_does_not_make_a_key_look_unused(tmp_path: Path, made: str) -> None:
-    """Protocol 7, first start: an old copy of the record must not make a used key look unused, so that mark expires."""
+    """Protocol 7, first start: a record shows that its key is unused only for `UNUSED_S_MAX` after it was made.
+
+    Otherwise an old copy of the record could make a used key look unused.
+    """
     kept = record(tmp_path, begun=False)
     kept.begin(is_new=True)
     assert kept.is_unused()

@@ -99,8 +99,8 @@ def test_a_false_list_of_fields_neither_hides_the_key_nor_keeps_the_reader_busy(
 def test_a_liar_that_changes_its_outline_during_a_listing_does_not_break_the_reader() -> None:
     """A liar that changes its outline during a listing does not break the reader.
 
-    It first claims to lack the base, and is given it. Asked again, it shows a small key, and then it answers the old
-    listing.
+    The liar first shows an old base, so the reader writes the current base back and asks again. The second outline
+    shows a key with one field. Only then does the liar send the listing for its first outline.
     """
     cluster, _ = large()
     client = cluster.client("w3")

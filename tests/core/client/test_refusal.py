@@ -110,9 +110,9 @@ def test_a_high_floor_at_one_node_and_a_liar_delay_a_write_but_do_not_stop_it(cl
 def test_a_stamp_that_only_a_slow_clock_refuses_is_sent_again_despite_a_liar() -> None:
     """Protocol 4, write rule 2d: If only a slow clock refuses a stamp, the client sends the same stamp again.
 
-    It knows cluster time only to a round trip, so its stamp may be slightly more than `max_skew` ahead of a correct
-    node. A new stamp would be as far ahead, and each attempt would leave a promise at the other nodes until they answer
-    BUSY.
+    The client's cluster time may be wrong by one round trip. So its stamp may be slightly more than `max_skew` ahead of
+    a correct node. A new stamp would be as far ahead, and each attempt would leave a promise at the other nodes until
+    they answer BUSY.
     """
     cluster = Cluster()
     cluster.lies[3] = floor_liar(START_US + 100 * S)
@@ -349,7 +349,7 @@ def test_a_floor_that_no_correct_node_could_have_is_not_believed_however_often_i
 
 @pytest.mark.parametrize("fast_us", [0, 300_000])
 def test_a_liar_does_not_make_a_write_that_is_ahead_try_one_stamp_after_another(fast_us: int) -> None:
-    """If a quorum only waits for its clocks, the client sends the same bytes again, whatever a liar claims.
+    """If correct nodes refuse a stamp only as AHEAD, the client sends the same bytes again, whatever a liar claims.
 
     Each other stamp would leave a promise at nodes with fast clocks.
     """

@@ -174,7 +174,7 @@ def test_a_liar_invents_no_change_and_causes_ever_fewer_reads() -> None:
     cluster.lies[1] = plants
     watcher.poll(6 * S)
     assert watcher.told == []
-    # 32 at first, then half as many each time, and in the end one in each interval.
+    # The liar may cause 32 reads at first, then half as many each time, and in the end one in each interval.
     assert watcher.reads < 32 + 16 + 8 + 4 + 2 + 70
     assert len(watcher.watching._hints) <= WAITING_MAX
     assert watcher.gaps == 0
@@ -209,10 +209,10 @@ def test_two_restarts_far_apart_make_no_gap() -> None:
     assert watcher.gaps == 0
 
 
-def test_a_node_that_crashes_covers_nothing_since_its_last_answer() -> None:
-    """A node that crashes does not cover the time since its last answer, because it may have stored something then.
+def test_two_crashes_far_apart_make_a_gap_if_the_second_node_did_not_answer_in_between() -> None:
+    """A node may store changes between its last answer and a crash, and then never tells the watch about them.
 
-    If another node does not cover that time either, there is a gap.
+    If the watch may have missed changes of two nodes from the same time, it reports a gap.
     """
     for crashed in (False, True):
         cluster = Cluster()

@@ -169,7 +169,7 @@ def test_prepare_rule_1_names_the_right_that_is_missing(
 def ask(cluster: Cluster, client: str | None, request: m.Request) -> m.Reply:
     """Return node 0's reply to a client with this writer's key.
 
-    "" is a client without a key. With None, the caller vouches for the client.
+    "" is a client without a key. With None, the node does not check who asks.
     """
     key = None if client is None else key_of(client).public if client else b""
     return cluster.nodes[0].handle(request, cluster.now_us, key)
@@ -301,7 +301,7 @@ def test_a_client_does_not_ask_for_what_it_may_not_read() -> None:
     assert "no right to read" in denied.detail
 
 
-def test_refusals_by_most_nodes_are_a_denial() -> None:
+def test_a_read_fails_without_permission_if_f_plus_1_nodes_do_not_allow_it() -> None:
     cluster = Cluster(configuration=configuration())
     client = cluster.client("w1")
     for node in (1, 2):

@@ -129,7 +129,10 @@ def test_an_entry_finished_in_the_next_epoch_needs_no_earlier_configuration() ->
 
 
 def test_a_lock_beside_a_live_entry_is_finished_many_epochs_later() -> None:
-    """A lock beside a live entry can be finished many epochs later. Otherwise nobody could write the key again."""
+    """A header that was locked to replace a live entry can be finished many epochs later.
+
+    Otherwise nobody could write the key again.
+    """
     world = World(FIRST)
     ask(Person(world, "w2"), put(b"live"))
     dies_before_its_commit(world, Person(world, "w1"), put(b"dead"))
@@ -185,7 +188,10 @@ def test_a_denied_header_stays_denied_in_the_next_epoch() -> None:
 
 
 def test_a_revoked_writers_lock_is_dropped_and_binds_nobody() -> None:
-    """A revoked writer's lock is dropped at once, not after its time to live. The next holder gets a higher token."""
+    """A revoked writer loses both its entry and its locked header at once, before the time to live ends.
+
+    The next writer of the key gets a higher fencing token.
+    """
     world = World(FIRST)
     bad, good = Person(world, "w3"), Person(world, "w1")
     held = ask(bad, add(b"mine", 60_000_000))

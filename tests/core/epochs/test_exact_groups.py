@@ -233,8 +233,8 @@ def test_a_joining_node_answers_recovering_below_its_floor_until_it_has_its_repo
 def test_an_unsealed_node_gives_no_report_to_joining_nodes() -> None:
     """A node that has not sealed its epoch reports to no joining node, only to members of the shard's group.
 
-    It may still answer other clients, and its report would lack their writes. A node that serves other shards has a key
-    of the epoch too, so the key alone is not enough.
+    The unsealed node may still accept writes, which its report would lack. A joining node may already serve other
+    shards in this epoch, so it is not enough that the configuration names the asking node.
     """
     five = exact_configuration(nodes=5)
     (other,) = {info.index for info in five.nodes}.difference(five.shard_groups[0].members)
@@ -249,7 +249,7 @@ def test_an_unsealed_node_gives_no_report_to_joining_nodes() -> None:
 
 
 def test_nothing_older_replaces_a_revoked_writers_entry() -> None:
-    """A joining node takes nothing older than an entry that it dropped with its revoked writer.
+    """If a joining node dropped an entry because its writer was revoked, the node takes nothing older in that slot.
 
     The node may have confirmed that entry. The rule holds for entries and for locks.
     """

@@ -117,7 +117,7 @@ def test_a_node_that_moves_two_epochs_still_joins_the_shards_of_the_first() -> N
     chain = [FIRST, second, node.configuration]
     assert unrecovered_joins(chain, slots.recovering, away, lambda _before: False) == [(FIRST, carried[0].joined)]
     assert unrecovered_joins(chain, slots.recovering, away, lambda before: before == FIRST) == []
-    # If all nodes were stopped to begin again, nobody is left to ask.
+    # A change of the number of shards makes all nodes start empty, so nobody is left to ask.
     anew = amend.successor_of(node.configuration, shards=2 * FIRST.shards)
     assert unrecovered_joins([*chain, anew], slots.recovering, away, lambda _before: False) == []
     assert to_ask([(FIRST, carried[0].joined)], second) == [(FIRST, carried[0].joined), (second, carried[0].joined)]

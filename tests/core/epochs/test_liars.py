@@ -75,7 +75,7 @@ def test_an_epoch_that_has_begun_is_no_successor_of_itself() -> None:
 def test_a_committed_base_keeps_its_stamp_in_the_next_epoch() -> None:
     """Decision 0016, point 3: A base that was committed keeps its stamp in the next epoch.
 
-    Without the stamp, any older base of the generation would count as this write.
+    Without the stamp, the client would take any older base of the generation as proof that its write is done.
     """
     write = FieldWrite(b"\x03map\x00\x01k\x00\x00", PUT, b"", 0, b"", [1], 0)
     write.committed, write.stamp = b"g" * 48, b"s" * 48

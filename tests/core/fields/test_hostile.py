@@ -243,7 +243,7 @@ def test_two_clients_that_create_a_key_at_once_both_succeed_despite_a_liar() -> 
 
 
 def test_fields_go_on_when_their_base_runs_out_of_time() -> None:
-    """If a base runs out of time with the first of its fields, the fields that came later still succeed."""
+    """The write of a base times out together with the first field that needs it. A later field still succeeds."""
     cluster = cluster_of()
     client = cluster.client()
     early = put(client, "map", b"early")
@@ -292,8 +292,8 @@ def test_a_sibling_that_claims_to_have_seen_a_future_write_does_not_suppress_tha
 def test_a_base_is_not_begun_while_another_write_of_its_slot_is_about_to_be_sent() -> None:
     """Protocol 4: A client begins no base while another write of the same slot is about to be sent.
 
-    Here a new time to live ends as a miss. The deletion behind it becomes ready at the moment when a field needs a
-    base.
+    Here a deletion waits behind a touch, which ends as a miss. So the deletion becomes ready at the moment when a field
+    needs a base.
     """
     cluster = cluster_of()
     client = cluster.client()

@@ -269,7 +269,10 @@ def test_a_commit_below_the_floor_is_stored_only_if_its_header_is_open() -> None
 
 
 def test_a_dead_entry_stays_replaceable_and_a_vote_keeps_it_only_briefly() -> None:
-    """A failed vote keeps a deleted or expired entry for `life` only, so nodes forget it at about the same time."""
+    """A node that voted to replace a dead entry keeps that entry for `life` after the vote, and no longer.
+
+    So if no commit follows, all nodes forget the entry at about the same time.
+    """
     cluster = cluster_of()
     made = Hand(cluster.configuration, START_US, expires_at_us=START_US + S)
     voted_us = START_US + GAP_US + LIFE_US - S
@@ -375,9 +378,9 @@ def test_two_reports_are_not_enough() -> None:
 
 
 def test_a_slot_is_doubtful_if_a_reporter_may_have_forgotten_it() -> None:
-    """A slot is in doubt if one reporter lacks it and has a higher floor.
+    """A slot is doubtful if one reporter lacks its entry and has a floor above that entry.
 
-    The node is silent there until that is settled.
+    The recovering node stays silent in the slot until later reports remove the doubt.
     """
     cluster = cluster_of()
     doubtful, clear = (Hand(cluster.configuration, START_US, key=key) for key in ("a", "b"))

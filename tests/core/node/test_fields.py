@@ -101,7 +101,7 @@ def test_a_field_of_a_generation_that_is_gone_is_not_forgotten(name: bytes) -> N
     assert not node.grants(field(node, NOW, stamp(NOW - 900), b"other"))
 
 
-def test_a_covered_sibling_waits_for_storage() -> None:
+def test_a_replaced_sibling_keeps_its_promise_while_storage_takes_no_writes() -> None:
     """While storage accepts no writes, no promise is dropped."""
     node = alone()
     generation = stamp(NOW - 1000)

@@ -116,8 +116,8 @@ def test_at_most_one_successor_is_complete_and_administrators_are_never_stuck(
 ) -> None:
     """In all orders of signing and withdrawing, at most one successor is complete.
 
-    If no absent administrator could complete a draft, the others can always go on, with the commands that the tool
-    names.
+    Any m administrators can still complete a fresh draft, by withdrawing the earlier drafts. The exception is an
+    earlier draft that the absent administrators could complete.
     """
     needed = needed_to_withdraw(administered(n, m))
     for world in worlds(n, needed, drafts, takes_back):

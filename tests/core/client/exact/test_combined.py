@@ -201,7 +201,7 @@ def test_a_dead_rival_costs_at_most_one_pause_and_one_read() -> None:
 def test_a_first_ballot_is_low_and_lower_the_later_it_is_made() -> None:
     """Client rule 1: A first ballot is just above the replaced entry's ballot. The later it is made, the lower it is.
 
-    So the client that comes second finds the first one, and does not undo its round.
+    So of two rivals, the later one has the lower ballot. Nodes refuse it, and the earlier rival keeps its votes.
     """
     cluster = Cluster(configuration=exact_configuration())
     early_us = cluster.configuration.op_time_us // 8

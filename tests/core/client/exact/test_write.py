@@ -322,7 +322,7 @@ def test_a_settled_entry_shows_which_header_won() -> None:
     rival = Hand(exact_configuration(), START_US + 1, after=first, value=b"rival").header
     for settled in (second, third, line[32]):
         assert verdict_of(rival, first, settled, 0, gap_us) == LOST
-    assert verdict_of(rival, first, last, 0, gap_us) == LOST  # The line goes back to the rival's time.
+    assert verdict_of(rival, first, last, 0, gap_us) == LOST  # The line would name `rival` if it had won.
     (beyond,) = chain([34], last)
     assert verdict_of(rival, first, beyond, 0, gap_us) == BEYOND_LINE
     assert verdict_of(second, first, beyond, 0, gap_us) == BEYOND_LINE
@@ -343,7 +343,7 @@ def test_a_new_line_proves_a_loss_only_within_the_gap(apart_us: int, verdict: st
     assert verdict_of(chain([1])[0], b"", after, 0, GAP_US) == (WON if not apart_us else verdict)
     if apart_us:
         earlier = chain([1])[0]
-        # Both replace nothing, so either may be the later one, unless the ballot of the earlier one is known.
+        # Both headers begin a line, so their order is unknown. A known ballot of `earlier` settles the order.
         assert verdict_of(anew, b"", earlier, 0, GAP_US) == verdict
         assert verdict_of(anew, b"", earlier, START_US + 2, GAP_US) == LOST
 
@@ -372,8 +372,8 @@ def test_a_sealed_node_gets_the_same_request_again(kind: type[m.Request]) -> Non
     assert asked == [asked[0]] * 2
 
 
-def test_a_node_that_denies_and_rejects_has_one_vote() -> None:
-    """Two nodes refuse, and one of them may be a liar that signs later. So the proposal may still take effect."""
+def test_a_node_that_denies_and_rejects_counts_once() -> None:
+    """Two nodes refuse, one of them twice. One may be a liar that signs later, so the outcome is unknown."""
     cluster = cluster_of()
     client = cluster.client()
 
@@ -393,7 +393,7 @@ def test_a_node_that_denies_and_rejects_has_one_vote() -> None:
     assert outcome.kind == "unknown"
 
 
-def test_a_doubtful_miss_does_not_end_a_deletion() -> None:
+def test_an_uncertain_miss_does_not_end_a_deletion() -> None:
     """One node never got the key, one has forgotten it, and one is slow."""
     cluster = cluster_of()
     client = cluster.client()

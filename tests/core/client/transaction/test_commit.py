@@ -127,7 +127,7 @@ def test_rule_3_a_value_that_expires_before_its_mark_is_a_conflict() -> None:
     assert value_of(other, "a") is value_of(other, "b") is None
 
 
-def test_large_marks_go_in_waves_that_each_have_their_own_time() -> None:
+def test_large_marks_are_written_in_several_rounds_each_with_its_own_time_limit() -> None:
     cluster = Cluster(configuration=exact_configuration())
     client = cluster.client()
     token = begin(client, dict.fromkeys("abc", bytes(600_000)))

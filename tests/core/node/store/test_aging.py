@@ -70,7 +70,7 @@ def test_old_promises_make_room_in_the_table() -> None:
 
 
 def test_dropping_a_promise_may_raise_the_floor_above_the_new_header() -> None:
-    """Protocol 3, prepare rule 5: A promise that is dropped for a header may raise the floor above the header."""
+    """Protocol 3, prepare rule 5: Dropping a promise to make room may raise the floor above the new header."""
     alone = Alone(limits=NodeLimits(promises_max=1))
     assert alone.grants(alone.draft().put(at_us=START_US + SECOND_US))
     alone.now_us += PROMISE_AGE_US + 1

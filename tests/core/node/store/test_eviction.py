@@ -1,4 +1,7 @@
-"""The order in which keys are evicted: used keys stay, even during a scan, and the policy's own memory is bounded."""
+"""The order in which keys are evicted: used keys stay, even during a scan, and the policy's own memory is bounded.
+
+A *ghost* is the fingerprint of a recently evicted key. For the queues, see docs/eviction.md.
+"""
 
 from __future__ import annotations
 

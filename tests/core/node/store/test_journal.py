@@ -83,7 +83,7 @@ def test_the_journal_names_batches_whose_last_entry_was_dropped(some: list[Any])
 
 
 @given(steps, steps)
-def test_while_frozen_no_entry_comes_or_goes(before: list[Any], after: list[Any]) -> None:
+def test_no_entry_is_added_or_dropped_while_storage_takes_no_writes(before: list[Any], after: list[Any]) -> None:
     slots = new_slots()
     apply(slots, before)
     slots.frozen = True

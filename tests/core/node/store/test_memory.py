@@ -226,7 +226,7 @@ def test_limits_for_entries_and_promises_add_up_to_the_memory() -> None:
 
 
 def test_expiry_notes_of_overwritten_entries_are_bounded() -> None:
-    """Each overwritten entry that would have expired leaves a note. The number of these notes is bounded."""
+    """The node notes when each entry expires. Notes of overwritten entries stay behind, but their number is bounded."""
     slots = Slots(configuration_of(shards=1), floor_us=0, recovering=False, bytes_max=1 << 20, promises_max=100)
     batch = held_of(craft.craft("k0", START_US)).batch
     for i in range(5000):

@@ -40,7 +40,7 @@ JOINER = key_of("node 7")
 
 
 class Notes:
-    """The notes beside the joining node's key."""
+    """A stand-in for the joining node's record: the epochs in which it served, and the joins that it finished."""
 
     def __init__(self, *served: Configuration) -> None:
         self.known: list[Configuration] = []
@@ -148,7 +148,7 @@ def test_a_joined_node_that_lost_a_write_takes_nothing_older_from_the_old_group(
 
 
 def test_without_the_note_the_node_takes_the_old_value() -> None:
-    """Without the note beside its key, the node takes the old value. So the test above really tests the rule.
+    """If its record does not say that it served, the node takes the old value. So the test above can fail.
 
     One node lags, one lies, and the node that left is the third to report the old value.
     """
@@ -168,9 +168,9 @@ def test_a_node_that_never_served_recovers_from_the_old_group_at_once() -> None:
 
 
 def test_a_lost_shard_does_not_count_as_joined_at_the_next_start() -> None:
-    """At its next start, the node does not take a shard that it lost for one that it joined.
+    """A node served a shard and then lost its state. At its next start, it recovers the shard and does not join it.
 
-    Stored state, if there is any by then, looks the same in both cases.
+    Only the record tells a lost shard from a joined one. In the stored state, they look the same.
     """
     chain = [BEFORE, AFTER, harmless(AFTER)]
     node = Replaced().forget()
@@ -185,7 +185,7 @@ def test_a_lost_shard_does_not_count_as_joined_at_the_next_start() -> None:
 
 
 def test_nothing_older_replaces_a_revoked_writers_entry() -> None:
-    """A joined node that dropped an entry with its revoked writer takes nothing older instead.
+    """If a joined node dropped an entry because its writer was revoked, the node takes nothing older instead.
 
     The liar, the node that lags and the node that left all report the older value. Together with the joined node, the
     first two would be a quorum for it.

@@ -133,8 +133,9 @@ def authors(node: Node) -> set[int]:
 def test_a_sibling_that_goes_between_two_pages_is_not_forgotten(count: int, is_whole: bool) -> None:
     """A sibling that is replaced between two pages of a report does not make the report incomplete.
 
-    If a sibling of the first page replaces one of the second page, neither would be reported. So a key that fits on one
-    page is sent on one page. A key that does not fit is not taken at all.
+    After the first page is sent, a new sibling may sort into that page and replace a sibling of the second page. Then
+    the report would name neither. So a key that fits on one page is sent on one page. A key that does not fit is not
+    taken at all.
     """
     reporter, more = siblings(count)
     node = Node(FOUR, 1, key_of("node 1").sign, Verifier(verify, [FOUR]), started_us=START_US)

@@ -90,8 +90,9 @@ class Quiet(Move):
 def test_a_joining_node_takes_no_old_entry_when_it_asks_for_recent_ones(kind: str) -> None:
     """Protocol 7: When a joining node asks only for recent entries, it takes no old one.
 
-    The nodes that have the replacement do not name it, because it is old as well. Node 1 lies, and node 2 lags. If the
-    joining node took the old entry, these three would be a quorum for it.
+    The lying node 1 reports a replaced entry. The correct nodes do not report its replacement, which is not recent
+    either. Node 2 missed the replacement. If the joining node took the replaced entry, it would form a quorum for that
+    entry with nodes 1 and 2.
     """
     move = Quiet(with_nodes(FOUR, [0, 1, 2, 7]), FOUR)
     old, new = move.old, move.new
