@@ -160,7 +160,9 @@ def sign(
     write_draft(found, signed)
     console_of().print(f"\nSigned by {secret.public.hex()[:16]}: {escape(str(found))}")
     if show_signatures(signed, config, file) and not stopped:
-        console_of().print(f"\nNext, once: quorumcache admin apply {escape(str(found))} --cluster {escape(str(file))}")
+        console_of().print(
+            f"\nNext, one administrator: quorumcache admin apply {escape(str(found))} --cluster {escape(str(file))}"
+        )
 
 
 @admin.command("add-writer")
@@ -188,7 +190,7 @@ def add_writer(
     out: OutOption = None,
     cluster: ClusterOption = None,
 ) -> None:
-    """Draft a new writer. It may write where every writer may, in --namespaces, and where a --right allows it.
+    """Draft a new writer. It may write in namespaces that are open to all writers. --namespaces and --right add more.
 
     Example: [bold]quorumcache admin add-writer carol $(quorumcache keygen carol.key)[/bold], perhaps with [bold]--limit
     keys_max=1000 --right read+write:orders/incoming/[/bold]

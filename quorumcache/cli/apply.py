@@ -37,7 +37,7 @@ def apply(
         bool,
         typer.Option(
             "--wait/--no-wait",
-            help="Wait until no node is recovering: at the end, and also before the change if it changes nodes.",
+            help="Wait for recovering nodes after the change. If the draft changes nodes, wait before it too.",
         ),
     ] = True,
     refill_timeout: Annotated[float, typer.Option(min=1, max=86400, help="Seconds to wait for recovery.")] = 600.0,
@@ -95,8 +95,9 @@ def apply(
         if not progress.begun:
             raise Unavailable(
                 f"{len(progress.sealed)} nodes have ended epoch {before.epoch} and wait: {progress.lacking} of "
-                f"{len(before.groups)} groups need more. Until then, these groups answer no client. Start the other "
-                f"nodes: they follow by themselves, and you can repeat this command. {_problems(before, progress)}"
+                f"{len(before.groups)} groups answer no client until more of their nodes have ended it. Start the "
+                f"other nodes: they follow by themselves, and you can repeat this command. "
+                f"{_problems(before, progress)}"
             )
         kept = _kept(file, before.epoch)
         if not kept.exists():
@@ -129,7 +130,7 @@ def _check_was_applied(file: Path, config: Configuration, found: Path, last: Con
         # The user may have mistyped the name, so do not treat the draft as applied.
         raise ConfigurationError(
             f"{found}: there is no such draft. If it was applied, its file was deleted. To wait for the nodes again, "
-            "run quorumcache admin apply without a name"
+            "run quorumcache admin apply without a file name"
         )
     if last is None:
         lacking = f", and no {_kept(file, config.epoch - 1).name} that shows what the last draft changed"

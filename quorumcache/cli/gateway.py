@@ -60,8 +60,8 @@ def gateway(
         typer.Option(
             metavar="N=STRINGS[,HASHES[,SETS]]",
             help="The namespaces of Redis database N. STRINGS is a namespace of type exact or register. A register is "
-            "faster, but lacks INCR, NX and the like. HASHES has type map, and SETS has type set. With these two, "
-            "replies may be wrong if clients write at the same time. "
+            "faster, but lacks INCR, NX and the like. HASHES has type map, and SETS has type set. With HASHES or "
+            "SETS, replies may be wrong if clients write at the same time. "
             "Repeat the option for more databases. Default: databases 0 to 15 share the first exact namespace.",
             show_default=False,
         ),
@@ -149,7 +149,7 @@ def gateway(
             raise Misuse("--processes and --unix-socket do not work on Windows")
         metrics = listen_address("--metrics-listen", metrics_listen)
         if metrics is not None and metrics[1] + processes > 65536:
-            raise Misuse(f"--metrics-listen needs one port for each of the {processes} processes: choose a lower one")
+            raise Misuse(f"--metrics-listen needs one port for each of the {processes} processes: choose a lower port")
         path = cluster_path(cluster)
         writer = None if read_only else read_key(key_path(path, key_file))
         connect = {"key": writer, "data_keys": read_data(data_keys), "timeout": timeout, "strict": strict}

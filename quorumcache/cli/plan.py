@@ -96,7 +96,7 @@ def show_plan(draft: SignedConfiguration, config: Configuration, file: Path, clu
             console.print(f"  [yellow]Warning:[/yellow] {escape(warning)}")
     if 1 < len(after.admins) == after.admins_needed and len(config.admins) > config.admins_needed:
         fewer = len(after.admins) // 2 + 1
-        hint = f"--needed {fewer} requires fewer" if fewer < after.admins_needed else "Add another administrator first"
+        hint = f"To avoid that: --needed {fewer}" if fewer < after.admins_needed else "Add another administrator first"
         console.print(
             "  [yellow]Warning:[/yellow] every administrator will have to sign later changes. If one key is lost, the "
             f"configuration can never change again. {hint}"

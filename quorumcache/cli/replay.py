@@ -46,7 +46,7 @@ def replay(
     tasks: int = typer.Option(64, min=1, max=10_000, help="How many requests run at the same time."),
     value_bytes_max: int = typer.Option(4096, min=16, max=1 << 20, help="Larger values are cut to this size."),
     memory_percent: float = typer.Option(
-        0, min=0, max=100, help="The new cluster's memory, in percent of the trace's data; 0 for all of it."
+        0, min=0, max=100, help="The new cluster's memory, in percent of the trace's data; 0 lets all data fit."
     ),
 ) -> None:
     """Replay a trace: get each key, and after a miss set a made-up value of the same size.

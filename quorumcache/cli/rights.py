@@ -45,8 +45,8 @@ def set_limits(
         str,
         typer.Argument(
             metavar="LIMIT=N,...",
-            help="writes_per_s, bytes_max, keys_max, fields_max, value_bytes_max, ttl_s_max. 0 or none removes one. "
-            "The word none alone removes all limits.",
+            help="writes_per_s, bytes_max, keys_max, fields_max, value_bytes_max, ttl_s_max. The value 0 or none "
+            "removes that limit. To remove all limits, give only the word none.",
         ),
     ],
     out: OutOption = None,
@@ -80,7 +80,7 @@ def remove_right(
 ) -> None:
     """Draft that writers lose rights.
 
-    If another rule would still give them the right, name that rule and draft nothing.
+    The command fails if another rule would still give them the right. The error names that rule.
 
     Example: [bold]quorumcache admin remove-right bob write:orders/incoming/[/bold]
     """

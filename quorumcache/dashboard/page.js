@@ -39,7 +39,7 @@ async function reload() {
 async function keepReloading() {
   const trouble = await reload();
   const time = examinedAt.toLocaleTimeString();
-  const warning = trouble && `${trouble} This page shows the state of ${time}.`;
+  const warning = trouble && `${trouble} This page shows the state at ${time}.`;
   if (byId("stale").textContent !== warning) byId("stale").textContent = warning;
   byId("time").textContent = time;
   setTimeout(keepReloading, RELOAD_MS);

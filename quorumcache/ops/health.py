@@ -18,14 +18,14 @@ from quorumcache.core.testimony import Board, Case, Testimony, cases_in, has_cor
 from quorumcache.ops.survey import NodeReport, number_of, table_of
 from quorumcache.wire.keys import verify
 
-#: In mode primary, a node lags if forwarded writes have waited for it so long.
+#: In mode primary, a node lags if forwarded writes have waited at least this long for it.
 FORWARD_LAG_S_MIN: Final = 1.0
-#: A node is *mute* if it reports its status, but left this many checks in a row by its peers unanswered.
+#: A node is *mute* if it reports its status, but has not answered its peers' checks this many times in a row.
 MUTE_CHECKS_MIN: Final = 2
 #: A node is slow if each of its answers to these checks takes this long.
 SLOW_ANSWER_S_MIN: Final = 0.25
-#: A node is also mute if it has not answered this many pings, one a second. After a node starts, its peers get as many
-#: seconds to connect.
+#: A node is also mute if it has not answered this many pings, one a second. Only peers that have run for this many
+#: seconds count, because they need time to connect.
 MUTE_PINGS_MIN: Final = 10
 
 Kind = Literal[
@@ -58,7 +58,7 @@ REMEDIES: Final[dict[Kind, str]] = {
     "left": "Update your cluster file: quorumcache admin fetch",
     "sealed": "Start the nodes that are not running, so that the change can end.",
     "configuration": "Copy the cluster file from the machine on which it was changed to the side with the lower epoch.",
-    "mute": f"Check the firewall between the nodes, then restart it. If that does not help, replace it: {_REPLACE}",
+    "mute": f"Check the firewall between the nodes, then restart the node. If that fails, replace it: {_REPLACE}",
     "disk": "Make room on its disk. Its log says more.",
     "clock": (
         "Correct its clock, and check NTP on its machine. If the clock was ahead, wait for as long as it was ahead, "
@@ -183,7 +183,7 @@ def judge(
     late = _by_peers(configuration, reports, "forward_lag", "oldest_s", FORWARD_LAG_S_MIN)
     for name, claims in mute.items():
         if name not in explained:
-            found.append(Problem(name, "mute", f"it reports its status, but answers no reads of {len(claims)} nodes"))
+            found.append(Problem(name, "mute", f"it reports its status, but answers no reads from {len(claims)} nodes"))
     for name, claims in late.items():
         found.append(Problem(name, "lagging", f"it does not confirm the writes that {len(claims)} nodes forward to it"))
     found += [Problem(case.node, "accused", case.summary) for case in cases if case.is_accused]
@@ -266,13 +266,13 @@ def _wrong_clocks(configuration: Configuration, reports: Sequence[NodeReport]) -
 
 def _hidden_clocks(configuration: Configuration, reports: Sequence[NodeReport]) -> list[Problem]:
     """Return the nodes that tell their peers a wrong time, although the clocks in all statuses agree."""
-    # A peer's measurement may be wrong by half of `max_skew`.
+    # The limit is above `max_skew`, because a peer's measurement may be wrong by half of `max_skew`.
     off = _by_peers(configuration, reports, "peers", "clock_offset_s", 2 * configuration.max_skew_us / 1e6)
     return [Problem(name, "clock", f"the clock in its replies is off by {min(x):.1f} s") for name, x in off.items()]
 
 
 def _losses(configuration: Configuration, reports: Sequence[NodeReport]) -> Iterator[Problem]:
-    """Yield the nodes that cannot recover exact keys, if a group has more than f. Fewer could all be lying."""
+    """Yield the nodes that report lost exact keys, if more than f in one group do so. Up to f could all be lying."""
     counts = {x.node.index: count for x in reports if (count := number_of(x.status or {}, "keys_blocked"))}
     for group in configuration.groups.values():
         if len(blocked := counts.keys() & group.members) > configuration.f:

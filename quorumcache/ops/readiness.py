@@ -1,7 +1,7 @@
 """Tells whether the next node of a running cluster may be stopped.
 
-That is so if all other nodes can do its work and clients have connected to them. The nodes' own reports decide, as they
-do for an operator who reads their status.
+A node may be stopped if the other nodes can do its work and clients have connected to them. This relies on the nodes'
+own status reports, which nothing verifies.
 """
 
 from __future__ import annotations

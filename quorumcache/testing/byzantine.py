@@ -354,7 +354,7 @@ class LyingClock(Behaviour):
     """Reports a wrong time."""
 
     name = "lying-clock"
-    lie = "tells a clock an hour ahead, then one an hour behind"
+    lie = "reports a time that is an hour ahead, then one that is an hour behind"
 
     def twist(self, node: Node, request: m.Request, reply: m.Reply) -> m.Reply | None:
         return replace(reply, clock_us=max(0, reply.clock_us + (FAR_US if self.told % 2 else -FAR_US)))
@@ -440,7 +440,7 @@ class LyingNode(RunningNode):
         return self._behaviour.answer(self.node, request, self.clock_us(), client)
 
     def gather(self) -> list[m.BallotReply]:
-        """Never delay signatures to make them together: a behaviour needs each reply complete before it changes it."""
+        """Sign each vote at once instead of delaying it, because a behaviour can only change a complete reply."""
         return []
 
     def status(self) -> dict[str, object]:

@@ -58,10 +58,11 @@ NOTHING: Final = Lookup(None, None, [])
 
 
 class Database:
-    """One of the gateway's databases. `shared` means that other databases use the same namespaces.
+    """One of the gateway's databases.
 
-    Keys of databases 1 to 15 are then stored with a prefix: a zero byte and the database's number. Keys of database 0
-    have no prefix, unless they begin with a zero byte: they get two more zero bytes.
+    With `shared`, other databases use the same namespaces. Databases 1 to 15 then store each key with a prefix: a zero
+    byte and the database's number. Database 0 needs a prefix only for keys that begin with a zero byte. That prefix is
+    two zero bytes.
 
     Keys with certain prefixes may have namespaces of their own (see `route`). A separate `Database` stores the keys of
     each such prefix. These objects and the main one are the database's *parts*.

@@ -58,7 +58,7 @@ class Head(NamedTuple):
     revision: int = 0
     pages_count: int = 0
     pages_bytes: int = 0
-    #: When the last field of a hash expires, or 0. The record expires then at the latest.
+    #: When the last field of a hash expires, or 0. The whole key expires no later than this.
     ends_at_us: int = 0
     #: The key's own expiry time. It counts only if `ends_at_us` is set.
     expires_at_us: int = 0

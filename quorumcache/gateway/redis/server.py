@@ -99,9 +99,9 @@ class RedisGateway(SharedState):
     # --- called by connections ---
 
     def admit(self, connection: Connection) -> bool:
-        """Return whether a new connection gets a place.
+        """Add a new connection, or return False if there is no room.
 
-        If all are taken, one that has not authenticated has to leave.
+        At `connections_max`, make room by closing the oldest connection that has not authenticated.
         """
         if len(self.connections) >= self.connections_max:
             stranger = next((each for each in self.connections if not each.session.is_authenticated), None)

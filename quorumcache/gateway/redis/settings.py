@@ -34,7 +34,8 @@ class DatabaseNames:
     sets: str | None = None
     #: Whether stored keys have the database's number. They always have it if another database uses the namespaces.
     shared: bool = False
-    #: Whether `hashes` and `sets` are only read. The first change of a key moves it to the exact `strings`.
+    #: Whether `hashes` and `sets` are only read. The first change of a key moves it to the namespace `strings`.
+    #: Ignored unless that namespace is exact.
     adopts: bool = False
 
     @property

@@ -113,7 +113,7 @@ class Hash:
 
 
 def open_hash(keys: Keys, key: bytes, names: Iterable[bytes] = ()) -> Hash:
-    """Return the hash under `key`, or an empty one, with the pages of the fields `names`."""
+    """Return the hash under `key`, or an empty one. Load the pages of the fields in `names` together."""
     found = Hash(keys, keys.open(key, HASH))
     found.fields.prefetch(names)
     return found

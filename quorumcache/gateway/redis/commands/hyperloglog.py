@@ -1,4 +1,4 @@
-"""PFADD, PFCOUNT and PFMERGE, which estimate how many different items were added to a string."""
+"""PFADD, PFCOUNT and PFMERGE. A HyperLogLog is a string that estimates how many different items were added to it."""
 
 from __future__ import annotations
 

@@ -29,7 +29,7 @@ _CHECK_BITS: Final = 28
 
 
 def random_positions(source: random.Random, length: int, count: int) -> list[int]:
-    """Return positions below `length`: `count` different ones, or that many with repetitions if it is negative."""
+    """Return up to `count` different positions below `length`. For a negative `count`, allow repetitions."""
     if count >= 0 or not length:
         return source.sample(range(length), min(abs(count), length))
     if count < -RANDOM_MAX:

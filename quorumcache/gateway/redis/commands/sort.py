@@ -69,7 +69,10 @@ def _is_valid(keys: Keys, key: bytes) -> bool:
 
 
 def _look_up(keys: Keys, pattern: bytes, item: bytes) -> bytes | None:
-    """Return the string `key*` or the hash field `key*->field`, with `item` in place of the *. # is the item itself."""
+    """Return the value that a BY or GET `pattern` names, with `item` in place of its "*".
+
+    `key*` names a string, `key*->field` names a field of a hash, and `#` names the item itself.
+    """
     if pattern == b"#":
         return item
     before, star, after = pattern.partition(b"*")

@@ -76,8 +76,8 @@ class Batches:
         if commands and 0 <= gateway.activity.slower_than_us <= took_s * 1e6 and session.is_authenticated:
             gateway.activity.log_slow(commands[-1][1], int(took_s * 1e6), session.address, session.name)
         if (tracker := session.tracker) is not None:
-            # Track the keys again. An invalidation during the batch ends their tracking, but the client may still cache
-            # later values from the replies.
+            # Track the keys again. An invalidation during the batch ends a key's tracking, but a later command of the
+            # batch may have read the new value, which the client will cache.
             gateway.notifications.tracking.remember(session.id, self._tracked)
             if session.queue is None and not (commands and commands[0][0].name == "client"):
                 tracker.has_exception = False

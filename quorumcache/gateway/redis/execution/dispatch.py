@@ -154,7 +154,8 @@ async def _run_together(session: Session, calls: list[Numbered], replies: list[A
         await run_calls(gateway.client, gateway.deadlines, session.memory, calls, replies)
         bound(session, replies, calls[0][0])
     else:
-        # Only one session at a time may build large replies (state/memory.py). Let the executor's reads have that turn.
+        # Only one reader at a time may hold large results (state/memory.py). The executor counts as another reader, so
+        # this session has to give up its place first.
         session.memory.end()
         await run_jobs(calls, replies)
         bound(session, replies, calls[0][0])

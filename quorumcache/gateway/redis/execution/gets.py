@@ -26,7 +26,7 @@ def are_gets(requests: list[list[bytes]]) -> bool:
 
 
 class RunningGets:
-    """Reads the keys of GET `requests`. The command's generator handles every outcome except a simple string."""
+    """Reads the keys of GET `requests`. Any outcome other than a string goes to the normal GET (steps.py)."""
 
     __slots__ = ("_database", "_ended", "_reads", "_replies", "_requests", "_rest", "_session")
 

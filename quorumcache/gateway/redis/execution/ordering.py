@@ -1,4 +1,4 @@
-"""Decides which commands of a connection may run at the same time, without a visible difference.
+"""Decides which commands of a connection may run at the same time, because their order cannot change any result.
 
 Such commands use different keys, or only read. Commands on different fields of one hash, or members of one set, may
 also run together, if fields are written one by one. A *turn* is a list of commands that run together. Turns run one

@@ -19,7 +19,10 @@ _CONDITIONS: Final = frozenset((b"NX", b"XX", b"GET", b"KEEPTTL"))
 
 
 def fold(calls: list[tuple[int, Call]]) -> tuple[list[tuple[int, Call]], list[tuple[int, int]]]:
-    """Return the remaining calls, and for each merged call its number and the number of the call that includes it."""
+    """Merge each EXPIRE into the write before it, if possible.
+
+    Return the remaining calls, and a pair for each merge: the number of the EXPIRE and the number of the write.
+    """
     if not any(call.command.name in DEADLINES for _, call in calls):
         return calls, []
     kept: list[tuple[int, Call]] = []

@@ -15,7 +15,7 @@ from quorumcache.gateway.redis.protocol.errors import WRONG_TYPE, Fault
 class Attempt:
     """Runs jobs on `view`. The results count only if the view is complete, and is then committed.
 
-    `claimed` belongs to the batch. It collects the waiting jobs that any of its attempts ran.
+    All attempts of a batch share the list `claimed`. Each adds the waiting jobs that it runs (waiters.py).
     """
 
     __slots__ = ("_claimed", "_turns", "_waiters", "blocked", "replies", "view")

@@ -1,6 +1,7 @@
 """Commits jobs with common keys together: loads the keys, runs the jobs, commits, and repeats after a conflict.
 
-Most batches have one key without pages. Their jobs run inside one compare-and-set, or after one read, without a task.
+Most batches have one key without pages, and need no asyncio task. If their jobs write, they run inside one
+compare-and-set. Otherwise they run after one read.
 """
 
 from __future__ import annotations
@@ -48,7 +49,7 @@ from quorumcache.gateway.redis.records import NO_RECORD, Record
 
 #: The limit of keys that one job may name.
 KEYS_MAX: Final = 4096
-#: A write with more keys uses its fallback, if it has one. On busy nodes, so large a commit could time out.
+#: A write with more keys uses `Job.fallback`, if it has one, because a larger commit could time out on busy nodes.
 BULK_KEYS_MAX: Final = 1024
 #: A batch asks for priority (priority.py) after it has had conflicts for this time.
 _LOSING_S: Final = 0.1
@@ -264,7 +265,8 @@ class Batch:
         first, *probed = outcomes
         ((slot, name),) = self._names.items()
         if type(first) is Failed and not self._has_proposed:
-            # Raise a Fault, because the client's error could make `repeat_commit` send a view that was never proposed.
+            # Raise a Fault, which `_commit_with_room` does not catch. After an OutcomeUnknown it would repeat the
+            # commit, but these jobs never proposed one.
             raise fault_of(error_of(first))
         raise_if_failed(first)
         if isinstance(first, Decided):
@@ -310,7 +312,11 @@ class Batch:
             self._answer_all(fault)
 
     def _answer_all(self, reply: Any) -> None:
-        """Give all jobs the same reply. Waiting jobs get it too if they may have taken an item."""
+        """Give all jobs the same reply.
+
+        A woken job, such as a BLPOP, gets it too, because the job may have taken an item. After UNAVAILABLE nothing
+        was written, so that job goes on waiting.
+        """
         is_harmless = isinstance(reply, Fault) and str(reply).startswith("UNAVAILABLE")
         self._release({} if is_harmless or self._attempt is None else dict.fromkeys(self._attempt.replies, reply))
         self._ended(not isinstance(reply, Exception))

@@ -38,11 +38,11 @@ _VICTIMS_PART: Final = 8
 _SPARE_BYTES: Final = 1 << 20
 #: A round that finds this many unused pages frees only those, and evicts no key.
 _ENOUGH_PAGES: Final = 64
-#: Nodes keep a tombstone about this long. A value below `_SMALL_BYTES` frees little memory before that.
+#: Nodes keep a tombstone about this long. Until then, deleting a value below `_SMALL_BYTES` frees little memory.
 _TOMBSTONE_S: Final = 25.0
 _SMALL_BYTES: Final = 512
 _SAMPLE_READS_MAX: Final = 32
-#: A round examines fewer keys if their values are larger than this together.
+#: A round stops examining keys when the total size of their values exceeds this.
 _SAMPLE_BYTES_MAX: Final = 16 << 20
 _PROBE_BYTES: Final = 256 << 10
 #: The pause after a round that freed nothing, and after a probe.
@@ -114,7 +114,7 @@ class Eviction:
         return self.policy != "noeviction" and (self._is_evicting or time.monotonic() < self._evicted_s + _TOMBSTONE_S)
 
     def on_full(self, slot: bytes, size_bytes: int, nodes_count: int) -> bool:
-        """Begin to make room, because `nodes_count` nodes refused a write. Return whether the write should go on."""
+        """Begin to make room, because `nodes_count` nodes refused a write. Return whether to keep trying the write."""
         namespace, key, _ = slot_parts(slot)
         database = next((each for each in self._databases if each.strings.namespace_name.encode() == namespace), None)
         now_s = time.monotonic()

@@ -39,7 +39,7 @@ _LOG: Final = logging.getLogger(__name__)
 
 
 class _Group:
-    """The jobs of a future batch. `holds` has everything that it keeps from other batches: slots and `Job.chain`s."""
+    """The jobs of a future batch. `holds` has the slots and `Job.chain`s that no other batch may use meanwhile."""
 
     __slots__ = ("holds", "jobs", "names")
 
@@ -148,7 +148,7 @@ class Executor:
             if job.chain is not None:
                 holds.append(job.chain)
             if moving and not moving.isdisjoint(holds):
-                # The queue for these keys is moving. So extend the deadline of this job and of the jobs behind it.
+                # A batch for these keys has just succeeded, so this job and those behind it get a new deadline.
                 moving.update(holds)
                 job.deadline_s = now_s + self._timeout_s
             if self._busy.isdisjoint(holds) and reserved.isdisjoint(holds) and _join(groups, job, holds):

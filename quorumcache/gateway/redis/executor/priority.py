@@ -36,7 +36,7 @@ class Priority:
         self._clients = {each.hidden_slot(PRIORITY_KEY): each.strings for each in databases}
         #: The slots for which another gateway has priority.
         self.yielded: set[bytes] = set()
-        #: A batch of this gateway that has lost a race -> its slots, also those that its jobs do not name.
+        #: A batch of this gateway that has lost a race -> all slots that it used, even if no job names them.
         self.wanted: dict[object, Iterable[bytes]] = {}
 
     async def take(self, database: Database, slots: Iterable[bytes]) -> bytes:

@@ -39,7 +39,8 @@ from quorumcache.gateway.redis.records import (
 KEPT_S: Final = 1.0
 #: A command gives up if it needs longer to write its pages.
 STAGING_S_MAX: Final = 120.0
-#: The time between two sweeps. It is above `STAGING_S_MAX`, so a page that two sweeps list no longer awaits its commit.
+#: The time between two sweeps. It must exceed `STAGING_S_MAX`. Then a page that two sweeps have listed cannot belong to
+#: a command that is still writing its pages.
 PAGE_SWEEP_S: Final = 300.0
 #: The limit of pages, and of values, that a gateway remembers. The sweep finds the others.
 _REMEMBERED_MAX: Final = 100_000
@@ -147,7 +148,8 @@ class Sweeper:
         if not slots or root.data is None:
             return slots
         # A crashed gateway may have left an unfinished compare-and-set of a root that points to these pages. So write
-        # the current root again. That either finishes the compare-and-set, and the pages stay, or makes it impossible.
+        # the current root again. If this write succeeds, the crashed gateway's root can never win. After a conflict it
+        # may have won, so the pages stay.
         rewrite = {slot: Change(PUT, root.data, root.expires_at_us)}
         result = await commit(database.strings._operations, {slot: root.version}, rewrite)
         return slots if isinstance(result, Committed) else set()

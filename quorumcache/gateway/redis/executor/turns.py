@@ -23,7 +23,7 @@ from quorumcache.gateway.redis.records import TICKETS_PREFIX
 TURN_US_MAX = 500_000
 #: A ticket ends after this time. Its gateway renews it after half of that.
 LEASE_US: Final = 30_000_000
-#: Gateway -> since when its client waits, and when the ticket ends.
+#: Gateway -> when its oldest client began to wait, and when the ticket ends.
 _Tickets = dict[bytes, tuple[int, int]]
 _TICKETS: Final = msgspec.msgpack.Decoder(_Tickets)
 
@@ -36,7 +36,8 @@ def tickets_slot(database: Database, slot: bytes) -> bytes:
 @dataclass(slots=True)
 class _Line:
     database: Database
-    #: Other gateways' tickets: since when their client waits -> when this gateway first left it an item, or 0.
+    #: The waiting clients of other gateways. Maps the start of a client's wait to the time when this gateway first left
+    #: an item for that client, or to 0.
     rivals: dict[int, int]
 
 
@@ -59,7 +60,7 @@ class Turns:
     def update(self, database: Database, slot: bytes, stored: bytes, since_us: int) -> ChangeSlot | None:
         """Take the `stored` tickets of a key. Return the write that corrects this gateway's ticket, if one is needed.
 
-        `since_us` is that of the oldest waiting client, or 0 if none waits.
+        `since_us` is when this gateway's oldest client began to wait, or 0 if none waits.
         """
         now_us = database.strings.time_us
         tickets = _live(stored, now_us)

@@ -47,7 +47,7 @@ local function hosted(library, name)
     end
 end
 
--- Lua's own libraries. The debug hook that checks the time runs only in Lua code. So callbacks are wrapped in Lua.
+-- Lua's own libraries. The debug hook that checks the time runs only in Lua code. So `in_lua` wraps each callback.
 
 local function in_lua(what)
     if type(what) == "function" then return function(...) return what(...) end end

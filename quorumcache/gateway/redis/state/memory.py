@@ -20,7 +20,7 @@ READ_BYTES_GOAL: Final = 1 << 20
 #: `READING_MAX` applies for this time after a value of more than `LARGE_VALUE_BYTES` was read or written.
 CAREFUL_S: Final = 600.0
 LARGE_VALUE_BYTES: Final = 64 << 10
-#: The limit for the values that all connections read at once. Reads of `READS_FREE` or fewer values never wait for it.
+#: How many values all connections together may read at once. A read of at most `READS_FREE` values never has to wait.
 READING_MAX: Final = 512
 READS_FREE: Final = 16
 #: After this time without a read, a connection starts with `READS_FIRST` again.

@@ -1,4 +1,4 @@
-"""Unions, intersections and differences of sorted sets. A plain set counts as a sorted set with all scores 1."""
+"""Unions, intersections and differences of sorted sets. An input may be a set: its members have the score 1."""
 
 from __future__ import annotations
 

@@ -35,7 +35,10 @@ def is_id(word: bytes) -> bool:
 
 
 def parse_id(word: bytes, sequence: int = 0, *, ends: bool = False) -> bytes:
-    """Return an id, with `sequence` if the word has none. With `ends`, - and + are the lowest and highest id."""
+    """Return the id in `word`. `sequence` is the default for its sequence number.
+
+    With `ends`, the words "-" and "+" stand for the lowest and the highest id.
+    """
     if ends and word in _END_IDS:
         return _END_IDS[word]
     if not is_id(word):
@@ -45,7 +48,10 @@ def parse_id(word: bytes, sequence: int = 0, *, ends: bool = False) -> bytes:
 
 
 def parse_new_id(word: bytes, now_ms: int) -> tuple[bytes, bytes]:
-    """Return the lowest and highest id that XADD may choose. A * leaves the sequence number open, or the whole id."""
+    """Return the lowest and highest id that XADD may choose for `word`.
+
+    "5-*" allows any sequence number, and "*" allows any id from `now_ms` on.
+    """
     if word == b"*":
         return parse_id(b"%d" % now_ms), ID_MAX
     if word.endswith(b"-*"):
@@ -59,7 +65,7 @@ def next_id(id_: bytes, step: int = 1) -> bytes:
 
 
 def interval(start: bytes, end: bytes) -> tuple[bytes, bytes]:
-    """Return the first and last id of a range. A ( before an id excludes it."""
+    """Return the first and last id of a range. An id with the prefix "(" is excluded."""
     low = parse_id(start.removeprefix(b"("), ends=not start.startswith(b"("))
     if start.startswith(b"("):
         if low == ID_MAX:

@@ -18,7 +18,7 @@ from quorumcache.gateway.redis.state.messaging.expiries import EXPIRIES_MAX, Exp
 
 _FOLLOW_INTERVAL_S: Final = 0.02
 _TICK_S: Final = 0.05
-#: An expiry is reported this much later. If the key was deleted just before, the watch can report that first.
+#: An expiry is reported with this delay, so that the watch has time to report a delete that came just before it.
 _LATE_US: Final = 100_000
 _READ_TOGETHER: Final = 64
 _UNREAD_MAX: Final = 1 << 16

@@ -153,7 +153,8 @@ class Notifications:
                 writers[key] = session_id if writers.get(key, session_id) == session_id else 0
         for key, session_id in writers.items():
             self.tracking.invalidate(key, session_id)
-        # If there are more written slots than keys with events, leave the invalidation of all of them to the followers.
+        # Note that these versions are invalidated, so that the followers skip them. That is only safe if each written
+        # slot had an event.
         if len(writers) >= len(versions):
             for slot, version in versions.items():
                 self._history(slot).invalidated = version
@@ -184,7 +185,8 @@ class Notifications:
             self.tracking.invalidate(key)
         since_s = time.monotonic()
         if kind != STRING or (event == b"set" and found is None):
-            # No version can be compared: a gateway may have moved the key here, or the value has expired already.
+            # There is no version to compare: the key is outside the exact namespace, or its value is gone already. So
+            # any named change of the key in the last `NAMING_S` counts as this change.
             since_s -= NAMING_S
         elif version in history.named:
             history.named = history.named[history.named.index(version) :]

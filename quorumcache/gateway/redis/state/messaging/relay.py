@@ -146,7 +146,7 @@ class Relay:
         return list(self.directory.others.values())
 
     def post(self, news: News, since_s: float) -> None:
-        """Send `news` soon to the gateways that want it as of the monotonic time `since_s` or later."""
+        """Send `news` soon. It goes to every gateway that had subscribed to it by the monotonic time `since_s`."""
         if not self.is_on:
             return
         if self._outbox_bytes > _OUTBOX_BYTES_MAX:
