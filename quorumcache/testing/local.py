@@ -307,16 +307,7 @@ class _Process:
     @classmethod
     async def start(cls, job: dict[str, Any], *, lying: bool) -> _Process:
         module = "byzantine_node" if lying else "node_process"
-        running = cls(
-            await asyncio.create_subprocess_exec(
-                sys.executable,
-                "-m",
-                f"quorumcache.testing.{module}",
-                stdin=asyncio.subprocess.PIPE,
-                stdout=asyncio.subprocess.PIPE,
-                limit=PIPE_LINE_BYTES_MAX,
-            )
-        )
+        running = cls(await _run_module(f"quorumcache.testing.{module}"))
         try:
             async with asyncio.timeout(START_S_MAX):
                 await running._ask(job)
@@ -376,6 +367,13 @@ class _Process:
         if "error" in answer:
             raise QuorumCacheError(f"the node process {self.pid} says: {answer['error']}")
         return answer
+
+
+async def _run_module(module: str) -> asyncio.subprocess.Process:
+    pipe = asyncio.subprocess.PIPE
+    return await asyncio.create_subprocess_exec(
+        sys.executable, "-m", module, stdin=pipe, stdout=pipe, limit=PIPE_LINE_BYTES_MAX
+    )
 
 
 def _known(behaviour: str) -> str:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import multiprocessing
 import os
 import random
 import time
@@ -11,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.storage import killed_writer
+from tests.support.forked import FORKS
 from tests.support.slot_steps import apply, picture
 
 
@@ -20,10 +20,8 @@ def _kill_once(path: Path, first: int, after_s: float) -> int:
     The kill comes `after_s` seconds after the first stored frame. Return the number of the last frame that was
     reported.
     """
-    context = multiprocessing.get_context("forkserver")
-    context.set_forkserver_preload([killed_writer.__name__])
-    reports, stored = context.Pipe(duplex=False)
-    process = context.Process(target=killed_writer.write, args=(path, first, stored))
+    reports, stored = FORKS.Pipe(duplex=False)
+    process = FORKS.Process(target=killed_writer.write, args=(path, first, stored))
     process.start()
     stored.close()
     numbers = os.read(reports.fileno(), 4)
