@@ -29,7 +29,7 @@ up: $(READY)  ## Run a local 4-node cluster until Ctrl-C.
 
 # Many tests wait for timers, so four workers keep two cores busy. Without root certificates, processes start faster.
 test: $(READY)  ## Run the tests, except those marked slow.
-	SSL_CERT_FILE=/dev/null $(PY) -m pytest -q -m "not slow" -n 4 --dist worksteal $(ARGS)
+	SSL_CERT_FILE=/dev/null $(PY) -m pytest -q -m "not slow" -n 4 --dist worksteal -p no:nbmake $(ARGS)
 
 test-lowest: $(READY)  ## Test with the lowest versions of the dependencies, and each extra by itself.
 	.ci/lowest $(PY) $(ARGS)

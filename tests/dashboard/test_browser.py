@@ -1,5 +1,7 @@
 """The dashboard in Chromium, with a lying, a slow and a dead node. Screenshots go to the test's temporary directory."""
 
+from __future__ import annotations
+
 import asyncio
 import base64
 import shutil
@@ -9,7 +11,6 @@ from pathlib import Path
 
 import pytest
 from selenium import webdriver
-from selenium.webdriver import Keys
 
 from quorumcache.core.config import to_toml
 from quorumcache.testing import LocalCluster
@@ -67,7 +68,7 @@ async def test_a_lying_a_slow_and_a_dead_node(browser: webdriver.Chrome, tmp_pat
             await cluster.make_byzantine(2, "forged-value")
             await shows("problems", "quorumcache admin replace-node n2")
             # The keyboard reaches the command, and the focus stays there while the page changes.
-            webdriver.ActionChains(browser).send_keys(6 * Keys.TAB, Keys.ENTER).perform()
+            webdriver.ActionChains(browser).send_keys(6 * webdriver.Keys.TAB, webdriver.Keys.ENTER).perform()
             await cluster.make_byzantine(4, "slow")
             await cluster.kill(5)
             for node, state in (("n2", "accused"), ("n4", "slow"), ("n5", "down"), ("n0", "up")):

@@ -23,6 +23,8 @@ class _Load:
         self.done = 0
         self._ended = asyncio.Event()
         self._stopping = False
+        #: The pause after each operation.
+        self.pause_s = 0.0
 
     async def write(self, client: Client, name: str) -> None:
         writer = client.writer
@@ -33,8 +35,7 @@ class _Load:
             key, value = KEYS[number % len(KEYS)], f"{name} {number}".encode()
             began = self.history.announce(key, value, writer)
             self.history.end(key, began, await client.write(key, value))
-            self.done += 1
-            self._ended.set()
+            await self._count()
 
     async def read(self, client: Client) -> None:
         number = 0
@@ -43,8 +44,13 @@ class _Load:
             key = KEYS[number % len(KEYS)]
             began = self.history.begin()
             self.history.end(key, began, await client.read(key))
-            self.done += 1
-            self._ended.set()
+            await self._count()
+
+    async def _count(self) -> None:
+        self.done += 1
+        self._ended.set()
+        if self.pause_s:
+            await asyncio.sleep(self.pause_s)
 
     async def more(self, count: int) -> None:
         """Wait until so many more operations have ended."""
@@ -129,6 +135,7 @@ async def test_a_restarted_node_recovers_and_never_makes_a_read_stale() -> None:
             await load.more(200)
             await cluster.restart(3)
             await load.more(400)
+            load.pause_s = 0.02  # The node waits for op_time before it recovers.
             while (status := await cluster.status(3))["shards_recovering"]:
                 await load.more(20)
         _judge(load)

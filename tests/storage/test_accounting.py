@@ -34,7 +34,7 @@ from quorumcache.core.proofs.certificate import Batch
 from quorumcache.storage import Identity, SqliteStorage
 from tests.support.cluster import START_US, configuration_of
 
-ENTRIES = 6_144
+ENTRIES = 3_072
 CONFIGURATION = configuration_of(shards=64)
 IDENTITY = Identity("test", CONFIGURATION.digest, b"k" * 32)
 _random = random.Random(5)

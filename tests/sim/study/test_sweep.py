@@ -5,7 +5,6 @@ from __future__ import annotations
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
-import distributed
 import pytest
 
 import sim
@@ -41,6 +40,8 @@ def test_processes_give_the_same_rows(plain: Any) -> None:
 
 
 def test_a_dask_cluster_gives_the_same_rows_by_address_client_and_cluster(plain: Any) -> None:
+    import distributed  # Only here, because the import takes a second.
+
     with distributed.LocalCluster(n_workers=1, threads_per_worker=1, processes=True, dashboard_address=":0") as cluster:
         by_address = sim.sweep(GRID, range(2), base=BASE, executor=cluster.scheduler_address, progress=False)
         with distributed.Client(cluster, set_as_default=False) as client:
