@@ -251,9 +251,9 @@ def _check_groups(before: Configuration, after: Configuration, down: Mapping[byt
         out = [after.nodes[i] for i in group.members if after.nodes[i].key in {*moved, *down}]
         if len(out) > after.f > 0 and any(info.key in moved and info.key not in down for info in out):
             raise Unavailable(
-                f"no node was asked to change anything: {', '.join(info.name for info in out)} would be down or "
-                "between two addresses at the same time. Start the missing nodes first, and move one node at a time. "
-                "To skip this check: --no-wait"
+                f"no node was asked to change anything: {', '.join(info.name for info in out)} would be unreachable "
+                "at the same time, because they are down or change their address. Start the missing nodes first, and "
+                "move one node at a time. To skip this check: --no-wait"
             )
     short, absent = 0, set[bytes]()
     for old, new in zip(before.shard_groups, after.shard_groups, strict=True):

@@ -104,7 +104,7 @@ def _explain(conviction: Conviction) -> None:
     console.print(
         "\nNo correct writer or node ever signs both, whatever it receives (docs/protocol.md, section 16). So the "
         "owner of this key lies, or somebody else has the key too"
-        + ("." if conviction.role == "writer" else ", or the node's clock ran backwards across a start.")
+        + ("." if conviction.role == "writer" else ", or the node's clock was set back during a restart.")
     )
     if conviction.admins_trusted:
         console.print("The configuration is signed by the administrators of the cluster file that you named.")

@@ -189,7 +189,7 @@ async def _run(
     except OSError as problem:
         raise Misuse(
             f"{name} cannot listen on {server.host} port {server.port}: {words_of(problem)}. "
-            "Is it running already, or the node that it replaces? Stop that one first. Another address: --listen"
+            "This node or the one that it replaces may be running already: stop it first, or use --listen"
         ) from None
     freeze_existing_objects()
     log.info(

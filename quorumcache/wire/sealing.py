@@ -124,7 +124,7 @@ class DataKeys:
             )
         except CryptoError:
             raise CannotOpen(
-                f"the value names the data key {id_.hex()} and does not open with it: it was encrypted for another "
+                f"the value names the data key {id_.hex()}, which does not decrypt it: it was encrypted for another "
                 "key of the cache, another write or another cluster, or was altered; an authorised writer put it there"
             ) from None
 

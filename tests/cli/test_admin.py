@@ -194,7 +194,7 @@ def test_rights_and_limits_are_given_changed_and_taken_away_by_commands_alone(tm
     said = change("add-writer", "app", NEW, "--limit", "keys_max=9,ttl_s_max=7", "--right", "read+write+delete:log/in/")
     assert "limits of app: keys_max none -> 9, ttl_s_max none -> 7" in said
     assert "app may now write, delete in log/in/" in said
-    assert "app may read in log/in/ as before, for one more reason" in said, "anyone may"
+    assert "app may read in log/in/ as before, and also through this right" in said, "anyone may"
     assert f"{', '.join(names)} may write, delete in log" in said
     assert "app: keys_max 9, ttl_s_max 7" in said
     said = change("set-limits", "app", "keys_max=5,ttl_s_max=none")
@@ -244,14 +244,14 @@ def test_misuse_is_told_in_words_and_leaves_no_draft(cluster: Path, arguments: t
 @pytest.mark.parametrize(
     ("change", "says"),
     [
-        (lambda c: ("add-node", "n9", NEW, "--address", c.nodes[1].address), "node n1 and of node n9"),
-        (lambda c: ("replace-node", "n0", NEW, "--address", c.nodes[1].address), "node n0 and of node n1"),
-        (lambda c: ("add-node", "n9", c.writers[0].key.hex(), "--address", "h:1"), "node n9 and of writer alice"),
-        (lambda c: ("add-writer", "carol", c.nodes[1].key.hex()), "node n1 and of writer carol"),
-        (lambda c: ("add-writer", "carol", c.admins[0].hex()), "writer carol and of an administrator"),
+        (lambda c: ("add-node", "n9", NEW, "--address", c.nodes[1].address), "node n1 and node n9"),
+        (lambda c: ("replace-node", "n0", NEW, "--address", c.nodes[1].address), "node n0 and node n1"),
+        (lambda c: ("add-node", "n9", c.writers[0].key.hex(), "--address", "h:1"), "node n9 and writer alice"),
+        (lambda c: ("add-writer", "carol", c.nodes[1].key.hex()), "node n1 and writer carol"),
+        (lambda c: ("add-writer", "carol", c.admins[0].hex()), "writer carol and an administrator"),
         (lambda c: ("add-writer", "carol", c.writers[0].key.hex()), "for alice and carol"),
-        (lambda c: ("rotate-key", "bob", c.nodes[1].key.hex()), "node n1 and of writer bob"),
-        (lambda c: ("add-admin", c.nodes[1].key.hex()), "node n1 and of an administrator"),
+        (lambda c: ("rotate-key", "bob", c.nodes[1].key.hex()), "node n1 and writer bob"),
+        (lambda c: ("add-admin", c.nodes[1].key.hex()), "node n1 and an administrator"),
     ],
 )
 def test_a_draft_with_a_duplicate_address_or_key_is_refused(

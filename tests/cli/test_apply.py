@@ -97,4 +97,4 @@ def test_no_node_moves_to_another_address_while_another_is_down(
     answers(lambda node: NodeReport(node, {"epoch": 2} if node.index else None))
     code, output = run("admin", "apply", "--cluster", cluster)
     assert code == exit_codes.EXIT_UNAVAILABLE
-    assert "n0, n2 would be down or between two addresses" in output
+    assert "n0, n2 would be unreachable at the same time" in output

@@ -189,7 +189,7 @@ def test_two_values_for_one_setting_are_refused(tmp_path: Path, command: list[st
         (["--quotas", "zed=99999"], "'zed' has a quota, but is not in --namespaces"),
         (["--addresses", "a:1"], "1 addresses for 4 nodes"),
         (["--addresses", "a,b,c,d"], "host:port"),
-        (["--addresses", "a:1,b:1,a:1,c:1"], "node n0 and of node n2"),
+        (["--addresses", "a:1,b:1,a:1,c:1"], "node n0 and node n2"),
         (["--base-port", "65535"], "65536"),
         (["--f", "x"], "integer"),
     ],

@@ -121,7 +121,7 @@ async def test_connections_that_never_finish_a_request_are_ended(monkeypatch: py
 
 
 @pytest.mark.attack
-async def test_of_too_many_silent_connections_the_oldest_go(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_oldest_silent_connections_are_closed_if_there_are_too_many(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(http_server, "SILENT_MAX", 8)
     async with LocalCluster(tls=False) as cluster:
         host, _, port = cluster.configuration.nodes[0].address.rpartition(":")
@@ -461,7 +461,7 @@ async def test_a_batch_that_hides_anothers_header_is_rejected() -> None:
 
 
 @pytest.mark.attack
-async def test_an_intent_that_somebody_else_passes_on_gives_nothing_away() -> None:
+async def test_another_writer_gains_nothing_by_replaying_an_intent() -> None:
     """Anybody may show a node a batch that a writer signed. Only the writer can commit the value."""
     async with LocalCluster(writers=("default", "evil")) as cluster:
         draft = draft_of(cluster, "default", "works", b"secret", at_us=await clock_us(cluster))

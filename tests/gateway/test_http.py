@@ -133,7 +133,7 @@ async def test_misuse_is_told_apart_from_a_miss(
 
 
 @pytest.mark.attack
-async def test_a_page_whose_name_points_here_is_turned_away(http: aiohttp.ClientSession) -> None:
+async def test_a_request_with_another_sites_host_name_is_refused(http: aiohttp.ClientSession) -> None:
     """A request with another site's host name is refused.
 
     A web page could send it if its name resolves to this machine.

@@ -173,7 +173,7 @@ HALF = request("PUT", "/v1/default/half", None, "Content-Length: 10") + b"abc"
 
 
 @pytest.mark.attack
-async def test_half_sent_uploads_take_no_place_and_end(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_incomplete_uploads_time_out_and_block_no_others(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     """Incomplete uploads time out, and do not block complete ones."""
     monkeypatch.setattr(requests, "UPLOAD_S_MAX", 0.5)
     monkeypatch.setattr(http, "OPERATIONS_MAX", 4)
@@ -218,7 +218,7 @@ async def test_an_upload_that_breaks_off_is_one_line_in_the_log(port: int, caplo
 
 
 @pytest.mark.attack
-async def test_answers_that_nobody_reads_have_a_bound_together(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_unread_answers_share_one_memory_limit(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     """If unread answers need too much memory, the gateway closes their connections, and still serves others."""
     ended = asyncio.Queue[Connection]()
     abort = Connection.abort

@@ -62,7 +62,7 @@ def test_compression_needs_both(offered: bool, wanted: bool) -> None:
     assert finished[0].compress == theirs.compress == (offered and wanted)
 
 
-def test_another_key_is_not_the_node() -> None:
+def test_a_handshake_signed_with_another_key_is_refused() -> None:
     """Protocol 1: a node that signs with another key than the configuration names is refused."""
     client = opening()
     for sign in (key_of("node 1").sign, lambda message: bytes(64), lambda message: b""):

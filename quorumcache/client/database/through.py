@@ -253,7 +253,10 @@ class ReadThrough:
             else:
                 loading = self._source(key)
                 if not inspect.isawaitable(loading):
-                    raise Misuse(f"the source returned a {type(loading).__name__} at once: make it an async function")
+                    raise Misuse(
+                        f"the source returned a {type(loading).__name__}, which cannot be awaited: "
+                        "make it an async function"
+                    )
                 value = await loading
         if value is None:
             if not call.is_overtaken:

@@ -165,7 +165,7 @@ class Keys:
                 differs = f"another {name!r}"
         if differs:
             raise Misuse(
-                f"{self.name} was decorated before with {differs}, and the results of both would have the same keys: "
+                f"{self.name} was already decorated with {differs}, and the results of both would have the same keys: "
                 "give cached(...) a key that tells them apart"
             )
 

@@ -134,7 +134,7 @@ def right_changes(successor: Configuration, after: Configuration) -> list[str]:
     lines = _lines("may now", ((x, "") for x in now if not before.covers(x)))
     lines += _lines("may no longer", ((x, now.left_of(x)) for x in before if not now.covers(x)))
     old, new = set(before), set(now)
-    more, less = " as before, for one more reason", " as before, for one reason less"
+    more, less = " as before, and also through this right", " as before, but only through other rights"
     lines += _lines("may", ((x, more) for x in now if x not in old and before.covers(x) and now.repeats(x)))
     lines += _lines("may", ((x, less) for x in before if x not in new and now.covers(x) and before.repeats(x)))
     lists = {x.name: (x.writers, x.readers) for x in after.namespaces}

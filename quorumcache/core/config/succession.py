@@ -106,7 +106,7 @@ def check_distinct(draft: Configuration, after: Configuration | None = None) -> 
     for what, holders in _holders(draft).items():
         if len(holders) > 1 and not holders.keys() <= known.get(what, {}).keys():
             raise ConfigurationError(
-                f"configuration: {what} would be that of {' and of '.join(holders.values())}; each needs one of its own"
+                f"configuration: {' and '.join(holders.values())} would share {what}; each needs one of its own"
             )
     if after is not None and (taken := _taken(draft, after)) and shards_losing_quorum(draft, after):
         raise ConfigurationError(

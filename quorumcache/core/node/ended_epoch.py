@@ -71,7 +71,7 @@ class EndedEpoch:
                 request.id,
                 now_us,
                 m.SEALED,
-                f"epoch {node.configuration.epoch} has ended at this node, for epoch {self._successor.epoch}, "
+                f"epoch {node.configuration.epoch} has ended at this node. The next is epoch {self._successor.epoch}, "
                 f"configuration {digest}: fetch that one",
             )
         if client is not None and self._successor.node_by_key(client) is None:

@@ -148,7 +148,7 @@ def test_a_second_closure_is_refused_if_its_object_cannot_be_part_of_a_key() -> 
     mine = Keys(reports(first), None, known).key_of((1,), {})
     assert Keys(reports(first), None, known).key_of((1,), {}) == mine
     for _ in range(2):
-        with pytest.raises(Misuse, match=r"decorated before with another 'database'.* give cached\(\.\.\.\) a key"):
+        with pytest.raises(Misuse, match=r"already decorated with another 'database'.* give cached\(\.\.\.\) a key"):
             Keys(reports(second), None, known).key_of((1,), {})
     assert Keys(reports(second), "second:{day}", known).key_of((1,), {}) == "second:1"
     # Another client knows nothing of the first function, so it accepts the second.
@@ -182,7 +182,7 @@ def test_two_nested_functions_with_one_name_and_different_code_are_refused() -> 
 
     known = Known()
     Keys(make("a"), None, known).key_of((), {})
-    with pytest.raises(Misuse, match="decorated before with other code"):
+    with pytest.raises(Misuse, match="already decorated with other code"):
         Keys(make("b"), None, known).key_of((), {})
 
 

@@ -139,7 +139,7 @@ def test_read_full_returns_an_entry_that_verifies() -> None:
     assert client.core.verifier.check_entry(outcome.entry).slot == slot("a")
 
 
-def test_a_node_that_rejects_and_answers_has_one_vote() -> None:
+def test_a_node_that_rejects_and_answers_counts_once() -> None:
     for full in (False, True):
         cluster = Cluster()
         client = cluster.client()

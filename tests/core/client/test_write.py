@@ -132,7 +132,7 @@ def test_writes_of_another_configuration_end_as_a_mismatch() -> None:
     assert outcome.kind == MISMATCH
 
 
-def test_a_node_that_rejects_and_answers_has_one_vote() -> None:
+def test_a_node_that_rejects_and_answers_counts_once() -> None:
     """A node that rejects and also answers counts once.
 
     Otherwise it could fail a write together with an overloaded node.

@@ -126,13 +126,13 @@ CLOSED = replace(
             amend.remove_right(CLOSED, RightInfo(("w2",), "b", ("admin",))),
             [
                 "w2 may no longer exceed limits (admin) in b",
-                "w2 may read, write, delete in b as before, for one reason less",
+                "w2 may read, write, delete in b as before, but only through other rights",
             ],
         ),
         (amend.set_readers(CLOSED, "a", ["w1"]), ["w1 may now read in a"]),
         (
             amend.add_right(CLOSED, RightInfo(("w1",), "b", ("read",))),
-            ["w1 may read in b as before, for one more reason"],
+            ["w1 may read in b as before, and also through this right"],
         ),
         (
             amend.remove_right(CLOSED, RightInfo(("w1",), "a", ("read",), "x/")),
@@ -144,7 +144,7 @@ CLOSED = replace(
                 f"writer w2 ({key_of('w2').public.hex()[:16]}) may no longer write; its entries stay valid",
                 "w2 may no longer read, write in a/x/",
                 "w2 may no longer write, delete, exceed limits (admin) in b",
-                "w2 may read in b as before, for one reason less",
+                "w2 may read in b as before, but only through other rights",
             ],
         ),
         (

@@ -224,12 +224,12 @@ def test_nodes_that_share_an_address_already_may_stay_and_no_other_may_join_them
     Earlier versions could create such clusters. They must still load, and allow changes.
     """
     shared = amend.add_node(FIRST, "m", key("m"), address=FIRST.nodes[0].address)
-    with pytest.raises(ConfigurationError, match="node n0 and of node m"):
+    with pytest.raises(ConfigurationError, match="node n0 and node m"):
         check_distinct(shared, FIRST)
     check_distinct(amend.retire_writer(shared, "alice"), shared)
     check_distinct(amend.replace_node(shared, "m", key("new"), address="elsewhere:1"), shared)
     check_distinct(amend.replace_node(FIRST, "n0", key("new")), FIRST)
-    with pytest.raises(ConfigurationError, match="node n0 and of node m"):
+    with pytest.raises(ConfigurationError, match="node n0 and node m"):
         check_distinct(amend.replace_node(shared, "m", key("new")), shared)
 
 

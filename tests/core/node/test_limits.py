@@ -73,7 +73,7 @@ def test_votes_that_came_to_nothing_are_forgotten() -> None:
 
 
 @pytest.mark.parametrize("mode", ["exact", "primary"])
-def test_a_rate_delays_and_fails_nothing_that_it_allows_in_time(mode: str) -> None:
+def test_a_rate_limit_delays_writes_without_failing_them_in_every_mode(mode: str) -> None:
     space = NamespaceInfo("locks", "exact") if mode == "exact" else NamespaceInfo("fast", mode="primary")
     cluster = cluster_of(Limits(writes_per_s=5), space)
     client = cluster.client("w1")

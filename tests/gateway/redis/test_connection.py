@@ -282,7 +282,7 @@ async def test_a_web_page_gives_no_commands(client: Client, raw: Any) -> None:
 
 
 @pytest.mark.attack
-async def test_strangers_take_neither_places_nor_memory_from_those_with_the_password(client: Client) -> None:
+async def test_clients_without_the_password_cannot_use_up_connections_or_memory(client: Client) -> None:
     """Clients without the password cannot use up the connections or the memory for requests."""
     settings = {"password": "secret", "connections_max": 4, "requests_bytes_max": 1 << 20}
     async with serving(client, **settings) as gateway, Redis(port=gateway.port, password="secret") as r:
@@ -300,7 +300,7 @@ async def test_strangers_take_neither_places_nor_memory_from_those_with_the_pass
 
 
 @pytest.mark.attack
-async def test_replies_have_a_bound_together(gateway: RedisGateway, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_all_replies_share_one_memory_limit(gateway: RedisGateway, monkeypatch: pytest.MonkeyPatch) -> None:
     """A short request may name a large value many times. The gateway limits the memory for all its replies."""
     monkeypatch.setattr(dispatch, "REPLIES_BYTES_MAX", 1 << 20)
     async with Redis(port=gateway.port) as r:
@@ -377,7 +377,7 @@ async def test_memory_for_requests_has_a_bound(client: Client) -> None:
 
 
 @pytest.mark.attack
-async def test_replies_that_nobody_reads_have_a_bound_together(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_unread_replies_share_one_memory_limit(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     """If unread replies need too much memory, the gateway closes their connections, and still serves others."""
     monkeypatch.setattr(slow, "GRACE_S", 0.0)
     async with serving(client, replies_bytes_max=2 << 20) as gateway, Redis(port=gateway.port) as r:

@@ -225,7 +225,7 @@ def test_a_sealed_node_answers_only_reports_of_joining_nodes() -> None:
             reply = silent.handle(request, START_US, client)
             assert isinstance(reply, m.Reject)
             assert reply.code == m.SEALED, request
-            assert "epoch 1 has ended at this node, for epoch 2" in reply.detail
+            assert "epoch 1 has ended at this node. The next is epoch 2" in reply.detail
     assert (len(silent.node.slots.current), len(silent.node.slots.promises)) == (entries, 0)
     report = m.Report(1, digest, 0, b"")
     for client, may in (

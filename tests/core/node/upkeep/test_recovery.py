@@ -106,7 +106,7 @@ def test_promises_up_to_the_entry_are_dropped() -> None:
     assert promise.header.time_us == START_US + 10 * SECOND_US - 1
 
 
-def test_of_a_revoked_writer_nothing_is_stored() -> None:
+def test_recovery_stores_no_entry_of_a_revoked_writer() -> None:
     """Protocol 7 and 11: If the highest entry is of a revoked writer, the slot stays empty.
 
     An older entry is not taken.
@@ -212,7 +212,7 @@ LIES = ("a value of its own", "too few grants", "out of order", "a slot twice", 
 
 @pytest.mark.parametrize("how", LIES)
 @pytest.mark.parametrize("f", [1, 2])
-def test_lying_reporters(how: str, f: int) -> None:
+def test_recovery_is_right_although_f_peers_lie(how: str, f: int) -> None:
     """Protocol 7: A report with an invalid entry does not count, and nothing forged is stored.
 
     With f = 1, the other reports are too few, and the shard becomes active as it is.
