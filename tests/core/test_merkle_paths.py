@@ -33,7 +33,7 @@ def test_all_paths_of_a_batch_cost_one_tree(monkeypatch: pytest.MonkeyPatch) -> 
         assert merkle.root_from_path(leaf, position, 1024, path) == root
 
 
-def test_one_path_of_each_of_many_batches_costs_no_tree(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_single_path_does_not_hash_the_whole_tree(monkeypatch: pytest.MonkeyPatch) -> None:
     """A report that names one entry of each of many batches does not hash a whole tree for each of them."""
     leaves = random.Random(8).randbytes(32 * 1024)
     upper = merkle.upper_of(leaves)

@@ -103,7 +103,7 @@ def test_a_write_ends_when_as_many_nodes_as_ack_says_store_it(ack: int) -> None:
     assert [value_at(node, "k") for node in cluster.nodes.values()].count(b"v") == ack
 
 
-def test_the_next_takes_over_from_a_silent_primary_which_catches_up_when_it_returns() -> None:
+def test_the_next_node_takes_over_from_a_silent_primary_which_catches_up_later() -> None:
     cluster = clustered()
     client = cluster.client()
     order = order_of(cluster, "k")
@@ -408,8 +408,8 @@ def test_ahead_or_busy_is_waited_for_at_most_half_of_op_time(code: int) -> None:
 
 
 @pytest.mark.parametrize("code", [m.OK, m.DENIED])
-def test_a_node_that_is_asked_again_for_another_write_of_its_batch_counts_once(code: int) -> None:
-    """Protocol 10, put: A node counts once for each write, although AHEAD for one write repeats the whole batch."""
+def test_a_node_counts_once_for_a_write_even_if_it_gets_the_batch_twice(code: int) -> None:
+    """Protocol 10, put: AHEAD for one write repeats the whole batch. The other write must not count the node twice."""
     cluster = clustered(ack=2, shards=1)
     client = cluster.client()
     first, *others = order_of(cluster, "k")

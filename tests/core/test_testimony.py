@@ -36,7 +36,7 @@ def test_the_liars_of_two_groups_do_not_add_up() -> None:
     assert t.has_correct_node(wide, min(together))
 
 
-def test_an_accusation_ends_and_cannot_be_dated_ahead() -> None:
+def test_an_accusation_expires_and_testimonies_from_the_future_do_not_count() -> None:
     claims = [claim("node 0"), claim("node 1")]
     assert t.cases_in(FOUR, claims, START_US)[0].lies_count == 10
     [late] = t.cases_in(FOUR, claims, START_US + t.ACCUSATION_LIFE_US - 1)

@@ -64,7 +64,7 @@ async def test_a_cancelled_session_does_not_block_the_next() -> None:
         await second
 
 
-def test_a_heavy_key_rests_in_proportion_while_a_light_one_asks_and_only_then() -> None:
+def test_a_heavy_key_rests_in_proportion_to_its_work_only_while_a_light_key_asks() -> None:
     """A key that uses much time must rest, but only while a light key has requests."""
     shares, piece_ns = Shares(), BURST_NS + 1
     shares.used(b"heavy", piece_ns, 0)
@@ -106,7 +106,7 @@ def test_a_key_is_heavy_only_while_it_exceeds_the_light_share() -> None:
     assert not shares.is_heavy(b"light", now_ns + 10 * LIGHT_PART * BURST_NS)
 
 
-async def test_a_heavy_key_waits_out_its_rest_and_a_light_and_an_exempt_one_go_first() -> None:
+async def test_light_keys_and_nodes_are_served_while_a_heavy_key_rests() -> None:
     """Light keys and other nodes continue while a heavy key rests."""
     now_ns = 0
     turns = Turns(is_exempt=lambda key: key == b"node", clock_ns=lambda: now_ns)

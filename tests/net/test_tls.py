@@ -271,7 +271,10 @@ async def test_tls_1_2_and_other_kinds_of_keys_are_refused(
 
 
 async def test_dates_of_certificates_do_not_count(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A client may have a wrong clock. Keys are removed with the configuration, not by a date."""
+    """A client accepts an expired certificate, because its clock may be wrong.
+
+    Only a change of the configuration makes a node's key invalid.
+    """
     past = datetime.datetime(2001, 1, 1, tzinfo=datetime.UTC)
     monkeypatch.setattr(tls, "_NOT_AFTER", past)
     async with LocalCluster() as cluster, await cluster.client() as client:
@@ -294,7 +297,7 @@ async def test_each_start_has_a_certificate_of_its_own() -> None:
 # --- configurations with and without TLS ---
 
 
-async def test_a_client_without_tls_at_a_node_with_it_is_told_so() -> None:
+async def test_a_client_without_tls_is_told_that_the_node_uses_tls() -> None:
     between = Between()
     async with listening(between.serve) as port, own_cluster(port, encrypted=False) as own:
         plain = RunningNode(dataclasses.replace(own.founded.configuration, tls=True), own.founded.nodes[0], port=0)
@@ -306,7 +309,7 @@ async def test_a_client_without_tls_at_a_node_with_it_is_told_so() -> None:
             await plain.stop()
 
 
-async def test_a_client_with_tls_at_a_node_without_it_is_told_so() -> None:
+async def test_a_client_with_tls_is_told_that_the_node_does_not_use_tls() -> None:
     between = Between()
     async with listening(between.serve) as port, own_cluster(port) as own:
         plain = RunningNode(dataclasses.replace(own.founded.configuration, tls=False), own.founded.nodes[0], port=0)

@@ -196,7 +196,7 @@ def _flip(path: Path, seed: int) -> None:
 
 
 @settings(deadline=None, max_examples=200)
-@example(True, 2673)  # This seed turns the length of a blob into that of a text.
+@example(True, 2673)  # This seed changes the type of a stored value from blob to text.
 @given(st.booleans(), st.integers(0, 1 << 32))
 def test_a_damaged_file_is_never_taken_for_the_truth(stopped: bool, seed: int) -> None:
     """A database with random damage is either read completely, or it is rejected.

@@ -30,9 +30,9 @@ class Files:
 
 
 class Images:
-    """A database that counts to 3 in three transactions, with its files after each one.
+    """A database that counts to 3 in three transactions, with copies of its files after each one.
 
-    The log has begun again before that, so old frames follow its last one.
+    SQLite overwrites an older, longer log with these transactions, so old frames follow the last one.
     """
 
     def __init__(self, place: Path) -> None:
@@ -133,9 +133,9 @@ def test_a_log_that_is_gone_or_begins_with_damage_is_damaged(images: Images) -> 
 
 
 def test_a_transaction_that_was_rolled_back_leaves_no_damage(tmp_path: Path) -> None:
-    """A large transaction is written to the log before it ends.
+    """SQLite writes a large transaction to the log before its end.
 
-    If it is rolled back, its frames stay behind the next ones.
+    After a rollback, later transactions overwrite only some of those frames. The leftover frames are not damage.
     """
     path = tmp_path / "database"
     with contextlib.closing(connect(path)) as database:

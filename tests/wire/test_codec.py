@@ -207,7 +207,7 @@ def test_any_bit_flipped_in_an_entry_is_rejected() -> None:
     assert not passed
 
 
-def test_any_bit_flipped_in_a_prepare_or_commit_stores_nothing_else() -> None:
+def test_a_bit_flipped_in_a_prepare_or_commit_is_rejected_unless_it_is_in_the_id() -> None:
     """Protocol 3: a request with a flipped bit is refused, unless the bit belongs to its id."""
     alone = Alone()
     draft = alone.draft().put("k", b"value")

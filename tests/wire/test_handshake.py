@@ -113,7 +113,7 @@ def test_sessions_have_keys_of_their_own() -> None:
 
 @pytest.mark.parametrize(("shown", "signed"), [(b"a" * 32, b"b" * 32), (b"", b"b" * 32), (b"a" * 32, b"")], ids=str)
 def test_a_session_is_bound_to_the_connection_that_each_side_sees(shown: bytes, signed: bytes) -> None:
-    """Protocol 14: an attacker who ends TLS in the middle, or removes it on one side, cannot connect the two sides."""
+    """Protocol 14: the handshake fails if an attacker in the middle terminates TLS, or strips it on one side."""
     client = opening(binding=shown)
     with pytest.raises(WrongKey):
         client.finish(answered(client.hello, binding=signed)[1])

@@ -39,7 +39,7 @@ def test_read_3_an_expired_entry_is_settled_before_it_is_a_miss() -> None:
     assert current(cluster, "a")[:3] == [b"v"] * 3
 
 
-def test_read_2_the_highest_of_a_good_set_is_written_back_to_those_that_lack_it() -> None:
+def test_read_2_the_highest_entry_of_a_good_set_is_written_back_to_nodes_that_lack_it() -> None:
     cluster = Cluster()
     client = cluster.client()
     plant(cluster, 0, craft.craft("a", START_US, b"old"))

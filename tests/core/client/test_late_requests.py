@@ -37,7 +37,7 @@ def test_a_client_is_not_refused_for_its_own_late_requests() -> None:
     assert len(cluster.nodes[0].slots.open) == 0
 
 
-def test_a_promise_that_a_later_write_replaced_is_refused_without_raising_the_shards_floor() -> None:
+def test_a_replaced_promise_is_not_granted_again_and_the_shards_floor_does_not_rise() -> None:
     cluster = Cluster()
     client = cluster.client()
     late = write_in_vain(client, 6)

@@ -52,7 +52,7 @@ def test_read_1_q_absent_answers_are_a_vouched_miss(f: int) -> None:
     assert client.core.counts["reads_settled"] == 0
 
 
-def test_read_1_a_withheld_value_is_fetched_from_another_of_the_q() -> None:
+def test_read_1_a_withheld_value_is_fetched_from_another_node_of_the_quorum() -> None:
     cluster = Cluster()
     client = cluster.client()
     client.set("a", b"v")

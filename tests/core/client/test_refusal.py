@@ -220,7 +220,7 @@ def test_one_refusal_with_proof_and_one_silent_node_end_with_the_grace_time() ->
 
 
 def overtake(cluster: Cluster, client: Client, rival: Client) -> object:
-    """Let newer entries refuse a write of `client` twice, and return its token."""
+    """Start a write of `client`, and let `rival` write first before each of two attempts. Return the write's token."""
     token = client.write("a", b"mine")
     for wait_us in (400_000, 400_000):
         prepares = client.take()
@@ -285,7 +285,7 @@ def test_an_overtaken_write_retries_if_the_other_entry_cannot_be_completed(why: 
     assert value_of(client, "a") == b"mine"
 
 
-def test_no_stamp_is_used_twice_however_many_slots_are_ahead() -> None:
+def test_a_client_changes_its_nonce_if_it_cannot_remember_all_stamps_ahead_of_its_clock() -> None:
     cluster = Cluster()
     client = cluster.client()
     nonce = client.core.nonce

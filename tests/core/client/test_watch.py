@@ -305,7 +305,7 @@ def test_a_watch_resumes_from_its_position() -> None:
     assert Watcher(cluster, standings=standings).gaps > 0
 
 
-def test_a_resumed_watch_reports_changes_that_were_doubtful() -> None:
+def test_a_resumed_watch_reports_a_change_that_only_one_node_had_named() -> None:
     cluster = Cluster()
     writer = cluster.client()
     watcher = Watcher(cluster)

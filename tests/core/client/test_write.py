@@ -211,7 +211,7 @@ def test_only_ok_and_evicted_complete_a_write(codes: int, counts: bool) -> None:
     assert is_quiet(client)
 
 
-def test_f_plus_1_revoked_end_a_write_at_once() -> None:
+def test_a_write_ends_at_once_if_f_plus_1_nodes_answer_revoked() -> None:
     cluster = Cluster()
     client = cluster.client()
 

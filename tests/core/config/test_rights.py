@@ -345,10 +345,10 @@ def test_a_writer_at_its_key_limit_may_only_overwrite_and_delete() -> None:
     assert isinstance(put(client, "a", value=b"again"), Written)
     assert isinstance(put(client, "b", kind=DELETE), Written)
     assert isinstance(put(client, "c"), Written)
-    # A tombstone does not make room for another key.
+    # Deleting a key that does not exist makes no room.
     assert isinstance(put(client, "d", kind=DELETE), Written)
     assert isinstance(put(client, "d"), Failed)
-    # In a namespace that the writer administers, keys are not limited. They do not count elsewhere.
+    # Keys in a namespace that the writer administers do not count towards its limit.
     assert isinstance(put(client, "e", namespace="closed"), Written)
     assert isinstance(put(client, "c", kind=DELETE), Written)
     assert isinstance(put(client, "d"), Written)

@@ -138,7 +138,7 @@ def test_an_invalid_successor_is_refused_and_the_field_named(name: str) -> None:
 
 
 def test_oldest_epoch_never_falls_and_raising_it_allows_dropping_revoked_keys() -> None:
-    """If nothing that was certified earlier counts, revoked keys and old namespaces may be left out."""
+    """If `oldest_epoch` is the successor's own epoch, the successor may leave out revoked keys and old namespaces."""
     third = amend.successor_of(NEXT, oldest_epoch=3, writers=NEXT.writers[1:], namespaces=NEXT.namespaces[:1])
     check_successor(third, NEXT)
     with pytest.raises(ConfigurationError, match="oldest_epoch"):
@@ -165,9 +165,9 @@ def test_only_distinct_administrators_signatures_over_this_successor_count() -> 
 
 
 def test_old_and_new_administrators_both_have_to_sign() -> None:
-    """If the administrators change, both the old and the following ones have to sign.
+    """If the administrators change, both the old and the new ones have to sign.
 
-    The old ones alone could name keys that nobody has. The following ones alone could take over the cluster.
+    The old ones alone could name keys that nobody has. The new ones alone could take over the cluster.
     """
     fresh = (key("x"), key("y"))
     handed = amend.successor_of(FIRST, admins=(ADMINS[2], *fresh), admins_needed=2)

@@ -231,10 +231,10 @@ def test_a_joining_node_answers_recovering_below_its_floor_until_it_has_its_repo
 
 
 def test_an_unsealed_node_gives_no_report_to_joining_nodes() -> None:
-    """A node that has not sealed its epoch reports to no joining node, only to members of the shard's group.
+    """Before a node seals its epoch, it reports a shard only to members of the shard's group.
 
-    The unsealed node may still accept writes, which its report would lack. A joining node may already serve other
-    shards in this epoch, so it is not enough that the configuration names the asking node.
+    The node may still accept writes, which a report to a joining node would lack. It is not enough that the asking node
+    is in the configuration, because a joining node may already serve other shards.
     """
     five = exact_configuration(nodes=5)
     (other,) = {info.index for info in five.nodes}.difference(five.shard_groups[0].members)

@@ -74,9 +74,10 @@ def test_a_field_never_takes_a_stamp_twice() -> None:
 
 
 def test_a_generation_ahead_of_a_writers_clock_does_not_spoil_its_batch() -> None:
-    """If a generation is ahead of a writer's clock, its fields still get stamps of the writer's own.
+    """If a generation is ahead of a writer's clock, that writer's fields still get stamps that name it.
 
-    A field's stamp must not be below its generation, which has a stamp of another writer.
+    A field's stamp must not be below its generation. The writer cannot reuse the generation's stamp, because that stamp
+    names another writer.
     """
     cluster = cluster_of()
     commit_at(cluster, (0, 1, 2, 3), base_entry(cluster, cluster.now_us + 500_000))
@@ -106,7 +107,7 @@ def test_two_clients_of_one_writer_do_not_share_stamps() -> None:
 
 
 def says(code: int, when: type[m.Request] = m.Commit) -> object:
-    """Return a lie: the node answers each commit of a field with this code, or each prepare, without proof."""
+    """Return a lie that answers each request of type `when`, a commit or a prepare, with `code` and without proof."""
 
     def lie(request: m.Request, reply: m.Reply) -> m.Reply:
         if isinstance(request, when) and isinstance(request, m.Commit):
@@ -120,10 +121,10 @@ def says(code: int, when: type[m.Request] = m.Commit) -> object:
 
 
 def test_a_committed_write_is_not_proposed_again_in_its_generation() -> None:
-    """Protocol 4: A committed write is never proposed again under the same generation.
+    """Protocol 4: After its commit was sent, a write is never proposed again under the same generation.
 
     Otherwise readers could see its value, then another one, then its value again. Here a liar and a node that evicted
-    the key deny the generation, but a quorum names it.
+    the key refuse the commit, although reads still find the generation.
     """
     cluster = cluster_of()
     client = cluster.client()

@@ -92,16 +92,16 @@ def test_a_node_that_missed_the_base_is_given_it() -> None:
     assert value_of(cluster.client("w2"), "set") == {b"a", b"b"}
 
 
-def test_evicted_never_counts_for_a_field() -> None:
-    """EVICTED never counts for a field. Otherwise a set could silently lose an element that one node evicted."""
+def test_the_answer_evicted_does_not_confirm_the_write_of_a_field() -> None:
+    """If EVICTED confirmed a field, a set could silently lose an element that one node evicted."""
     cluster = cluster_of()
     client = cluster.client()
     finish(client, put(client, "set", b"a"))
     cluster.nodes[0].slots.drop(base_slot("set"))
     cluster.nodes[1].slots.drop(base_slot("set"))
     cluster.down.add(3)
-    # Two nodes hold the key, and a quorum needs three. Only a new generation helps, and readers can tell it from the
-    # old one.
+    # Two nodes have dropped the key, so no quorum has it. The writer has to begin a new generation, which readers can
+    # tell from the old one.
     token = put(client, "set", b"b")
     assert isinstance(finish(client, token), Written)
     cluster.down.clear()
@@ -314,9 +314,10 @@ def test_a_liar_who_names_a_generation_cannot_keep_a_key_from_being_written(lie:
 
 
 def test_a_new_time_to_live_that_no_quorum_accepts_is_a_miss() -> None:
-    """A new time to live that no quorum accepts is a miss. Unlike a field, it does not end the generation.
+    """A touch that no quorum accepts is a miss. Unlike the write of a field, it does not wipe the key.
 
-    One node evicted the key. A liar shows it, but grants nothing. The other two nodes still have it, so it can be read.
+    One node evicted the key. A liar shows the key, but grants nothing. The other two nodes still have the key, so it
+    can be read.
     """
     cluster = cluster_of()
     client = cluster.client()

@@ -112,7 +112,10 @@ def test_prepare_refuses_with_full_if_nothing_is_old_enough_to_evict() -> None:
 
 @pytest.mark.parametrize("is_exact", [False, True])
 def test_prepare_rule_7_a_flood_of_promises_keeps_no_other_writer_out(is_exact: bool) -> None:
-    """Promises or ballots of one writer take at most half of their memory, so other writers still have room."""
+    """One writer's promises get at most half of the memory for promises, and so do the votes in exact slots.
+
+    So other writers still have room.
+    """
     alone = Alone(exact_configuration(), limits=NodeLimits(promises_bytes_max=1 << 20))
     instances = alone.node.slots.instances
     assert instances is not None

@@ -182,7 +182,7 @@ def test_order_rule_2_before_3() -> None:
 
 
 def test_order_rule_2_before_4() -> None:
-    """Protocol 3: Commit rule 2 comes before rule 4. EVICTED counts for the writer, and REVOKED does not."""
+    """Protocol 3: Commit rule 2 comes before rule 4. Otherwise EVICTED would confirm a revoked writer's write."""
     alone, draft = revoking()
     raise_floor(alone, START_US + 5)
     assert alone.codes(passed_on(draft.entry(), alone.configuration)) == ["REVOKED"]

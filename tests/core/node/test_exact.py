@@ -257,7 +257,7 @@ def test_a_commit_drops_older_locks_and_raises_the_promised_ballot() -> None:
     )  # Correct nodes never certify this entry. If it is certified, it is stored.
 
 
-def test_a_commit_below_the_floor_is_stored_only_if_its_header_is_open() -> None:
+def test_a_commit_below_the_floor_is_stored_only_if_the_node_has_locked_its_header() -> None:
     cluster = cluster_of()
     hand = Hand(cluster.configuration, START_US)
     assert code_of(cluster, hand.lock(), 1) == "OK"
@@ -436,9 +436,10 @@ def test_reports_that_lie_do_not_count() -> None:
 
 
 def test_a_peer_with_many_unconfirmed_reports_is_cut_off() -> None:
-    """A peer that reports much that no other peer reports is cut off, because reports wait in memory.
+    """Recovery stops asking a peer that reports too many locks which no other peer confirms.
 
-    A liar can collect many lock certificates, because nodes do not keep the values that they vote for.
+    Unconfirmed reports wait in memory. A liar can collect many lock certificates, because nodes do not keep the values
+    that they vote for.
     """
     cluster = cluster_of()
     pages = 0

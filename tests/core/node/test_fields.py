@@ -75,7 +75,7 @@ def test_the_stamp_of_a_base_that_continues_a_generation_is_not_forgotten() -> N
     assert not node.grants(base(node, NOW))
 
 
-def test_a_covered_sibling_is_not_forgotten() -> None:
+def test_the_promise_of_a_replaced_sibling_is_not_forgotten() -> None:
     """If a promised sibling is replaced before it is stored, the node promises no other header under its stamp."""
     node = alone()
     generation = stamp(NOW - 1000)

@@ -73,9 +73,9 @@ def test_a_request_is_answered_after_a_time_and_when_the_epoch_ends() -> None:
 
 
 def test_many_writes_to_unwatched_keys_cause_no_gap(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A watch misses nothing if others write more than a node keeps, as long as these keys are not watched.
+    """Writes to unwatched keys may overflow the node's feed, and a held request still misses nothing.
 
-    The node has looked at all these changes.
+    The node checks each change against the held requests before the feed drops it.
     """
     monkeypatch.setattr(feeds, "KEPT_MAX", 8)
     held = Held()

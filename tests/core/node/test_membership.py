@@ -116,7 +116,7 @@ def test_a_certificate_that_was_sent_is_sent_again_as_it_is() -> None:
 def test_a_field_whose_commit_was_sent_stays_in_its_generation() -> None:
     """A field whose commit was sent stays in its generation when the epoch changes.
 
-    If the client took it for a field that no quorum accepts, it would end the key with all its fields.
+    The client must not conclude that no quorum accepts the field. It would then wipe the key, with all its fields.
     """
     world = World(fields.configuration())
     writer, first, second = Person(world), 1001, 1002

@@ -136,7 +136,7 @@ def test_signatures_are_verified_once_and_the_memory_of_them_is_bounded() -> Non
         assert len(verifier._remembered) <= 16
 
 
-def test_signed_strings_start_with_their_own_tag_and_have_no_two_readings() -> None:
+def test_intents_and_grants_sign_their_own_tag_followed_by_their_parts() -> None:
     parts = (b"c" * 32, b"g" * 16, b"r" * 32)
     intent, grant = intent_string(*parts), grant_string(*parts, b"\x01")
     assert intent == b"quorumcache intent 1\0" + b"".join(parts)

@@ -212,7 +212,7 @@ def test_two_grants_of_a_node_for_two_headers_under_one_stamp_convict_it() -> No
         granted(Draft(CONFIGURATION, "w2").put("k", b"two")),
     ],
 )
-def test_less_than_two_grants_convicts_no_node(second: GrantedHeader) -> None:
+def test_only_two_valid_conflicting_grants_convict_a_node(second: GrantedHeader) -> None:
     with pytest.raises(Malformed):
         proves(DoubleGrant(CONFIGURATION.digest, NODE, granted(ONE), second), CHAIN)
 
@@ -287,7 +287,7 @@ def test_signed_answers_that_take_nothing_back_convict_nobody(second: Witnessed)
         proves(retraction(witnessed(NEW), second), CHAIN)
 
 
-def test_answers_about_fields_and_about_namespaces_without_quorums_convict_nobody() -> None:
+def test_signed_answers_about_a_field_convict_nobody() -> None:
     field = slot_of(b"test", b"k", b"f")
     first = witnessed(b"", START_US, slot=field)
     with pytest.raises(Malformed):
@@ -445,7 +445,7 @@ def test_at_the_end_of_time_stamps_still_differ() -> None:
     assert len(set(stamps)) == len(stamps) == 2
 
 
-def test_evidence_has_a_vector_of_its_own() -> None:
+def test_the_signed_string_of_a_witnessed_answer_matches_its_test_vector() -> None:
     """The signed string of a witnessed answer has exactly these bytes."""
     made = Witnessed(b"i" * 16, b"c" * 32, 1, 2, b"slot", b"header", b"")
     expected = b"quorumcache witness 1\0" + b"d" * 32 + b"i" * 16 + b"c" * 32

@@ -108,7 +108,7 @@ def test_a_seal_counts_once_and_for_one_epoch_one_successor_one_node() -> None:
 
 
 def test_a_node_seals_once_and_remembers_it_first() -> None:
-    """Decision 0016, points 5 and 7: A node stores the successor before it signs the seal, and keeps to it."""
+    """Decision 0016, points 5 and 7: A node stores the successor before it signs the seal, and seals for no other."""
     life = Life(0)
     life.fails = True
     with pytest.raises(OSError):

@@ -27,7 +27,7 @@ from tests.support.signatures import mac, verify
 
 FIRST = from_document(document(nodes=4))
 
-#: Each administrator: the notes of its key, and the drafts that have its signature in some copy.
+#: One administrator: the notes that its key keeps, and all drafts that the key has ever signed.
 Admin = tuple[Notes, frozenset[bytes]]
 World = tuple[Admin, ...]
 FRESH = b"fresh"
@@ -154,7 +154,7 @@ def test_with_one_withdrawal_less_two_successors_are_complete() -> None:
     assert any(len(complete(world, 2)) > 1 for world in worlds(3, needed_to_withdraw(administered(3, 2)) - 1, 2, False))
 
 
-def test_a_key_that_signed_says_which_draft_is_in_the_way() -> None:
+def test_a_key_refuses_a_second_draft_and_names_the_first() -> None:
     notes = Notes().sign(b"a", lambda draft: False)
     with pytest.raises(SignedAnother) as problem:
         notes.sign(b"b", lambda draft: False)

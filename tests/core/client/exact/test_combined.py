@@ -184,7 +184,7 @@ def test_a_dead_rival_costs_at_most_one_pause_and_one_read() -> None:
     client = cluster.client()
     busy_with(cluster, Hand(cluster.configuration, cluster.now_us, value=b"5", name="w2"))
     token = ask(client, counting(1))
-    # A round takes a second here. Two rounds would be too long a wait.
+    # Each round trip takes a second here, so a pause of two round trips would be too long.
     for kind, took_us in ((m.Read, 0), (m.VoteAll, 1_000_000), (m.Vote, 1_000_000)):
         sent = client.take()
         assert {type(request) for _, request in sent} == {kind}
@@ -226,7 +226,7 @@ def test_a_first_ballot_is_low_and_lower_the_later_it_is_made() -> None:
     assert told(later.outcomes[tokens[1]]) == 3
 
 
-def test_a_first_ballot_is_not_old() -> None:
+def test_a_first_ballot_has_the_present_time_if_the_replaced_entry_is_old() -> None:
     """Client rule 1: If the replaced entry is old, the first ballot has the present time, because ballots expire."""
     cluster = Cluster(configuration=exact_configuration())
     client = cluster.client()

@@ -60,7 +60,7 @@ def test_a_change_after_a_wrong_guess_is_applied_once_however_many_writes_came_b
     assert value_after(client, plus()) == b"%d" % (writes + 2)
 
 
-def test_a_client_that_met_a_rival_reads_again_for_op_time() -> None:
+def test_a_client_that_met_a_rival_skips_no_read_until_op_time_has_passed() -> None:
     cluster = Cluster(configuration=exact_configuration())
     client = cluster.client()
     for each in (client, cluster.client("w2"), client):
@@ -100,7 +100,7 @@ def test_the_memory_for_guesses_has_a_bound() -> None:
     assert [last.take(slot, 1) for slot in (b"0", b"large", b"1", b"1")] == [None, None, (b"header", b"salted"), None]
 
 
-def test_the_exhaustive_search_finds_a_result_that_trusts_a_guess() -> None:
+def test_the_exhaustive_search_catches_a_client_that_trusts_its_guess() -> None:
     bounds = Bounds(again=2, reads=0, deviations=0, restarts=0, evictions=0, releases=0, ticks=4, plans=1)
     assert ExactExplorer(bounds).run().violation is None
     with applied("unchanged-by-a-guess"):

@@ -35,7 +35,7 @@ def cluster_of(f: int = 1) -> Cluster:
 
 
 @pytest.mark.parametrize("f", [1, 2])
-def test_alone_it_takes_a_read_and_three_rounds(f: int) -> None:
+def test_a_change_without_rivals_takes_a_read_and_three_rounds(f: int) -> None:
     cluster = cluster_of(f)
     client = cluster.client()
     token = ask(client, plus())
@@ -332,9 +332,9 @@ def test_a_settled_entry_shows_which_header_won() -> None:
 
 @pytest.mark.parametrize(("apart_us", "verdict"), [(0, LOST), (GAP_US, LOST), (GAP_US + 1, FORGOTTEN)])
 def test_a_new_line_proves_a_loss_only_within_the_gap(apart_us: int, verdict: str) -> None:
-    """Protocol 17, I2: If a slot's line begins again within `gap` of the client's header, the client has lost.
+    """Protocol 17, I2: A line that starts again without the client's header proves a loss only within `gap`.
 
-    If it begins later, nodes may have forgotten the header.
+    If the line starts more than `gap` after that header, the header may have won and then been forgotten.
     """
     first, mine = chain([0, 1])
     anew, after = chain([1 + apart_us, 2 + apart_us])
@@ -373,7 +373,10 @@ def test_a_sealed_node_gets_the_same_request_again(kind: type[m.Request]) -> Non
 
 
 def test_a_node_that_denies_and_rejects_counts_once() -> None:
-    """Two nodes refuse, one of them twice. One may be a liar that signs later, so the outcome is unknown."""
+    """Node 0 rejects and denies, and node 1 denies. That makes two refusing nodes, not three.
+
+    One of the two may be a liar that signs later, so the outcome is unknown.
+    """
     cluster = cluster_of()
     client = cluster.client()
 

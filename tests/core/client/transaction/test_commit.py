@@ -111,7 +111,7 @@ def test_a_client_rests_once_after_a_streak_of_commits() -> None:
     assert rests == [False] * 5 + [True, False, False]
 
 
-def test_rule_3_a_value_that_expires_before_its_mark_is_a_conflict() -> None:
+def test_rule_3_a_value_that_expires_before_it_is_marked_causes_a_conflict() -> None:
     """Otherwise one transaction extends a lease, although another one has already acted on the lease's end."""
     cluster = Cluster(configuration=exact_configuration())
     client, other = cluster.client(), cluster.client()

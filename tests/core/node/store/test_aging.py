@@ -10,7 +10,7 @@ from quorumcache.core.node.store.slots import Slots
 from tests.support.batches import SECOND_US, Alone
 from tests.support.cluster import START_US, configuration_of, slot
 
-#: 2 `max_skew`, and 2 `max_skew` + `op_time`, in the configuration of the tests.
+#: The ages at which entries may be evicted (2 `max_skew`) and promises dropped (2 `max_skew` + `op_time`).
 AGE_US = 2 * SECOND_US
 PROMISE_AGE_US = 7 * SECOND_US
 

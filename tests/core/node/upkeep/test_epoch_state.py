@@ -199,12 +199,12 @@ def _stale_reads(stay_count: int, asked_of_old: bool) -> int:
     return stale
 
 
-def test_reports_of_nodes_that_recover_themselves_do_not_count() -> None:
-    """Decision 0016, point 2: A joining node has to ask q nodes that are not recovering themselves.
+def test_a_joining_node_has_to_ask_the_old_group_if_two_nodes_are_replaced() -> None:
+    """Decision 0016, point 2: A joining node has to ask q nodes of the old group.
 
-    At most f correct nodes of the old group lack a complete write, so any q nodes of that group include one that names
-    it. If two of four nodes are replaced, fewer than q of the old members are in the new group. Then the only answers
-    may come from a liar and from a node that the write never reached.
+    At most f correct nodes of the old group lack a complete write, so any q of its nodes include one that reports the
+    write. The new group is not enough if two of four nodes are replaced. Its two old members may be a liar and a node
+    that the write never reached.
     """
     assert _stale_reads(3, asked_of_old=True) == _stale_reads(2, asked_of_old=True) == 0
     assert _stale_reads(3, asked_of_old=False) == 0, "if one node is replaced, the rest of the new group is enough"

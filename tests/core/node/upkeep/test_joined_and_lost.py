@@ -178,7 +178,7 @@ def test_a_lost_shard_does_not_count_as_joined_at_the_next_start() -> None:
         notes = Notes(served)
         assert join_without_state(chain, node.slots, JOINER.public, notes) == []
         assert unrecovered_joins(chain, node.slots.behind, JOINER.public, notes.has_joined) == []
-    for served in ((), (BEFORE,)):  # A note about BEFORE does not count, because the node was another member then.
+    for served in ((), (BEFORE,)):  # A note about BEFORE does not count, because the node was not in this group then.
         notes = Notes(*served)
         assert join_without_state(chain, node.slots, JOINER.public, notes) == [(BEFORE, (0,))]
         assert not notes.known

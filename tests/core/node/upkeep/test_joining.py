@@ -115,7 +115,9 @@ def test_a_joiner_learns_all_complete_writes_from_the_previous_group(silent: set
 
 
 @pytest.mark.parametrize(("silent", "expected"), [(set(), b"v2"), ({0}, None)])
-def test_any_q_reports_are_enough(silent: set[int], expected: bytes | None) -> None:
+def test_a_reporters_high_floor_keeps_an_entry_out_unless_q_others_report(
+    silent: set[int], expected: bytes | None
+) -> None:
     """Protocol 7: If a reporter lacks an entry and has a floor above it, the entry needs q other reports."""
     move = Move()
     move.silent = silent

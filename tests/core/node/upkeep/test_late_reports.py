@@ -47,9 +47,10 @@ class LongAgo(Late):
 
 @pytest.mark.parametrize("seed", [105, 129, 324])
 def test_a_value_replaced_long_ago_is_not_read(seed: int) -> None:
-    """A value that was replaced long ago is not read either.
+    """No read returns a value that was replaced long before the change of epoch.
 
-    With these seeds, it would be read if a joining node took everything that it is told when it asks again.
+    A joining node asks a second time, for recent entries only. With these seeds, a read would be stale if the node also
+    accepted old entries then.
     """
     late(seed, quiet=False, kind=LongAgo).check(strict=False)
 

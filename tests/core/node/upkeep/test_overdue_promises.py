@@ -143,7 +143,7 @@ def lies() -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("name", sorted(lies()))
-def test_a_lying_peer_plants_nothing_and_keeps_nothing_away(name: str) -> None:
+def test_a_lying_peer_can_neither_forge_nor_withhold_an_overdue_entry(name: str) -> None:
     late = Late()
     late.write("a", "b", "c")
     late.cluster.lies[0] = lies()[name]

@@ -107,9 +107,9 @@ def forged(draft: Draft) -> list[Entry]:
 
 @pytest.mark.parametrize("number", range(8))
 def test_a_certificate_that_differs_in_any_bit_is_verified(number: int) -> None:
-    """A certificate that the node already holds proves only its own entries.
+    """A node skips verification only for an exact copy of a certificate that it holds.
 
-    Any difference is verified and rejected.
+    A changed certificate or entry is verified, and so rejected.
     """
     alone = Alone()
     draft = draft_of(Cluster(configuration=alone.configuration))

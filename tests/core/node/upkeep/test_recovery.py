@@ -154,7 +154,7 @@ def test_without_enough_reports_it_becomes_active_as_it_is() -> None:
 def test_peers_that_keep_sending_get_more_time(
     monkeypatch: pytest.MonkeyPatch, pages: int, expected: bytes | None
 ) -> None:
-    """Protocol 7, recovery rule 8: On a busy machine, a report takes longer than 2 `op_time`. The wait has a limit."""
+    """Protocol 7, recovery rule 8: A peer that keeps sending pages gets more than 2 `op_time`, up to a limit."""
     monkeypatch.setattr(m, "REPORT_ENTRIES_MAX", 1)
     restart = Restart(fill=both(*(put(1, 2, 3, key=f"k{i}") for i in range(pages))))
     next_page_us = 0
@@ -333,9 +333,9 @@ def test_many_shards_are_recovered_some_at_a_time() -> None:
 
 
 def test_a_peer_with_many_unconfirmed_reports_is_cut_off() -> None:
-    """A peer that reports much that no other peer reports is cut off, because reports wait in memory.
+    """Recovery stops asking a peer that reports too many entries which no other peer confirms.
 
-    A liar may have collected certificates of values that no node ever stored.
+    Unconfirmed reports wait in memory. A liar may have collected certificates of values that no node ever stored.
     """
     restart = Restart(2, fill=put(*range(1, 7)))
     cluster = restart.cluster
