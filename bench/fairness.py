@@ -36,9 +36,10 @@ from quorumcache.wire.keys import SigningKey
 
 
 class Took(NamedTuple):
-    """The duration of each write and read in milliseconds, and the processor time that a node used meanwhile.
+    """Times in milliseconds for each pair of a write and a read.
 
-    With four nodes it is the time of the third fastest.
+    `pairs_ms` has the pair's duration. `nodes_ms` has the processor time that a node used meanwhile. Of four nodes,
+    the third fastest counts.
     """
 
     pairs_ms: list[float]

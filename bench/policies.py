@@ -142,7 +142,7 @@ def s3_fifo(requests: Sequence[Request], bytes_max: int) -> int:
 class _Sketch:
     """A count-min sketch with four rows and counters up to 15.
 
-    All counters are halved after ten additions for each column.
+    All counters are halved when the number of additions reaches ten times the width. That number is halved too.
     """
 
     def __init__(self, width: int) -> None:

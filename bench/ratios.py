@@ -99,7 +99,10 @@ async def client_rows(ours: Pair, seconds: float) -> AsyncIterator[Row]:
 
 
 async def rows(options: Any) -> AsyncIterator[Row]:
-    """Yield the comparisons that `options` asks for. Measure each before you take the next, which may stop servers."""
+    """Yield the comparisons that `options` asks for.
+
+    Measure each row before you ask for the next, because the generator may then stop the row's servers.
+    """
     seconds = options.seconds
     with running_cluster(tls=options.tls) as (signed, writer, nodes):
         async with quorumcache_pair(signed, writer) as client:

@@ -90,8 +90,8 @@ async def run(entries: int, size: int, shards: int, seconds: float) -> None:
         def memory(status: dict[str, Any]) -> str:
             grown = resident_bytes(cluster.pid(NODE)) - empty
             return (
-                f"its memory is {grown / entries:.0f} bytes an entry above that of an empty node, "
-                f"and it counts {status['bytes_used'] / entries:.0f}"
+                f"each entry takes {grown / entries:.0f} bytes of resident memory, "
+                f"and {status['bytes_used'] / entries:.0f} bytes in the node's own accounting"
             )
 
         began_s = time.perf_counter()

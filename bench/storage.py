@@ -125,7 +125,7 @@ def compare(figures: dict[str, float | int | str], rounds: int, seconds: float) 
         label = kind.replace("-", "_")
         figures[f"{name}_c{tls.TASKS}_{label}_ops_per_s"] = round(rate)
         figures[f"{name}_c{tls.TASKS}_{label}_processor_us"] = round(cost_us, 1)
-        print(f"{name} at {tls.TASKS} tasks, {kind}: {rate:,.0f} operations/s, {cost_us:.1f} us of processors each")
+        print(f"{name} at {tls.TASKS} tasks, {kind}: {rate:,.0f} operations/s, {cost_us:.1f} us processor time each")
 
 
 def main() -> None:
@@ -174,7 +174,7 @@ def main() -> None:
         disk_bytes_per_entry=round(size_bytes / entries),
     )
     print(
-        f"{entries:,} entries: start-up {taken_s:.2f} s ({processor_s:.2f} of processor), "
+        f"{entries:,} entries: start-up {taken_s:.2f} s ({processor_s:.2f} s of processor time), "
         f"{grown_bytes / entries:.0f} bytes of memory and "
         f"{size_bytes / entries:.0f} of disk each"
     )

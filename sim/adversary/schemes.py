@@ -216,7 +216,8 @@ def _partial(writer: ByzantineWriter) -> None:
     slot = draw.choice(writer.slots)
     time_us = writer.world.now_us + draw.randint(-writer.configuration.max_skew_us, 0)
     nonce = draw.getrandbits(64)
-    # This header has the stamp of the batch's first one, so some nodes refuse that header and grant the rest.
+    # `blocker` has the same slot and stamp as the first header of `proposal`. Nodes that promised `blocker` refuse that
+    # header, and grant the rest of the batch.
     blocker = writer.propose(slot=slot, time_us=time_us, nonce=nonce)
     nodes = writer.members(blocker)
     writer.prepare(blocker, writer.some(nodes))

@@ -43,7 +43,7 @@ class View(Protocol):
     calm: bool
     #: The names of the faults and features that this run uses.
     features: tuple[str, ...]
-    #: The history of the feature "transactions".
+    #: With the feature "transactions": all transactions so far, and the plain reads and writes of their keys.
     accesses: list[Access]
     expiries_us: dict[bytes, int]
     op_time_us: int
@@ -99,7 +99,7 @@ class Checker:
 
     name = ""
     #: The operations that the checker sees: "registers", "keys" (with fields), "exact" (compare-and-set) or "primary"
-    #: (that mode). An empty string stands for the first three.
+    #: (mode primary). An empty string means all operations except those in mode primary.
     about = "registers"
     #: True if a client can notice a violation. Only these checkers judge a run with more than f Byzantine nodes. Some
     #: of the others fail in every such run, even if no client is harmed.

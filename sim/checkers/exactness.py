@@ -45,7 +45,7 @@ class _Decided:
         self.digest = digest_of(header)
         self.stamp = header_stamp(header)
         self.after = lineage_of(parse_header(header).metadata).after
-        #: The time of the lowest ballot in which it may have been decided.
+        #: The time of the lowest ballot in which the header may have been decided.
         self.granted_us = granted_us
         #: True if an operation returned or wrote it.
         self.is_told = False
@@ -58,7 +58,7 @@ class _Slot:
         # The correct nodes that signed: grants by (epoch, ballot, digest), votes by ballot and (epoch, digest).
         self.grants: dict[tuple[bytes, bytes, bytes], set[int]] = {}
         self.votes: dict[bytes, dict[tuple[bytes, bytes], set[int]]] = {}
-        #: The end of each operation, and the highest stamp that operations had returned by then.
+        #: Two parallel lists: when each operation ended, and the highest stamp that operations had returned by then.
         self.ended_us: list[int] = []
         self.highest: list[bytes] = []
 

@@ -5,7 +5,8 @@ be in one of these states:
 
 - It is in generation g, and holds the field with stamp t or newer, or a sibling that has seen it.
 - It is in a higher generation, or holds the key's tombstone of generation g, which ranks above everything else in g.
-- It has no key, its floor is at or above g's time, and no promise for a base of g is open. So it never accepts g again.
+- It does not hold the key, its floor is at or above g's time, and no promise for a base of g is open. So it never
+  accepts g again.
 
 The same holds for a completed base of rank (g, t). The check runs whenever an operation ends, and at the end of the
 run.

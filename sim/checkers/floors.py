@@ -44,8 +44,8 @@ class Floors(Checker):
         # A new epoch drops the entries of revoked writers, however young they are.
         if floor_us > most_us and not self.view.revoked:
             self.fail(
-                f"node {process.number} dropped what was younger than 2 max_skew: its floor is at "
-                f"{(floor_us - clock_us) / 1000:+.3f} ms of its clock, after {describe(op)}"
+                f"node {process.number} dropped an entry or promise younger than 2 max_skew: its floor minus its clock "
+                f"is {(floor_us - clock_us) / 1000:+.3f} ms, after {describe(op)}"
             )
         gone = slots.evicted_count + slots.reaped_count - self._gone.get(process.number, 0)
         if gone and all(shard.recovering for shard in slots.shards):

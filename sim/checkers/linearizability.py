@@ -70,7 +70,7 @@ def is_explained(history: Sequence[Event]) -> bool:
         if after_start < before_end:
             return False
     # If all operations on a value overlap, the value may take effect at any time in its zone. That fails only if the
-    # zone lies inside another value's.
+    # zone lies inside the zone of a value whose operations do not all overlap.
     at = 0
     for start, end in sorted(backward):
         while at < len(forward) and forward[at][1] <= start:
@@ -90,8 +90,8 @@ def search(history: Sequence[Event], *, steps_max: int = SEARCH_STEPS_MAX) -> bo
     for i, event in enumerate(events):
         if event.end < NEVER:
             all_ended |= 1 << i
-    # The visited states. The operations that are done are stored as the length of their common prefix and a short mask
-    # of the rest.
+    # The visited states. `done` has a bit for each operation that is already ordered. To save memory, a state stores
+    # `done` in two parts: how many of its lowest bits are all 1, and the bits above these.
     seen: set[tuple[int, int, bytes]] = set()
     stack: list[tuple[int, bytes]] = [(0, NO_VALUE)]
     steps = 0

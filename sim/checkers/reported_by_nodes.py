@@ -1,4 +1,4 @@
-"""Names for the properties that the engine checks itself, because no checker can see enough.
+"""Names for the properties that `Engine` (sim/runner.py) checks itself, because no checker can see enough.
 
 The engine reports violations to `Engine.fail`. A report counts only if the property's class is among the run's
 checkers.

@@ -43,7 +43,7 @@ from sim.world.record import MISS, PENDING, Access, Op, Record, Violation
 # `_GRANT_BYTES`.
 _ENTRY_BYTES = ENTRY_OVERHEAD_BYTES + BATCH_OVERHEAD_BYTES + 400
 _GRANT_BYTES = GRANT_OVERHEAD_BYTES + 2
-# If memory is limited, a node gets room for this many further entries, for keys with fields.
+# If memory is limited and the run has keys with fields, each node gets room for this many further entries.
 _KEYED_ENTRIES = 16
 # A node also gets room for this many entries for each compare-and-set key, because it never evicts those keys.
 _EXACT_ENTRIES = 3
@@ -199,7 +199,7 @@ class Cluster:
                 and (c.about == (about or c.about) or (not c.about and about != "primary"))
             ]
 
-        #: The groups of operations, each with the methods to call.
+        #: By group of operations (see ABOUT): the checkers' methods to call when such an operation starts or ends.
         self._on_start = {about: overriding("started", about) for about in ABOUT}
         self._on_end = {about: overriding("ended", about) for about in ABOUT}
         self._on_take = overriding("took")
@@ -355,7 +355,10 @@ class Cluster:
             self.epochs.is_hasty |= any(node.joining and not node.is_byzantine for node in self.nodes)
 
     def stuck(self, node: NodeProcess, problem: Exception) -> None:
-        """Fail the run: a correct node can always follow the others, because nobody signs two successors here."""
+        """Called when `node` cannot move to the epoch of the other nodes. Fail the run if the node is correct.
+
+        A correct node can always follow, because simulated administrators never sign two successors of one epoch.
+        """
         if not node.is_byzantine:
             self.fail("epochs", f"node {node.number} cannot follow: {problem}")
 

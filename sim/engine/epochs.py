@@ -35,7 +35,10 @@ class Epochs:
         )
 
     def lags(self, node: NodeProcess) -> bool:
-        """Return whether `node` does not know yet that the last epoch names it, or has removed it."""
+        """Return whether `node` is behind the last epoch.
+
+        A member of that epoch is behind until it has activated the epoch. A removed node is behind until it has left.
+        """
         last, membership = self.chain[-1], node.membership
         if last.node_by_key(node.key.public) is not None:
             return membership is None or membership.configuration.digest != last.digest

@@ -350,7 +350,10 @@ def plan_of(config: SimConfig, seed: int) -> Plan:
 
 
 def further(plan: Plan, config: SimConfig, seed: int, played: int) -> tuple[Step, ...]:
-    """Return the next steps of a long run, after `played` of its `later` operations. They use only registers."""
+    """Return the next steps of a long run. They use only registers.
+
+    `played` says how many of the `plan.later` operations earlier calls have returned.
+    """
     draw = random.Random(f"{seed} steps after {played}")
     count = min(plan.later - played, STRETCH)
     return _timed(_steps(draw, config, plan.features, plan.keys, plan.pace, count), plan.pace)

@@ -13,7 +13,8 @@ from sim.world.clients import ClientProcess
 from sim.world.exact_client import EXACT
 from sim.world.record import Access
 
-#: The most operations of a run. The search for a serial order grows faster than their number.
+#: A run starts at most this many of these operations, because the search for a serial order takes more than linear
+#: time.
 _ACCESSES_MAX: Final = 400
 _AUDIT_TRIES: Final = 5
 #: With the feature "expire", most values live for a random time below one of these.

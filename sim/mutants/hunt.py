@@ -72,7 +72,7 @@ def hunt_one(name: str, count: int, *, mutated: bool = True, first: int = 0) -> 
 
 
 def hunt(names: Sequence[str], count: int, *, jobs: int = 1) -> Iterator[Hunted]:
-    """Hunt each mutant, and yield the results in order."""
+    """Look for a seed that catches each of the named mutants, and yield the results in order."""
     if jobs <= 1:
         for name in names:
             yield hunt_one(name, count)

@@ -67,7 +67,7 @@ class Director:
         self._cuts: list[list[tuple[int, int]]] = []
         self._holds: list[tuple[int, int]] = []
 
-    # --- its course ---
+    # --- running the script ---
 
     def begin(self, script: Iterator[int]) -> None:
         """Start the script after a short random time."""

@@ -34,7 +34,7 @@ def replace_node(
 
 
 def roles_of(director: Director) -> tuple[NodeProcess, NodeProcess, NodeProcess, NodeProcess]:
-    """Return four nodes: one that hears everything, one that may not, one that leaves, and one that joins."""
+    """Return four correct nodes: the first keeper, the forgetful node, a node that leaves, and one that joins."""
     joining = next(node for node in director.cluster.nodes if node.is_waiting and not node.is_byzantine)
     return director.keepers[0], director.forgetful, director.behind[0], joining
 
@@ -148,7 +148,8 @@ def answer_of_who_joined(director: Director) -> Iterator[int]:
 def revoked_meanwhile(director: Director) -> Iterator[int]:
     """A node joins with an epoch that revokes a writer. The node that leaves still reports this writer's entry.
 
-    The new member may take neither this entry nor the next-highest, because a quorum had completed the higher one.
+    The new member must not take this entry. It must not take the slot's previous entry either, because the revoked
+    writer's write was complete and has replaced that entry.
     """
     here, there, leaving, joining = roles_of(director)
     yield from director.write_first_entry()

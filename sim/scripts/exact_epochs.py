@@ -45,7 +45,7 @@ def lock_of_before(director: Director) -> Iterator[int]:
 
 
 def ballot_of_before(director: Director) -> Iterator[int]:
-    """Just q nodes vote for a header in a late ballot, and one of them leaves.
+    """Exactly q nodes vote for a header in a high ballot, and one of them leaves.
 
     Its replacement and the node that did not vote are asked to vote for and lock another header, in a lower ballot.
     Then they are asked to lock the first header.

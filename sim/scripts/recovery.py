@@ -14,13 +14,13 @@ from sim.scripts.director import Director
 def late_for_recovery(director: Director) -> Iterator[int]:
     """A commit reaches a recovering node that already has some reports, all older than this commit.
 
-    Its answer must not confirm the write until the node is active. The missing reports may still bring back an older
-    entry.
+    The node must not confirm the write until the shard is active, because the missing reports may still bring back an
+    older entry.
     """
     liars, behind, forgetful = director.liars, director.behind, director.forgetful
     yield from director.write_first_entry()
-    # Use a Byzantine writer, which can keep its promises for long. A correct client's write from the time of the crash
-    # has ended by now, or its stamp is below the floor.
+    # Use a Byzantine writer, because it can collect grants before the crash and commit much later. By the time that the
+    # node asks for reports, a correct client's earlier write has ended, or its stamp is below the floor.
     yield from director.promised([forgetful, *director.keepers, *behind])
     director.hold(m.ReportReply, [*liars, *behind], [forgetful])
     yield from director.wipe()

@@ -67,7 +67,7 @@ class State(NamedTuple):
     nodes: tuple[Node, ...]
     votes: int = 0
     grants: int = 0
-    forgotten: int = 0  #: Grants that their nodes have forgotten, by a restart or by reaping.
+    forgotten: int = 0  #: A bit set (`Model.bit`) of the grants that nodes forgot by a restart or by reaping.
     acknowledged: int = 0  #: Which node has answered OK to the commit of which header.
     now: int = 0
     restarts: int = 0

@@ -86,7 +86,7 @@ def add_parser(commands: Any) -> None:
     parser.add_argument("--out", type=Path, default=Path("simulation.html"), metavar="FILE")
     parser.add_argument("--count", type=int, default=200, metavar="N", help="how many seeds to run (default 200)")
     parser.add_argument("--start", type=int, default=0, metavar="N", help="the first seed")
-    parser.add_argument("--mutants", choices=("none", "fast", "all"), default="none", help="which mutants to hunt")
+    parser.add_argument("--mutants", choices=("none", "fast", "all"), default="none", help="which mutants to test")
     parser.add_argument(
         "--mutant-seeds",
         type=int,
@@ -94,7 +94,7 @@ def add_parser(commands: Any) -> None:
         metavar="N",
         help="run at most this many seeds for each mutant (default 2000)",
     )
-    parser.add_argument("--jobs", type=int, default=1, metavar="N", help="how many processes hunt mutants")
+    parser.add_argument("--jobs", type=int, default=1, metavar="N", help="how many processes test mutants")
     parser.set_defaults(do=run_report)
 
 

@@ -27,7 +27,7 @@ from sim.world.record import Op, Record
 
 
 class Part:
-    """One part of a listing. It identifies the request, as an `Op` does, but is not in the history."""
+    """The token for one part of a listing. It gets the outcome as an `Op` does, but is not in the run's history."""
 
     def __init__(self) -> None:
         self.outcome: Outcome | None = None

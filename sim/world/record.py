@@ -168,9 +168,9 @@ OP_COLUMNS: Final = (
 
 
 class Access(msgspec.Struct, eq=False):
-    """A transaction, or a plain operation on its keys.
+    """A transaction, or a plain read or write of a key that transactions use.
 
-    A missing value is None. Without an end, its outcome is unknown.
+    `reads` and `writes` map slots to values, with None for no value. If `end_us` is None, the outcome is unknown.
     """
 
     reads: dict[bytes, bytes | None]

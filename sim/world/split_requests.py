@@ -50,7 +50,7 @@ def asked_in(request: m.VoteAll | m.LockAll) -> list[m.Vote | m.Lock]:
 
 
 def _signed_in(request: m.VoteAll | m.LockAll, codes: Sequence[int]) -> SignedTogether | None:
-    """Return all that a node signs if it answers with `codes`, or None if it refuses every header."""
+    """Return the votes or grants that a node signs if it answers with `codes`, or None if it refuses every header."""
     strings = _strings(request, vote_string if isinstance(request, m.VoteAll) else exact_grant_string)
     signed = [string for string, code in zip(strings, codes, strict=True) if code == 0]
     return SignedTogether(signed) if signed else None

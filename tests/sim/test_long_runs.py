@@ -45,7 +45,7 @@ def test_long_runs_catch_mutants(mutant: str) -> None:
         assert any(run(LONG, seed).violations for seed in range(10))
 
 
-def test_steps_are_drawn_stretch_by_stretch(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_long_run_draws_its_steps_in_parts(monkeypatch: pytest.MonkeyPatch) -> None:
     """A long run draws its steps in parts. It still plays all operations, and can be repeated."""
     monkeypatch.setattr(plan, "STRETCH", 60)
     found = run(SimConfig(), 3)

@@ -45,8 +45,7 @@ def test_a_run_imports_neither_pandas_nor_matplotlib() -> None:
     assert done.stdout.strip() == "set()"
 
 
-def test_a_study_is_the_plain_run(study: sim.Study) -> None:
-    """`sim.run` gives the same run as `sim.results.run`."""
+def test_sim_run_gives_the_same_run_as_results_run(study: sim.Study) -> None:
     assert study.digest == results.run(LYING, study.raw.seed).digest
     assert not study.violations
     assert set(study.graph.nodes) == set(range(LYING.nodes + LYING.clients))
@@ -96,7 +95,9 @@ def test_lies_are_told_by_the_liar_alone(study: sim.Study) -> None:
     assert set(lies["node"]) == {f"node {study.plan.byzantine[0]}"}
     assert set(lies["lie"]) == {"stale", "silent"}
     assert set(lies.loc[lies["lie"] == "silent", "effect"]) == {"silent"}
-    assert not any(lie.__name__ == "told" for lie in NODE_LIES.values()), "the lies are as they were"
+    assert not any(lie.__name__ == "told" for lie in NODE_LIES.values()), (
+        "tracing must restore the lies that it wrapped"
+    )
 
 
 def test_messages_of_is_limited_to_the_client_and_the_time(study: sim.Study) -> None:

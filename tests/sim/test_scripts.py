@@ -52,7 +52,7 @@ def test_a_script_catches_its_mutant(name: str) -> None:
         assert len(list(islice(caught, 3))) == 3
 
 
-def test_other_seeds_are_as_they_would_be_without_scripts() -> None:
+def test_a_script_changes_nothing_else_in_the_plan() -> None:
     """Adding a script to a seed changes nothing else that the seed draws."""
     configs = (sim.SimConfig(drama=drama, byzantine_nodes=1, byzantine_writers=1) for drama in (None, "two_reports"))
     plain, played = (plan_of(config, 3) for config in configs)

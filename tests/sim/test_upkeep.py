@@ -52,7 +52,7 @@ def test_a_node_that_is_behind_is_a_violation() -> None:
     assert "nothing" in engine.record.violations[0].text
 
 
-def test_a_loss_is_a_violation() -> None:
+def test_a_write_lost_in_a_rolling_restart_is_a_violation() -> None:
     engine = engine_of(1, features=["rolling"], byzantine_nodes=0, byzantine_writers=0)
     engine.run()
     assert not engine.record.violations

@@ -39,7 +39,7 @@ def test_a_world_in_which_something_wakes_at_one_instant_for_ever_stops() -> Non
     assert world.stopped
 
 
-def test_a_wide_area_seed_that_once_stood_still_ends() -> None:
+def test_early_wake_ups_do_not_stop_time() -> None:
     """A client that wakes one microsecond too early, again and again, must not stop time."""
     found = run(scenarios.load("regions"), 1)
     assert not found.violations

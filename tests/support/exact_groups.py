@@ -37,7 +37,7 @@ class Joining:
         carry(empty.slots, self.node.slots, JOINER.public, world.now_us, verifier.chain)
 
         def never(_configuration: Configuration, _verifier: Verifier) -> Node:
-            raise AssertionError("it goes nowhere else")
+            raise AssertionError("the joining node must not move to another epoch")
 
         world.nodes[JOINER.public] = Membership(
             self.node, JOINER.sign, verify, Memory(), never, first_id=1, known=known
@@ -50,7 +50,7 @@ class Joining:
         return self.node.slots.instances.is_silent(lock_slot())
 
     def hear(self, of: Sequence[int]) -> bool:
-        """Let the node ask, and let the old members in `of` answer. Return whether it has heard enough."""
+        """Let the node ask for reports, and the old members in `of` answer. Return whether its recovery has ended."""
         world, recovery = self.world, self.recovery
         for _ in range(3):
             world.now_us += 300_000

@@ -40,7 +40,7 @@ class Known:
 class Late(Move):
     """A change of the group in which joining nodes ask at random times. The seed decides everything.
 
-    With `quiet`, nothing is evicted or given up, and no node lies. Then nothing may be lost either.
+    With `quiet`, no node lies or evicts, and no client gives up a write. Then no value may be lost.
     """
 
     def __init__(self, seed: int, *, quiet: bool) -> None:

@@ -1,4 +1,4 @@
-"""Checks that every store has to pass, whatever its database is, and a store that fails as the test wants."""
+"""Shared checks for all implementations of `Store`, and a fake store that fails as the test wants."""
 
 import asyncio
 from collections.abc import Collection, Mapping, Sequence

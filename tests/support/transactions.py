@@ -45,7 +45,7 @@ def value_of(client: Client, key: str) -> bytes | None:
 
 
 def play(client: Client, rounds: int) -> list[type[m.Request]]:
-    """Deliver at most so many round trips, and return the kind of each one's requests."""
+    """Deliver at most `rounds` round trips, and return the kind of request that each one had."""
     kinds: list[type[m.Request]] = []
     while len(kinds) < rounds and (sent := client.take()):
         kinds.append(type(sent[0][1]))
@@ -55,7 +55,7 @@ def play(client: Client, rounds: int) -> list[type[m.Request]]:
 
 
 def stall(cluster: Cluster, writes: dict[str, bytes | None], rounds: int) -> tuple[Client, object]:
-    """Return a client that has stopped after so many round trips of a commit, and the commit's token."""
+    """Return a client that has stopped after `rounds` round trips of a commit, and the commit's token."""
     client = cluster.client()
     token = begin(client, writes)
     play(client, rounds)

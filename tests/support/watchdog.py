@@ -1,7 +1,8 @@
 """Ends a test process that still hangs after its test's time limit, and prints where it hangs.
 
 pytest-timeout raises one exception in the test. That is not always enough: uvloop logs such an exception and goes on,
-cleaning up may hang as well, and a blocked C call never sees it. pytest-xdist reports the test as crashed.
+cleaning up may hang as well, and a blocked C call never sees it. If the watchdog ends the process, pytest-xdist
+reports the test as crashed.
 """
 
 from __future__ import annotations
