@@ -120,7 +120,7 @@ def sign(
     what the key signed. Always move the two together, and never use a copy of the key without this record: two drafts
     with enough signatures would split the cluster.
 
-    A draft that cannot be applied to a running cluster is only signed with --stopped.
+    Some changes need all nodes to be stopped. To sign such a draft, add --stopped.
 
     Example: [bold]quorumcache admin sign next.toml --cluster my-cluster --key admin.key[/bold]
     """
@@ -172,7 +172,7 @@ def add_writer(
     namespaces: Annotated[
         list[str] | None,
         typer.Option(
-            metavar="NAME,...", help="Namespaces with a list of writers, to which it is added.", show_default=False
+            metavar="NAME,...", help="Add the writer to these namespaces' lists of writers.", show_default=False
         ),
     ] = None,
     limit: Annotated[

@@ -144,7 +144,11 @@ def init(
     ] = None,
     hide_keys: Annotated[
         list[str] | None,
-        typer.Option(metavar="NAME,...", help="Encrypted namespaces whose keys clients hide too.", show_default=False),
+        typer.Option(
+            metavar="NAME,...",
+            help="Encrypted namespaces in which clients also hide the keys from the nodes.",
+            show_default=False,
+        ),
     ] = None,
     readers: Annotated[
         list[str] | None,

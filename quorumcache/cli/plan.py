@@ -127,7 +127,7 @@ def show_signatures(signed: SignedConfiguration, config: Configuration, cluster_
     missing = max(found.missing_before, found.missing_own)
     what = "all that are needed" if found.complete else f"{missing} more needed"
     if found.missing_before != found.missing_own:
-        what = f"needed: {found.missing_before} more present administrators, {found.missing_own} more of the new list"
+        what = f"missing: {found.missing_before} of the present administrators, {found.missing_own} of the new list"
     console_of().print(f"  signed by {short(found.signed)}; {what}")
     if not found.complete:
         _show_obstacles(signed, found.signed, config, cluster_file)

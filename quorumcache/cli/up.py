@@ -75,7 +75,9 @@ def up(
     durability: Annotated[
         str,
         typer.Option(
-            metavar="process|power", help="Entries in sqlite survive the end of the process, or a power cut too."
+            metavar="process|power",
+            help="With --storage sqlite: 'process' keeps entries if a node's process ends. "
+            "'power' also keeps them after a power cut.",
         ),
     ] = "process",
     with_dashboard: Annotated[

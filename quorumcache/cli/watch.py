@@ -52,8 +52,8 @@ def watch(
 ) -> None:
     """Print the changes in the keys of a namespace, one per line, until Ctrl-C.
 
-    A line is "set KEY", "deleted KEY", or "gap" if the watch may have missed changes. At the end, standard error gets a
-    token with which --resume continues.
+    A line is "set KEY" or "deleted KEY", followed by the field if one has changed. "gap: REASON" means that the watch
+    may have missed changes. At the end, the command prints a token for --resume to standard error.
 
     Example: [bold]quorumcache watch user:[/bold]
     """

@@ -17,7 +17,7 @@ LATENCY_MS_MAX: Final = 1000 * BOUNDS_S[-1]
 
 @dataclass(frozen=True, slots=True)
 class ClientFigures:
-    """The operations of the last minute, summed over the client processes that testified."""
+    """The operations of the last minute, summed over the client processes that report them in testimonies."""
 
     processes_count: int
     counts: Counter[str]

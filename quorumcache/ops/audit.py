@@ -143,7 +143,7 @@ class Auditor:
         proofs = [proof for _, proof in self.findings.proofs if isinstance(proof, Equivocation)]
         for proof in proofs[:PROBES_MAX]:
             if proof.first.count != 1 or proof.second.count != 1:
-                continue  # The rest of the batch is unknown, so the intent cannot be shown to nodes.
+                continue  # A node needs all headers of a batch to verify its intent, and the proof has only one.
             slot = parse_header(proof.first.header).slot
             members = self._configuration.group_of(slot).members
             granted: dict[int, list[GrantedHeader | None]] = {node: [None, None] for node in members}

@@ -20,12 +20,13 @@ from quorumcache.wire.keys import verify
 
 #: In mode primary, a node lags if forwarded writes have waited at least this long for it.
 FORWARD_LAG_S_MIN: Final = 1.0
-#: A node is *mute* if it reports its status, but has not answered its peers' checks this many times in a row.
+#: Nodes regularly check their peers with reads (node/peer_checks.py). A node is *mute* if it reports its status, but
+#: has not answered this many checks in a row.
 MUTE_CHECKS_MIN: Final = 2
 #: A node is slow if each of its answers to these checks takes this long.
 SLOW_ANSWER_S_MIN: Final = 0.25
-#: A node is also mute if it has not answered this many pings, one a second. Only peers that have run for this many
-#: seconds count, because they need time to connect.
+#: A node is also mute if it has not answered this many pings. Its peers send one a second. A peer's report is ignored
+#: until the peer has run for this many seconds, because it needs time to connect.
 MUTE_PINGS_MIN: Final = 10
 
 Kind = Literal[
@@ -176,7 +177,7 @@ def judge(
     # A node that is down or between two epochs fails its peers' checks too.
     explained = {problem.node for problem in found}
     mute = _by_peers(configuration, reports, "peer_checks", "unanswered", MUTE_CHECKS_MIN)
-    # Peers do not check a node that refuses their connections, so its pings count too.
+    # A node that refuses its peers' connections gets no checks. Only the unanswered pings reveal it.
     settled = [x for x in reports if number_of(x.status or {}, "uptime_s") >= MUTE_PINGS_MIN]
     mute |= _by_peers(configuration, settled, "peers", "unanswered", MUTE_PINGS_MIN)
     slow = _by_peers(configuration, reports, "peer_checks", "answer_s", SLOW_ANSWER_S_MIN)

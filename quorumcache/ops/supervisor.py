@@ -102,8 +102,8 @@ class Supervisor:
         """Examine the cluster, and return what to do. `convictions` add to the proofs that nodes hold."""
         found = await examine(self.configuration, timeout_s=ASK_S_MAX, convictions=convictions)
         self.configuration, now_s = found.configuration, time.monotonic()
-        # If too many nodes seem down, this machine's network may be the cause. That time does not count, so each node
-        # gets its full time to come back.
+        # If more than f nodes of a group seem to have failed, this machine's network may be the cause. So the time for
+        # which each node is down starts again from 0, until the cluster works.
         known = self._down_since_s if found.health.works else {}
         self._down_since_s = {x.node: known.get(x.node, now_s) for x in found.health.problems if x.kind == "down"}
         down_s = {name: now_s - since_s for name, since_s in self._down_since_s.items()}

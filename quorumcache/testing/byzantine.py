@@ -333,7 +333,8 @@ class LyingListing(Behaviour):
             return reply
         if self.told % 2:
             return replace(reply, keys=reply.keys[::2], digests=os.urandom(32 * len(reply.keys[::2])), stop=None)
-        # The invented keys are in order and in the right shard, so only reads reveal them. Short keys are listed first.
+        # The invented keys are in the right shard and in the order of a listing, which sorts by length first. So only
+        # reads reveal them.
         shard, made = request.start.shard, []
         for number in range(1 << 16):
             key = request.prefix + number.to_bytes(2, "big")

@@ -48,7 +48,7 @@ class Connection(asyncio.Protocol):
         self._fault: ProtocolFault | None = None
         self._pushes: list[bytes] = []
         self._pushed_bytes = 0
-        #: The size of the last replies. `push` subtracts it, because `output_bytes_max` limits only messages.
+        #: The size of the last replies. They do not count towards `output_bytes_max`, which limits pushed messages.
         self._reply_bytes = 0
         self._task: asyncio.Task[None] | None = None
         self._transport: asyncio.Transport

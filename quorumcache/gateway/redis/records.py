@@ -55,6 +55,7 @@ class Head(NamedTuple):
 
     kind: str
     id: bytes = b""
+    #: Rises by one each time the value is saved.
     revision: int = 0
     pages_count: int = 0
     pages_bytes: int = 0

@@ -62,7 +62,7 @@ class Settings:
     databases: Mapping[int, DatabaseNames] = field(default_factory=dict)
     #: Key prefix -> the namespaces for those keys of database 0 that begin with it.
     prefixes: Mapping[bytes, DatabaseNames] = field(default_factory=dict)
-    #: The time that one step of a command may take.
+    #: How long a command may wait for the cluster: for one round of its operations, or for its job in the executor.
     timeout_s: float = 15.0
     #: The time after which an idle connection is closed; 0 for never.
     idle_s: float = 0.0
@@ -101,7 +101,8 @@ class Worker:
     #: From 0 to `count` - 1.
     number: int
     count: int
-    #: Brings the descriptors of new connections, each with one byte. It ends when the worker has to stop.
+    #: The parent sends each new connection's descriptor over this socket, together with one byte of data. The parent
+    #: closes the socket to stop the worker.
     channel: socket.socket
     #: The parent's TCP port, or 0.
     port: int

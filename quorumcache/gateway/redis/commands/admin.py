@@ -41,7 +41,7 @@ def slowlog(call: Call) -> object:
 
 @command("wait", 3, "no_script", group="generic", summary="Returns how many further nodes confirmed each write.")
 async def wait(call: Call) -> object:
-    """Count one node as Redis's master, and the others as replicas.
+    """Return at once how many nodes confirm each write, minus one node that stands for Redis's master.
 
     This is a coroutine, so that it runs after the earlier writes of a pipeline.
     """

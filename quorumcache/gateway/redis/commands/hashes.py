@@ -40,7 +40,7 @@ class Field(msgspec.Struct, array_like=True):
     """A stored field."""
 
     value: bytes
-    #: The hash's revision when the field was added, and a counter within that revision. Replies use this order.
+    #: Sorts the fields in replies by when they were added: `Head.revision` at that time, then a counter.
     order: tuple[int, int]
     #: 0 for never.
     expires_at_ms: Annotated[int, msgspec.Meta(ge=0, le=TIME_US_MAX // 1000)] = 0

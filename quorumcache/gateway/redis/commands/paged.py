@@ -70,7 +70,8 @@ def pop_from_any(
 ) -> object:
     """Run LMPOP, ZMPOP or their blocking forms: `[timeout] numkeys key... end [COUNT count]`.
 
-    `pop` gets a key, whether the end is the first of `ends`, and the count.
+    `ends` has the two words that are allowed for `end`, such as LEFT and RIGHT. The function is called as
+    `pop(keys, key, is_first, count)`, and `is_first` is True if the client chose `ends[0]`.
     """
     words = Words(call.arguments[1:])
     timeout = words.take() if "blocking" in call.command.flags else None

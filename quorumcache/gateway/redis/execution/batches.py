@@ -56,7 +56,7 @@ class Batches:
                 publishes += command.name == "publish"
                 if publishes == len(batch) < CALLS_MAX and room > 1:
                     continue  # `room` bounds the size of replies, and replies to PUBLISH are tiny.
-            room -= 1 + len(request) // 8  # A command with many keys may produce as much as several commands.
+            room -= 1 + len(request) // 8  # A command with many keys may have as large a reply as several commands.
         if batch:
             session.active_s, session.only_publishes = time.monotonic(), publishes == len(batch)
             self._is_skipped = session.reply_mode == "skip"

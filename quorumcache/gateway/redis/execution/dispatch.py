@@ -154,8 +154,8 @@ async def _run_together(session: Session, calls: list[Numbered], replies: list[A
         await run_calls(gateway.client, gateway.deadlines, session.memory, calls, replies)
         bound(session, replies, calls[0][0])
     else:
-        # Only one reader at a time may hold large results (state/memory.py). The executor counts as another reader, so
-        # this session has to give up its place first.
+        # Readers of large values take turns (state/memory.py), and the executor needs a turn of its own. End this
+        # session's turn first, or the executor would wait for the session that waits for it.
         session.memory.end()
         await run_jobs(calls, replies)
         bound(session, replies, calls[0][0])

@@ -67,7 +67,7 @@ class RunningGets:
         gateway, memory = session.gateway, session.memory
         memory.took(outcomes)
         for number, outcome in enumerate(outcomes):
-            # Roots and envelopes begin with this byte.
+            # A value that begins with 0xC1 may be a root or have an envelope, so the normal GET has to decode it.
             if type(outcome) is Found and not outcome.salted.startswith(b"\xc1", SALT_BYTES):
                 self._replies[number] = outcome.salted[SALT_BYTES:]
                 gateway.executor.eviction.use(self._reads[number].slot)

@@ -117,7 +117,7 @@ class Batch:
             ((slot, (database, key)),) = self._names.items()
             is_write = any(job.is_write for job in self._jobs)
             first = ChangeSlot(slot, Unconditional(self._change)) if is_write else ReadSlot(slot)
-            # A recently used key probably exists here, so skip the reads in the namespaces for maps and sets.
+            # A recently used key is probably in the exact namespace, so do not look in those of type map and set.
             probes = database.probes(key) if services.eviction.idle_s(slot) is None else ()
             if not begin_pipeline(services.client, [first, *probes], self):
                 services.spawn(self._begin_when_free([first, *probes]))
@@ -265,8 +265,8 @@ class Batch:
         first, *probed = outcomes
         ((slot, name),) = self._names.items()
         if type(first) is Failed and not self._has_proposed:
-            # Raise a Fault, which `_commit_with_room` does not catch. After an OutcomeUnknown it would repeat the
-            # commit, but these jobs never proposed one.
+            # These jobs proposed no commit, so there is none to repeat. Raise a Fault, because `_commit_with_room`
+            # would catch an OutcomeUnknown and try to repeat the commit.
             raise fault_of(error_of(first))
         raise_if_failed(first)
         if isinstance(first, Decided):

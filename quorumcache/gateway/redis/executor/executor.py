@@ -206,7 +206,10 @@ class Executor:
                 _LOG.debug("could not read the keys that clients wait for: %s", error)
 
     async def _look_for_items(self) -> None:
-        """Start a batch for each awaited key that exists, and update the tickets. The next call repeats what fails."""
+        """Start a batch for each existing key that a job waits for, and update this gateway's tickets (turns.py).
+
+        A failed read or write is ignored, because the next call repeats it.
+        """
         awaited = self.waiters.by_slot
         names = {slot: next(iter(waiters)).wait.names[slot] for slot, waiters in awaited.items()}
         lines = {slot: each.database for slot, each in (self.turns.lines | names).items()}

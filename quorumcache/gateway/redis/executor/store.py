@@ -135,7 +135,10 @@ class Loader:
         return record_in(self.client, outcome) or await read_record(database, slot)
 
     async def _read(self, rows: list[list[ReadSlot]]) -> list[list[Any]]:
-        """Return the outcomes of lists of reads. Only the first read of each list may find a large value."""
+        """Run the reads in `rows`, and return their outcomes in the same shape.
+
+        The memory limit counts each row as one value. So only a row's first read may ask for a large value.
+        """
         found: list[list[Any]] = []
         while len(found) < len(rows):
             some = rows[len(found) : len(found) + max(self._limit.reads_max, _READS_MIN)]

@@ -80,7 +80,10 @@ class Sweeper:
         self._discarded.extend((time.monotonic(), database, slot) for slot in slots)
 
     def expect_end(self, value_id: bytes, at_us: int, database: Database, slot: bytes) -> None:
-        """Delete all pages of a committed value that expires at `at_us`, or that has ended if `at_us` is 0."""
+        """Plan to delete all pages of a committed value after it expires at `at_us`.
+
+        `at_us` is 0 for a value that is already deleted or replaced.
+        """
         if len(self._ending) < _REMEMBERED_MAX or value_id in self._ending:
             self._ending[value_id] = (at_us, database, slot)
 

@@ -36,8 +36,8 @@ def tickets_slot(database: Database, slot: bytes) -> bytes:
 @dataclass(slots=True)
 class _Line:
     database: Database
-    #: The waiting clients of other gateways. Maps the start of a client's wait to the time when this gateway first left
-    #: an item for that client, or to 0.
+    #: One item for each other gateway with a ticket. The key is when that gateway's oldest client began to wait. The
+    #: value is when this gateway first left an item for that client, or 0 if it has left none.
     rivals: dict[int, int]
 
 

@@ -93,7 +93,7 @@ class Keys:
     # --- keys of any type ---
 
     def slot(self, key: bytes) -> bytes:
-        """Return the slot of a key. The key is loaded if the snapshot lacks it."""
+        """Return the slot of a key. If the snapshot lacks the key, the executor loads it and runs the command again."""
         part = self.database.part_of(key)
         slot = part.exact_slot(key)
         self.view.names[slot] = Name(part, key)

@@ -65,7 +65,7 @@ class View:
         self.missing_listings: list[Name] = []
         self.roots: dict[bytes, Record] = {}
         self.pages: dict[bytes, PageWrite] = {}
-        #: Written slots whose waiting clients have not been looked at yet.
+        #: Slots that may have items for waiting jobs, such as BLPOP. executor/attempt.py serves those jobs.
         self.ready: list[bytes] = []
         #: The salts of the written slots. They let a repeated commit recognise the writes of the first.
         self.salts: dict[bytes, bytes] = {}

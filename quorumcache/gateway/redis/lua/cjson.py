@@ -12,8 +12,8 @@ from typing import Final
 DEPTH_MAX: Final = 1000
 
 #: A Lua chunk that returns the module. It copies the library functions that it uses into locals, because scripts may
-#: replace the global ones. It calls no metamethods. Errors are raised at the level of the script's call, which is
-#: `depth` + 1 calls above `value` and `write`.
+#: replace the global ones. It calls no metamethods. The stack level of each `error` is computed from `depth`, so that
+#: the message names the script's own line.
 SOURCE: Final = rb"""
 local DEPTH_MAX, null = ..., newproxy()
 local byte, char, concat, find, floor = string.byte, string.char, table.concat, string.find, math.floor

@@ -79,7 +79,8 @@ class Tree:
     def __init__(self, pages: Pages, body: bytes = b"") -> None:
         self._pages = pages
         self._nodes: dict[int, Node] = {}
-        #: The pages that any branch has named. A page with two parents would let a few bytes pose as a huge tree.
+        #: The children of all branches that were read. `_check` refuses a page with two parents, because a writer could
+        #: use shared pages to make a few stored bytes unfold into a huge tree.
         self._named: set[int] = set()
         #: `_edits` has an entry for each edited page, and for each page above it.
         self._top, self._edits = decoded(_BODY, body) if body else (Node(), {})

@@ -153,8 +153,8 @@ class Notifications:
                 writers[key] = session_id if writers.get(key, session_id) == session_id else 0
         for key, session_id in writers.items():
             self.tracking.invalidate(key, session_id)
-        # Note that these versions are invalidated, so that the followers skip them. That is only safe if each written
-        # slot had an event.
+        # Remember these versions, so that the followers do not invalidate the keys again. Only keys with an event were
+        # invalidated above, so skip this if a written slot had no event.
         if len(writers) >= len(versions):
             for slot, version in versions.items():
                 self._history(slot).invalidated = version
