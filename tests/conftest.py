@@ -5,8 +5,8 @@ Hypothesis is seeded. It has no deadline, because a slow machine is not a bug. I
 `--update-vectors` and `--update-scenarios` rewrite the golden files of tests/vectors and tests/scenarios. Review the
 result as a diff. If a test fails because the machine stood still, it is skipped (tests/support/standstill.py).
 
-A TLS handshake takes longer than most tests. So clusters have `tls=False`, unless the test is about connections:
-attacks, killed and restarted nodes, the commands, and one run through every kind of change of nodes.
+A TLS handshake takes longer than most tests. So clusters have `tls=False`, unless connections matter to the test.
+Tests of attacks, of restarts and of the command line use TLS. So does one test that adds, replaces and removes nodes.
 """
 
 import gc

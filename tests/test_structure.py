@@ -14,7 +14,7 @@ PACKAGES = ("quorumcache", "sim")
 
 
 def test_files_import_each_other_only_in_known_pairs() -> None:
-    """Each pair is a container and its members, which need each other's types."""
+    """Only two import cycles are allowed. In each, a container and its members need each other's types."""
     imports = grimp.build_graph(*PACKAGES, cache_dir=None)
     graph = networkx.DiGraph({name: imports.find_modules_directly_imported_by(name) for name in imports.modules})
     # The one exception, which docs/architecture.md explains.

@@ -194,7 +194,9 @@ def test_rights_and_limits_are_given_changed_and_taken_away_by_commands_alone(tm
     said = change("add-writer", "app", NEW, "--limit", "keys_max=9,ttl_s_max=7", "--right", "read+write+delete:log/in/")
     assert "limits of app: keys_max none -> 9, ttl_s_max none -> 7" in said
     assert "app may now write, delete in log/in/" in said
-    assert "app may read in log/in/ as before, and also through this right" in said, "anyone may"
+    assert "app may read in log/in/ as before, and also through this right" in said, (
+        "the namespace is open to all readers"
+    )
     assert f"{', '.join(names)} may write, delete in log" in said
     assert "app: keys_max 9, ttl_s_max 7" in said
     said = change("set-limits", "app", "keys_max=5,ttl_s_max=none")
@@ -267,7 +269,7 @@ def test_a_draft_with_a_duplicate_address_or_key_is_refused(
     assert not (cluster / "next.toml").exists()
 
 
-def test_several_administrators_sign_and_are_changed(tmp_path: Path) -> None:
+def test_a_change_needs_a_majority_of_the_old_and_the_new_administrators(tmp_path: Path) -> None:
     """More than half of the administrators must sign.
 
     A change of administrators needs more than half of both the old and the new ones.

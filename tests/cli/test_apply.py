@@ -22,7 +22,7 @@ from tests.support.command_line import run
 def cluster(tmp_path: Path) -> Path:
     """Return a cluster in epoch 2, after an `apply` that was killed while it waited.
 
-    In this epoch another node has the name n1 and the address of the old n1.
+    Node n1 was replaced. The replacement has the same name and address, but another key.
     """
     place = tmp_path / "c"
     at = ("--cluster", place)
@@ -53,7 +53,7 @@ def answers(monkeypatch: pytest.MonkeyPatch) -> Callable[[Callable[[NodeInfo], N
 def test_an_apply_that_was_interrupted_goes_on_waiting_when_it_is_repeated(
     cluster: Path, answers: Callable[[Callable[[NodeInfo], NodeReport]], None], is_left_behind: bool
 ) -> None:
-    """A repeated `apply` still says which of two nodes with one name may be stopped.
+    """The replaced node and its replacement are both called n1. A repeated `apply` still says which may be stopped.
 
     With `is_left_behind`, the first `apply` was killed before it could delete the draft.
     """

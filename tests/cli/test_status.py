@@ -27,7 +27,7 @@ def founded(tmp_path: Path) -> Path:
 
 
 def _told(monkeypatch: pytest.MonkeyPatch, cluster: Path, *differences: dict[str, Any]) -> None:
-    """Replace the nodes' reports. All nodes are healthy, except for these differences, one for each node."""
+    """Make all nodes report a healthy status. The first of `differences` changes the status of n0, and so on."""
     digest = read_cluster_file(cluster).configuration.digest.hex()
 
     async def told(configuration: Configuration, *, timeout_s: float) -> list[NodeReport]:

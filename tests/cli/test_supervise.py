@@ -88,7 +88,7 @@ def test_no_other_change_is_signed_until_the_plan_is_withdrawn(cluster: Path, is
         ([], "no such file"),
     ],
 )
-def test_a_wrong_plan_is_refused_and_does_not_bind_the_key(cluster: Path, arguments: list[str], why: str) -> None:
+def test_a_wrong_plan_is_refused_and_the_key_can_sign_another(cluster: Path, arguments: list[str], why: str) -> None:
     assert why in admin(cluster, "sign-spares", *arguments, code=REFUSED)
     admin(cluster, "sign-spares", SPARES[0])
 

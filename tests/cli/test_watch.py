@@ -12,7 +12,7 @@ from quorumcache.core.config import to_toml
 from quorumcache.testing import LocalCluster
 
 
-async def test_changes_are_printed_until_it_is_told_to_end(tmp_path: Path) -> None:
+async def test_watch_prints_changes_until_it_is_interrupted(tmp_path: Path) -> None:
     async with LocalCluster() as cluster, await cluster.client() as client:
         path = tmp_path / "cluster.toml"
         path.write_text(to_toml(cluster.signed))

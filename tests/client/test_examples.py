@@ -34,7 +34,7 @@ _CALL = re.compile(r"^( *)(\S.*?)  # (.*[^.\n])$", re.MULTILINE)
 
 
 def _lines(page: Path) -> Iterator[tuple[str, str]]:
-    """Yield each line of a page as the heading above it and the line's Python code, which is empty for text."""
+    """Yield (heading, code) for each line of `page`. The code is empty unless the line is in a Python example."""
     heading, is_fenced, is_code = START, False, False
     for line in page.read_text(encoding="utf-8").splitlines():
         if line.startswith("```"):
@@ -100,7 +100,7 @@ def directory(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
 
 @pytest.mark.parametrize("heading", dict.fromkeys(heading for heading, code in _lines(MANUAL) if code))
 def test_the_examples_of_the_manual_run(heading: str, directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """All of them use the client that the first example makes."""
+    """The manual's first example creates the client that the others use, so it always runs first."""
     monkeypatch.chdir(directory)
     scope: dict[str, Any] = {"__name__": "__main__", "check": _check, "raises": _raises}
     exec(compile(_code_of(MANUAL, START), MANUAL, "exec"), scope)

@@ -55,8 +55,7 @@ def test_an_impossible_answer_does_not_count(name: str) -> None:
     assert outcome.keys == [place[2] for place in after[:7]]
     assert outcome.doubtful == []
     assert client.core.counts["lies_rejected"] == 1
-    # The other three nodes agree, which ends the part at once. If one of them is silent, two answers and a lie are no
-    # quorum.
+    # Above, the three correct nodes were a quorum. With one of them silent, only two answers count, so the scan waits.
     cluster.lies[1] = lying(lies.silent)
     token = client.scan(b"key ", start, 7)
     client.run()
@@ -72,7 +71,7 @@ def test_an_impossible_answer_does_not_count(name: str) -> None:
 def test_one_liar_of_four_neither_hides_nor_plants_nor_repeats_a_key(name: str, limit: int, liar: int) -> None:
     """Protocol 4, scan: One liar of four neither hides, invents nor repeats a key.
 
-    It costs a limited number of reads and parts.
+    The liar causes only a limited number of additional reads and parts.
     """
     cluster, _ = filled(KEYS)
     lies = Lies(cluster)
@@ -94,10 +93,7 @@ def test_two_liars_of_seven(name: str) -> None:
 
 @pytest.mark.parametrize("name", LIES)
 def test_a_liar_beside_a_correct_node_that_has_nothing(name: str) -> None:
-    """Beside a liar and a correct node without any key, every key is doubtful.
-
-    Reads settle each key and write it back.
-    """
+    """One node lies, and one correct node is empty. So every key is doubtful, and a read has to settle it."""
     cluster, _ = filled(KEYS[:12])
     cluster.start(3, floor_us=0)
     cluster.lies[0] = lying(getattr(Lies(cluster), name))
@@ -124,7 +120,7 @@ def test_deleted_keys_are_not_revived_by_a_liar_that_keeps_their_entries() -> No
         assert walk.doubted <= 10
 
 
-def test_agreement_costs_no_read_and_one_request_a_node() -> None:
+def test_a_listing_needs_one_scan_and_no_read_if_nodes_agree() -> None:
     cluster, _ = filled(KEYS)
     walk = Walk(cluster)
     assert walk.all() == in_order(cluster, KEYS)

@@ -196,7 +196,7 @@ async def test_one_read_of_a_key_at_a_time(client: Client) -> None:
     assert client.counts["reads_fast"] == before + 1
 
 
-async def test_it_keeps_no_more_than_it_may(client: Client) -> None:
+async def test_a_near_cache_stays_within_its_limits_of_entries_and_bytes(client: Client) -> None:
     await client.set_many({f"k{i}": bytes(100) for i in range(20)} | {"large": bytes(10_000)})
     few = NearCache(client, staleness=3600, entries_max=5)
     for i in range(20):

@@ -48,13 +48,13 @@ def test_each_client_process_counts_once_with_its_latest_figures() -> None:
 
 
 @pytest.mark.parametrize(("bound_us", "shown"), [(5_000_000, "≤ 5,000 ms"), (60_000_000, "&gt; 5,000 ms")])
-def test_a_latency_above_the_last_bound_is_not_shown_as_a_minute(bound_us: int, shown: str) -> None:
+def test_the_last_latency_bucket_is_shown_as_more_than_five_seconds(bound_us: int, shown: str) -> None:
     page = _page(_found(signed_claim("w1", None, counts={"operations": 9}, latencies_us={bound_us: 9})))
     assert shown in page
     assert "60,000" not in page
 
 
-def test_rates_survive_a_restart_and_samples_end_after_an_hour() -> None:
+def test_counts_survive_a_node_restart_and_samples_are_kept_for_an_hour() -> None:
     history = History()
     for time_s, evicted in ((0, 500), (30, 520), (60, 3), (95, 4)):
         history.add(_found(first=WELL | {"evicted": evicted}), time_s)

@@ -36,7 +36,7 @@ class Services:
         for name in (*NODES, "gateway", "admin", "prometheus"):
             (root / name).mkdir()
         found = ["sh", DEPLOY / "found.sh", ",".join(at[name] for name in NODES), str(os.getuid())]
-        for _ in range(2):  # Each `compose up` runs it.
+        for _ in range(2):  # Each `compose up` runs found.sh, so a second run must work.
             subprocess.run(found, cwd=root, env=self.environment, check=True)
         for name in (*NODES, "gateway"):
             self.start(name)

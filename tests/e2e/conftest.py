@@ -1,4 +1,4 @@
-"""`LocalCluster` forks its node processes here. tests/testing covers its usual way to start them."""
+"""Here `LocalCluster` forks its nodes, which is faster than starting Python. tests/testing covers the usual start."""
 
 import pytest
 

@@ -27,7 +27,7 @@ from quorumcache.errors import OutcomeUnknown, Unavailable
 
 LANES = 4
 LOCK_S = 2.0
-#: One of ten holders keeps the lock for long, so that holders are seen, and killed, while they have it.
+#: An operation whose number ends in the digit `LONG_AT` keeps the lock for `LONG_S`, so the test can kill a holder.
 LONG_S, LONG_AT = 0.2, 5
 
 Note = Callable[[int, str, object], None]

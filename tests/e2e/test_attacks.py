@@ -163,7 +163,7 @@ async def test_connections_that_open_no_session_do_not_stay(monkeypatch: pytest.
 async def test_a_flood_of_plain_requests_gets_only_its_share() -> None:
     """Thousands of requests for the status do not hold up other clients.
 
-    If a request to open a session fails, the node closes that connection.
+    Failed requests to open a session cannot flood the node either: it closes the connection after the first.
     """
     async with LocalCluster(tls=False) as cluster:
         host, _, port = cluster.configuration.nodes[0].address.rpartition(":")

@@ -173,7 +173,7 @@ async def test_flooding_beyond_the_credit_waits_and_ends_well() -> None:
             peak = max(peak, *(link._under_way_bytes for link in client._engine.links.values()))
 
         await asyncio.gather(*(one(number) for number in range(100)))
-        assert peak <= (16 << 20) + (5 << 20), "more under way than the credit and one request"
+        assert peak <= (16 << 20) + (5 << 20), "the bytes in flight exceeded the credit by more than one request"
         outcome = await client.read("k99")
         assert isinstance(outcome, Found)
         assert outcome.salted[16:] == value

@@ -197,7 +197,7 @@ async def test_a_client_that_does_nothing_outlives_all_the_nodes_that_it_knew(tm
             await cluster.refilled()
             await cluster.running.pop(old.public).stop()
             async with asyncio.timeout(10):
-                while idle.configuration.epoch != 2:  # noqa: ASYNC110 - nothing tells a client's user
+                while idle.configuration.epoch != 2:  # noqa: ASYNC110 - there is no event for this
                     await asyncio.sleep(0.05)
             await idle.set("k", b"v")
 
@@ -206,7 +206,7 @@ async def test_a_client_that_does_nothing_outlives_all_the_nodes_that_it_knew(tm
 async def test_a_node_finds_its_epoch_again(tmp_path: Path, storage: str) -> None:
     """Decision 0016, point 7: A node that starts with an old cluster file finds its epoch.
 
-    It was away when the epoch changed, or it stopped afterwards.
+    This holds whether the node was stopped before or after the epoch changed.
     """
     async with live(tmp_path, op_time_us=1_000_000, is_new=True, storage=storage) as cluster:
         founded = cluster.founded

@@ -22,7 +22,7 @@ from quorumcache.wire.keys import write_key_file
 ROOT = Path(__file__).resolve().parents[2]
 FULL = os.environ.get("QUORUMCACHE_FULL", "") not in ("", "0")
 WRITERS = 10
-#: The number of increments and of times that the lock is taken, both for each process, and the number of races.
+#: Each process increments `COUNT` times, and takes the lock `LOCKS` times. All processes race for `RACES` keys.
 COUNT, LOCKS, RACES = (10_000, 200, 1_000) if FULL else (300, 40, 1_000)
 KILLS = 1_000 if FULL else 20
 LIMIT_S = 6 * 3600 if FULL else 900
@@ -184,12 +184,12 @@ def _judge_races(noted: dict[str, list[Line]], values: dict[str, bytes | None]) 
         if race["-"] and not unknown:
             assert winners, f"race {number} was lost by all"
         if winners:
-            assert value == winners[0].encode(), f"race {number} was won by {winners}, and {value!r} stands there"
+            assert value == winners[0].encode(), f"race {number} was won by {winners}, but {value!r} is stored"
             _, begun, ended = race["!"][0]
             contended += any(b < ended for mark in "-xu" for _, b, e in race[mark] if not e or e > begun)
         else:
             assert value is None or value.decode() in unknown, f"race {number}: {value!r} came from nowhere"
-            assert value is not None or not race["-"], f"race {number}: told of a winner, and none is there"
+            assert value is not None or not race["-"], f"race {number}: a process lost, but no value is stored"
     print(f"{len(races)} races, {contended} with a rival at the same time as the winner")
     assert len(races) == len(values)
 

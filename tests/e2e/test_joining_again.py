@@ -89,8 +89,8 @@ async def test_a_node_that_stays_goes_on_joining_the_shards_that_are_new_to_it(t
             assert node.resumed == (start > 0)
             assert node.lifecycle.joining == ([(before, tuple(new))] if start else [])
             if start == 2:
-                # Another epoch comes meanwhile. Nodes that left with the last epoch may have to report, because the
-                # present members may be fewer than q.
+                # Epoch 3 begins while the node still joins. The node also asks the members of epochs 1 and 2, because
+                # fewer than q members of epoch 3 may be able to report.
                 third = amend.successor_of(after, grace_us=after.grace_us + 1)
                 take_step(node, step_of(founded, third, nodes=4))
                 assert node.configuration == third

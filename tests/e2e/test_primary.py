@@ -90,7 +90,8 @@ async def test_with_ack_2_a_write_survives_its_primary_at_once() -> None:
     space = NamespaceInfo("fast", mode="primary", ack=2)
     async with LocalCluster(processes=True, namespaces=[space], op_time=10.0, tls=False) as cluster:
         client: Client = await cluster.client(namespace="fast")
-        while client.unreachable:  # noqa: ASYNC110 - it skips nodes that it cannot reach yet, and readers would ask them first
+        # Wait for all sessions. A write skips nodes that are not connected yet, and the reader may ask those first.
+        while client.unreachable:  # noqa: ASYNC110 - there is no event for this
             await asyncio.sleep(0.01)
         await client.set_many(dict.fromkeys(KEYS, b"kept"))
         await cluster.kill(0)

@@ -41,7 +41,7 @@ async def test_a_node_that_was_away_is_complete_again() -> None:
             assert await client.set_("s").members() == {"a", "b"}
 
 
-async def test_status_deep_names_the_odd_node(tmp_path: Path) -> None:
+async def test_status_deep_names_the_node_that_differs(tmp_path: Path) -> None:
     async with LocalCluster(namespaces=SPACES, shards=16, tls=False) as cluster, await cluster.client() as client:
         await client.set("k", b"v")
         await client.set("l", b"w")

@@ -132,7 +132,7 @@ async def test_limits_of_a_writer_hold_it_back_and_nobody_else(cluster: LocalClu
         await busy.set("k", bytes(101))
     start_s = time.monotonic()
     await busy.set_many({f"k{i}": b"v" for i in range(100)})
-    assert time.monotonic() - start_s > 0.8, "50 writes at once, and 50 more must take a second"
+    assert time.monotonic() - start_s > 0.8, "the limit allows 50 writes at once, so 100 must take a second"
     with pytest.raises(PermissionDenied, match="the writer busy is at its limit of 100 keys"):
         await busy.set("one more", b"v")
     await busy.set("k7", b"again")

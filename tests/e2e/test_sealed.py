@@ -178,7 +178,7 @@ async def test_data_keys_are_read_once_for_all_namespaces(cluster: LocalCluster,
     await gateway.stop()
 
 
-async def test_limits_count_what_sealing_adds(cluster: LocalCluster) -> None:
+async def test_the_size_limit_includes_the_overhead_of_encryption(cluster: LocalCluster) -> None:
     client = await client_of(cluster)
     await client.set("k", bytes(1000 - SEALED_BYTES_MORE))
     with pytest.raises(InvalidValue, match=f"at most {1000 - SEALED_BYTES_MORE}"):

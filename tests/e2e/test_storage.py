@@ -82,7 +82,7 @@ async def _when(cluster: LocalCluster, node: int, fits: Callable[[dict[str, Any]
         if fits(status := await cluster.status(node)):
             return status
         await asyncio.sleep(0.02)
-    raise AssertionError(f"node {node} does not get there: {status}")
+    raise AssertionError(f"node {node} did not reach the expected status: {status}")
 
 
 @pytest.mark.parametrize("durability", [pytest.param("process", marks=pytest.mark.slow), "power"])
@@ -166,7 +166,7 @@ async def test_keys_with_fields_come_back_as_they_were() -> None:
 
 
 async def test_a_wiped_or_damaged_node_starts_as_one_without_stored_state() -> None:
-    """Protocol 7: A node whose database is wiped or damaged begins under a floor and recovers.
+    """Protocol 7: A node whose database is wiped or damaged sets a floor and recovers.
 
     Reads go on meanwhile.
     """

@@ -49,7 +49,7 @@ def test_a_node_that_is_not_ready_is_named_with_its_reason(changes: dict[str, An
     assert words in found["n3"]
 
 
-def test_a_silent_node_blocks_and_an_old_version_need_not_count_its_clients() -> None:
+def test_a_silent_node_is_not_ready_and_an_old_version_may_omit_its_clients() -> None:
     """A node that does not answer is not ready. An older version may leave out its number of clients."""
     silent = NodeReport(CONFIGURATION.nodes[0], None, "Connection refused")
     assert blockers(CONFIGURATION, [silent, *_reports()[1:]]) == {"n0": "Connection refused"}
@@ -62,7 +62,7 @@ def test_shards_that_a_node_gave_up_are_named_and_do_not_block() -> None:
     assert blockers(CONFIGURATION, _reports(shards_given_up=3)) == {}
 
 
-def test_one_node_cannot_hinder_by_claiming_many_clients() -> None:
+def test_one_node_cannot_block_a_restart_by_claiming_many_clients() -> None:
     """A false number of clients at one node does not block the others."""
     assert blockers(CONFIGURATION, _reports(sessions={"clients": 10**9})) == {}
 

@@ -94,7 +94,7 @@ def test_no_call_fails_and_no_key_is_lost_in_a_rolling_upgrade(old: Path, tmp_pa
         for name, node in nodes.items():
             node.terminate()
             assert node.wait(30) == 0
-            check_workers()  # Every quorum needs all other nodes now, whatever their versions are.
+            check_workers()  # With one node down, each quorum needs the other three, old or new.
             start(NEW, name)
             command("admin", "wait", "--timeout", 90)
             time.sleep(RECONNECT_S)

@@ -13,7 +13,10 @@ import quorumcache
 
 def main(cluster: str, name: str) -> None:
     def expect(read: Callable[[], object], wanted: object) -> None:
-        """Check a read. An old client may try again: it misses while one node recovers and another is 200 ms late."""
+        """Check that `read` returns `wanted`.
+
+        The old client gets five attempts, because it reports a miss if one node recovers and another is 200 ms late.
+        """
         for _ in range(5 if name == "old" else 1):
             if (found := read()) == wanted:
                 return

@@ -1,4 +1,4 @@
-"""A first program of each library runs unchanged (docs/redis-libraries.md). Each program checks its own results."""
+"""A sample program for each library runs against the gateway, and checks its results (docs/redis-libraries.md)."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.skipif(not INSTALLED.exists(), reaso
 
 
 @pytest.mark.parametrize("program", sorted(HERE.glob("*/with_*")), ids=lambda path: path.stem)
-def test_a_first_program_runs(gateway: GatewayProcess, program: Path, tmp_path: Path) -> None:
+def test_a_sample_program_runs(gateway: GatewayProcess, program: Path, tmp_path: Path) -> None:
     shutil.copytree(program.parent, tmp_path, dirs_exist_ok=True)
     (tmp_path / "node_modules").symlink_to(INSTALLED / "node_modules")
     python = INSTALLED / ENVIRONMENTS.get(program.stem, "common") / "bin" / "python"

@@ -35,7 +35,7 @@ class Load:
         async with connect(port) as r:
             while not self.is_over:
                 job = next(self._numbers)
-                if await self._attempt(r.lpush("jobs", b"%1000d" % job)):  # Large jobs give the lists pages.
+                if await self._attempt(r.lpush("jobs", b"%1000d" % job)):  # Large, so that lists need pages.
                     self.acknowledged.append(job)
 
     async def work(self, port: int, own: str) -> None:

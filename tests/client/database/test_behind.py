@@ -187,7 +187,7 @@ async def test_an_error_of_unknown_kind_holds_back_its_key_only_and_ends_as_a_de
 
 @pytest.fixture
 def quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Let the next attempt follow soon."""
+    """Shorten the pause before a failed save is retried."""
     monkeypatch.setattr("quorumcache.client.database.flusher.SAVE_RETRY_S_MAX", 0.01)
 
 
@@ -388,7 +388,7 @@ async def test_writes_are_saved_while_the_cache_is_down_and_the_cache_is_repaire
 async def test_a_save_deletes_a_differing_value_from_the_cache(fake: FakeClient, tmp_path: Path) -> None:
     """After a save, the cache is checked. If it shows another value, the key is deleted there.
 
-    Here another process wrote the key to the cache and to the database in different orders.
+    Here another process writes last to the cache, but this process writes last to the database.
     """
     store, other = FakeStore(), FakeClient(fake.cache)
     async with opened(fake, store, tmp_path) as cache:

@@ -14,7 +14,7 @@ LINES_MAX = 2000
 
 
 async def _write_and_die(queue: Path, database: Path, first: int, lines: int) -> dict[str, int]:
-    """Run the process until it has acknowledged so many writes, and kill it. Return the last number of each key."""
+    """Run the process until it has acknowledged `lines` writes, and kill it. Return the last number of each key."""
     process = await asyncio.create_subprocess_exec(
         sys.executable,
         "-m",

@@ -74,7 +74,7 @@ async def test_a_missing_key_is_remembered_until_it_is_written_or_invalidated(cl
                 assert await each.get("a") is None
                 assert await each.get_many(["a", "b"]) == {}
         assert len(store.loads) == 2 + 2 + 4
-        # All caches see a write through one of them at once.
+        # After a write through `cache`, none of the three objects still reports the key as missing.
         await cache.set("a", b"1")
         await cache.set_many({"b": b"2"})
         for each in (cache, other, eager):

@@ -80,7 +80,7 @@ async def test_concurrent_changes_are_signed_together(
         verifier.check_entry(entry.entry())
 
 
-async def test_update_computes_again_when_others_were_first(exact: tuple[LocalCluster, Client]) -> None:
+async def test_update_computes_again_if_another_client_wrote_first(exact: tuple[LocalCluster, Client]) -> None:
     cluster, client = exact
     other = (await cluster.client()).namespace("locks")
     calls = 0
@@ -187,7 +187,7 @@ async def test_acquiring_a_lock_is_retried_if_the_outcome_is_unknown(exact: tupl
     assert await lock.release()
 
 
-async def test_a_lock_whose_taking_is_cancelled_is_free(exact: tuple[LocalCluster, Client]) -> None:
+async def test_a_cancelled_acquire_leaves_the_lock_free(exact: tuple[LocalCluster, Client]) -> None:
     cluster, client = exact
     other = (await cluster.client()).namespace("locks")
     for turns in range(8):

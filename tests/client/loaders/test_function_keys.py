@@ -155,7 +155,7 @@ def test_a_second_closure_is_refused_if_its_object_cannot_be_part_of_a_key() -> 
     assert Keys(reports(second), None, Known()).key_of((1,), {}) == mine
 
 
-def test_functions_remembered_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_number_of_remembered_functions_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("quorumcache.client.loaders.function_keys.KNOWN_FUNCTIONS_MAX", 3)
     assert KNOWN_FUNCTIONS_MAX >= 1000
 
@@ -257,7 +257,7 @@ def test_recursive_functions_have_keys() -> None:
     assert key(count, 1).startswith(f"{__name__}.")
 
 
-def test_scripts_are_modules_and_a_console_tells_functions_apart_by_their_code() -> None:
+def test_functions_of_main_are_told_apart_by_file_name_or_by_code() -> None:
     """Functions of a script have its file name in their keys. In a console, their code tells them apart.
 
     The module of both is called `__main__`.

@@ -239,7 +239,7 @@ async def test_a_stale_value_is_returned_if_the_loader_fails_or_is_slow(client: 
     assert await client.get_or_set("k", loader, **options) == b"1"
     await _quiet(client)
     await asyncio.sleep(0.06)
-    # For all other calls, the value has expired.
+    # These calls never return a stale value.
     assert await client.get("k") is None
     assert await client.get_many(["k"]) == {}
     assert await client.ttl("k") is None

@@ -143,7 +143,9 @@ asyncio.run(main(sys.argv[1], sys.argv[2], sys.argv[3], int(sys.argv[4])))
 
 @pytest.mark.slow
 @pytest.mark.timeout(240)
-async def test_two_hundred_ask_for_one_cold_key(exact: tuple[LocalCluster, Client], tmp_path: Path) -> None:
+async def test_two_hundred_callers_of_a_missing_key_run_one_loader(
+    exact: tuple[LocalCluster, Client], tmp_path: Path
+) -> None:
     """The loader runs once for ten processes with twenty tasks each."""
     from quorumcache.wire.keys import write_key_file
 

@@ -119,7 +119,7 @@ async def test_two_hundred_values_of_a_mebibyte() -> None:
         assert await client.get_many(items) == items
 
 
-async def test_one_key_in_place_of_many_is_not_split_into_letters(client: Client) -> None:
+async def test_a_string_is_refused_as_a_list_of_keys(client: Client) -> None:
     near = client.near(staleness=1)
     for call in (client.get_many, client.delete_many, near.get_many, near.delete_many):
         with pytest.raises(InvalidKey, match="into a list"):

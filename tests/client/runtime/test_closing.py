@@ -86,7 +86,7 @@ async def test_closing_ends_operations_that_wait_for_the_window(
     assert all(isinstance(error, Misuse | Unavailable) for error in ended)
 
 
-async def test_closing_that_is_cancelled_closes_all_the_same(client: Client) -> None:
+async def test_a_cancelled_close_still_ends_all_sessions(client: Client) -> None:
     closing = asyncio.create_task(client.close())
     await asyncio.sleep(0)
     closing.cancel()

@@ -21,7 +21,7 @@ async def until(engine: Engine, node: int, *, up: bool) -> None:
 
 
 async def test_a_request_that_nobody_waits_for_is_not_sent_after_a_reconnect() -> None:
-    """A request that nobody waits for is not sent, because it could bind the node to a write that failed long ago."""
+    """Such a request could make the node promise a write that failed long ago."""
     async with LocalCluster() as cluster, await cluster.client() as client:
         engine = client._engine
         link = engine.links[0]
@@ -55,7 +55,7 @@ async def test_a_forwarded_port_that_hangs_up_does_not_delay_reconnecting(
     async with LocalCluster(tls=tls) as cluster:
         await cluster.kill(0)
         host, _, port = cluster.configuration.nodes[0].address.partition(":")
-        monkeypatch.setattr("quorumcache.net.link.RETRY_S_MIN", 3600)  # The pause after other failures.
+        monkeypatch.setattr("quorumcache.net.link.RETRY_S_MIN", 3600)  # Only other failures cause this pause.
         monkeypatch.setattr("quorumcache.net.link.ABSENT_S", 0.01)
         async with await asyncio.start_server(hang_up, host, int(port)), await cluster.client() as client:
             async with asyncio.timeout(60):

@@ -1,4 +1,7 @@
-"""One run for each key at a time: errors, cancelled callers, cancelled runs, and writes that overtake a run."""
+"""`SingleFlight` lets concurrent callers for one key share one run of a function.
+
+The tests cover errors, cancelled callers, cancelled runs, and runs that a write has made outdated (overtaken).
+"""
 
 import asyncio
 from functools import partial

@@ -85,7 +85,7 @@ async def test_nobody_waits_for_a_client_that_is_closed() -> None:
         await waiting
 
 
-async def test_fewer_are_under_way_while_nodes_are_busy(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_window_shrinks_while_nodes_are_busy(monkeypatch: pytest.MonkeyPatch) -> None:
     now_s = 0.0
     monkeypatch.setattr(window, "COUNT_MAX", 100)
     monkeypatch.setattr(window.time, "monotonic", lambda: now_s)

@@ -63,13 +63,13 @@ def test_every_method_has_its_own_docstring_without_await(kind: type, twin: type
             assert text.split()[:3] == other.replace("await ", "").split()[:3], name
 
 
-def test_examples_are_blocking_ones() -> None:
+def test_docstring_examples_use_blocking_calls() -> None:
     assert 'name = client.get("user:7", default=b"nobody")' in (SyncClient.get.__doc__ or "")
     assert 'with client.watch("user:") as watch:\n        for change in watch' in (SyncClient.watch.__doc__ or "")
 
 
-def test_keys_that_the_client_itself_lists_can_be_given_to_it(sync_client: SyncClient) -> None:
-    """The generator runs in this thread, so it may wait for the client."""
+def test_get_many_and_delete_many_accept_the_generator_of_keys(sync_client: SyncClient) -> None:
+    """`keys()` blocks. So the caller's thread has to iterate over it: the client's event loop would deadlock."""
     sync_client.set_many({f"listed:{i}": b"v" for i in range(5)})
     assert len(sync_client.get_many(sync_client.keys("listed:"))) == 5
     sync_client.delete_many(sync_client.keys("listed:"))

@@ -54,7 +54,7 @@ def test_a_value_that_would_change_its_type_is_refused(name: str, value: Any) ->
 
 
 @pytest.mark.parametrize("key", [1, 1.5, True, None, Size.SMALL], ids=repr)
-def test_json_turns_no_other_key_into_text(key: Any) -> None:
+def test_json_refuses_dict_keys_that_are_not_text(key: Any) -> None:
     json = serializer_of("json")
     for value in ({key: "a"}, {"1": "a", key: "b"}, [({"a": 1, key: 2},)]):
         with pytest.raises(InvalidValue, match=f"a key of type {type(key).__name__}, which JSON would turn into text"):
@@ -104,7 +104,7 @@ def test_plain_values_come_back_and_tuples_as_lists(name: str, value: Any) -> No
     assert serializer.loads(serializer.dumps(value)) == _with_lists(value)
 
 
-async def test_many_keys_with_values_that_cannot_be_read_are_named() -> None:
+async def test_the_error_of_get_many_names_the_keys_with_undecodable_values() -> None:
     async with LocalCluster(tls=False, namespaces=(NamespaceInfo("maps", type="map"),), max_skew=0.02) as cluster:
         plain = await cluster.client()
         as_json = plain.namespace(serializer="json")

@@ -102,7 +102,7 @@ async def test_transactions(raw: Any) -> None:
     )
 
 
-async def test_expire_right_behind_a_write_is_one_write_that_expires(gateway: RedisGateway) -> None:
+async def test_expire_directly_after_a_write_becomes_part_of_that_write(gateway: RedisGateway) -> None:
     """EXPIRE directly after a write becomes part of that write.
 
     Django's set_many sends MULTI, MSET, several EXPIRE, EXEC.
@@ -202,7 +202,7 @@ async def test_keyspace_events_reach_subscribers(gateway: RedisGateway, client: 
     assert not gateway.notifications.are_running
 
 
-async def test_a_listener_in_resp2_does_nothing_else(raw: Any) -> None:
+async def test_a_resp2_subscriber_may_only_send_subscription_commands(raw: Any) -> None:
     """In protocol version 2, a connection with subscriptions accepts only commands about them."""
     connection: Raw = await raw()
     await connection.ask(words(b"SUBSCRIBE", b"c"), b"*3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n")

@@ -85,12 +85,12 @@ def unordered(reply: Reply, *, in_pairs: bool) -> Reply:
 
 
 def deliveries(reply: Reply) -> Reply:
-    """Return a list of pending entries. Each ends with a time and a count."""
+    """Make a list of a stream's pending entries comparable. Each entry ends with a time and a count of deliveries."""
     return Reply(reply.mark, [[*row[:-2], as_times(row[-2]), row[-1]] for _, row in reply.content])
 
 
 def report(reply: Reply) -> Reply:
-    """Return a reply of XINFO: names with values, or a list of such replies."""
+    """Make a reply of XINFO comparable. It has names with values, or is a list of such replies."""
     parts = reply.content
     if not parts or parts[0].mark != "$":
         return Reply(reply.mark, [report(part) for part in parts])

@@ -24,7 +24,7 @@ async def test_monitor_shows_commands_but_no_passwords(raw: Any) -> None:
     assert b" [2 127.0.0.1:" in lines[2]
 
 
-async def test_config_sets_all_or_nothing_and_the_slow_log_obeys(gateway: RedisGateway) -> None:
+async def test_config_set_is_all_or_nothing_and_configures_the_slow_log(gateway: RedisGateway) -> None:
     async with Redis(port=gateway.port) as r:
         await r.config_set("slowlog-log-slower-than", 0, "slowlog-max-len", 2)
         with refused("immutable"):

@@ -71,7 +71,7 @@ class _Place(NamedTuple):
     number: int
 
 
-#: Commands with their arguments after the key. `FIELDS` has commands that only touch the named fields or members.
+#: Commands and their arguments, without the key. `WHOLE` commands use a whole key, and `FIELDS` commands some fields.
 WHOLE = ((b"GET",), (b"SET", b"v"), (b"DEL",), (b"MGET",), (b"HGETALL",), (b"SMEMBERS",))
 FIELDS = {
     "hash": (

@@ -200,7 +200,7 @@ async def test_hashes_in_the_format_without_pages_can_be_changed(two: Two, clien
     assert (await two.a.hset("whole", "g", 2), await two.a.hgetall("whole")) == (1, {b"f": b"1", b"g": b"2"})
 
 
-async def test_bulk_work_beyond_one_commit_goes_key_by_key(two: Two, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_mset_mget_and_del_are_split_if_they_exceed_one_commit(two: Two, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(batch, "KEYS_MAX", 2)
     monkeypatch.setattr(batch, "BULK_KEYS_MAX", 2)
     items = {"b1": 1, "b2": 2, "b3": 3}
@@ -239,7 +239,7 @@ async def test_a_full_window_causes_no_second_read_of_the_key(
 ) -> None:
     await two.a.set("crowded", 1)
     monkeypatch.setattr(client._operations.engine.window, "take_all", lambda count, cost_bytes: False)
-    monkeypatch.delattr(batch.Batch, "_commit")  # This path would read the key once more.
+    monkeypatch.delattr(batch.Batch, "_commit")  # It reads the key again, so a call must fail.
     assert await two.a.incr("crowded") == 2
 
 
