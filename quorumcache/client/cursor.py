@@ -41,7 +41,7 @@ def prefix_bytes(prefix: Key) -> bytes:
     elif isinstance(prefix, bytes):
         data = prefix
     else:
-        raise InvalidKey(f"a prefix of type {type(prefix).__name__}; it is str or bytes, as keys are")
+        raise InvalidKey(f"a prefix of type {type(prefix).__name__}; it has to be str or bytes")
     if len(data) > KEY_BYTES_MAX:
         raise InvalidKey(f"a prefix of {len(data)} bytes; keys have at most {KEY_BYTES_MAX} bytes")
     return data

@@ -130,7 +130,7 @@ async def open_listing(operations: Operations) -> Listing:
 async def delete_listed(operations: Operations, prefix: Key, is_wanted: Callable[[bytes], object] = bool) -> int:
     """Delete the keys that begin with `prefix` and that `is_wanted` accepts. Return their number."""
     if prefix and operations.hides_keys:
-        raise Misuse(f"clients hide the keys of the namespace {operations.namespace!r}: nodes know no prefix of them")
+        raise Misuse(f"clients hide the keys of the namespace {operations.namespace!r}: nodes cannot match a prefix")
     start, namespace = prefix_bytes(prefix), operations.namespace.encode()
     pages = Pages(operations, start, await stored_keys(operations))
 

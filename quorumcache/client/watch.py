@@ -82,13 +82,13 @@ class Watch:
         """Internal: use `Client.watch`."""
         interval_s = seconds_of(interval, "interval")
         if interval_s > INTERVAL_S_MAX:
-            raise InvalidValue(f"an interval of {interval_s:g} s; it is at most {INTERVAL_S_MAX} s")
+            raise InvalidValue(f"an interval of {interval_s:g} s; it has to be at most {INTERVAL_S_MAX} s")
         configuration, namespace = operations.configuration, operations.namespace.encode()
         if whole:
             data = slot_parts(operations.base_slot(prefix))[1]
         elif operations.hides_keys:
             raise Misuse(
-                f"clients hide the keys of the namespace {operations.namespace!r}: nodes know no prefix of them. "
+                f"clients hide the keys of the namespace {operations.namespace!r}, so nodes cannot match a prefix. "
                 "Watch single keys: watch(key=...) or --only KEY"
             )
         else:
@@ -108,12 +108,12 @@ class Watch:
         self._closed = False
         self._next_s = 0.0
         self._standings: dict[int, Standing] = {}
-        # Nodes may report a write before a read can find its value. `_early` has these writes, each with the time at
-        # which the watch stops waiting for the value. The resume token must not move past them, or a resumed watch
-        # would skip them. So `_later` keeps the token's next positions, with the deadline that a write would have got
-        # when they were noted. A write with a later deadline was reported after these positions. The token moves to
-        # them when `_early` has only such writes.
+        # Writes that nodes have reported, but whose values no read has found yet. Each has a deadline for its value,
+        # `op_time` after the first read. The resume token must not move past them, or a resumed watch would skip them.
         self._early: dict[Told, int] = {}
+        # The token's next positions in the nodes' feeds, as (time when they were noted + `op_time`, positions). The
+        # token moves there once all deadlines in `_early` are later than that sum. All writes that still wait were
+        # then reported after these positions, so a resumed watch gets them again.
         self._later: tuple[int, dict[int, Standing]] | None = None
         self._is_new_configuration = False
         self._resumed: dict[int, Standing] | None = None

@@ -26,7 +26,7 @@ from quorumcache.wire.keys import verify
 
 _CONNECT_S_MAX = 5.0
 _AGAIN_S = 0.05
-#: How long to wait for nodes that may have ended the epoch already. A node that stays silent counts as unreachable.
+#: How long to wait for the nodes to say whether they have ended the epoch already. Later answers are not checked.
 _SEAL_POLL_S = 0.5
 #: How long to wait for the other nodes after the next epoch began on one. They follow by themselves.
 _REST_S_MAX = 3.0

@@ -20,10 +20,11 @@ from typing import Final
 QUANTUM_NS: Final = 1_000_000
 #: After this time a session lets others run, even in the middle of a large request.
 SLICE_NS: Final = 250_000
-#: A key may use 1 / `LIGHT_PART` of the time. It is heavy once it has exceeded that by `BURST_NS`.
+#: The time that a key uses adds to its *debt*, which shrinks by 1 ns every `LIGHT_PART` ns. A key is heavy while its
+#: debt is above `BURST_NS`.
 BURST_NS: Final = 5_000_000
 LIGHT_PART: Final = 8
-#: The most time that counts against a key. So an idle key is back at 0 within `LIGHT_PART` * `DEBT_NS_MAX`.
+#: The largest debt. An idle key is therefore free of debt within `LIGHT_PART` * `DEBT_NS_MAX`.
 DEBT_NS_MAX: Final = 50_000_000
 #: Heavy keys take rests only if a light key had a request within this time.
 LIGHT_NS: Final = 500_000_000

@@ -13,7 +13,7 @@ from quorumcache.wire.codec import MESSAGES_PER_FRAME_MAX
 
 
 class HeldAnswers:
-    """Answers one session's held requests when the node asks for it. `answers` must not be used by others."""
+    """Answers one session's held requests when the node calls `answer`. It needs an `Answers` object of its own."""
 
     __slots__ = ("_answers", "_handle", "_requests", "_task")
 
@@ -27,7 +27,8 @@ class HeldAnswers:
     def is_busy(self) -> bool:
         """Whether answers are being sent.
 
-        The node must hold no further request then: a client that reads nothing could otherwise have any number of them.
+        Meanwhile the node must not hold further requests of this session. Otherwise a client that reads no answers
+        could make them pile up without a limit.
         """
         return self._task is not None
 

@@ -71,7 +71,7 @@ class Connection(web.RequestHandler):
         self.on_large: Callable[[Connection], None] | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        # aiohttp drops its reference while replies are still being sent.
+        # Keep the transport here, because aiohttp forgets it while replies may still be unsent.
         self._wire = cast(asyncio.Transport, transport)
         self._wire.set_write_buffer_limits(high=REPLIES_BYTES_LEAST)
         super().connection_made(transport)

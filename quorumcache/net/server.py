@@ -45,7 +45,7 @@ CREDIT_BYTES: Final = 16 << 20
 UNREAD_BYTES_MAX: Final = 256 << 20
 HELLO_S_MAX: Final = 5.0
 HEARTBEAT_S: Final = 15.0
-#: The server does not split requests from frames up to this size into pieces, because they never take long.
+#: The requests in a frame of up to this size never take long, so the server does not split them into pieces.
 SMALL_BYTES_MAX: Final = 2048
 SESSION_PATH: Final = "/v1/session"
 #: HTTP requests outside sessions take their turns together, as if they came from one client with the key `PLAIN`.
@@ -191,7 +191,7 @@ class NodeServer:
             try:
                 return await handler(request)
             except web.HTTPException as refusal:
-                # Otherwise one connection could make any number of requests that open no session.
+                # Requests to this path take no turns. Close the connection, so that it cannot repeat them at will.
                 refusal.force_close()
                 raise
         if (turn := self.turns.wait(PLAIN)) is not None:
@@ -421,8 +421,8 @@ class NodeServer:
                     if piecewise.finished:
                         break
                     if is_long() and not await answers.pause():
-                        # The effects of its earlier pieces are stored, but storage refuses further writes. Handle the
-                        # request again, so that it is refused like any other.
+                        # Storage has begun to refuse writes in the middle of this request. The pieces before that stay
+                        # stored. Handle the whole request again, so that the client gets the usual refusal.
                         piecewise = None
                 add(request, handle(request, client) if piecewise is None else reply)
                 # After the last request, the session has to wait for its turn anyway.

@@ -91,7 +91,10 @@ class Accusations:
                     await post_testimony(http, configuration, others, self._own)
 
     def _review(self, *, may_clear: bool) -> None:
-        """Log who is accused. Only the timer clears a node, so a witness that changes its mind cannot flood the log."""
+        """Log each node that has become accused and, with `may_clear`, each node that is no longer accused.
+
+        Only the periodic call sets `may_clear`, so a witness that keeps changing its testimony cannot flood the log.
+        """
         now_us = self._clock_us()
         cases = t.cases_in(self._configuration(), self._of_nodes.current(now_us).values(), now_us)
         accused = {case.node: case for case in cases if case.is_accused}

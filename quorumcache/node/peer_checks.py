@@ -26,7 +26,7 @@ from quorumcache.net.peers import Peers
 
 #: Each peer is checked at least once in this many rounds. With more peers than that, a round checks several.
 CHECK_ROUNDS_MAX: Final = 10
-#: The time that a peer needs to answer is the shortest of this many answers.
+#: The status reports a peer's response time as the minimum over this many of its latest answers.
 TIMED_ANSWERS: Final = 3
 
 _random: Final = random.SystemRandom()

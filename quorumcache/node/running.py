@@ -233,7 +233,7 @@ class RunningNode:
         return True
 
     def _values(self) -> Iterator[Values]:
-        """Yield the values of the present epoch, and those that the node still reports for the last epoch."""
+        """Yield the `Values` of the present epoch, and of the previous one while the node still keeps its state."""
         nodes = [self.node]
         if self.membership.ended is not None and self.membership.ended.node is not self.node:
             nodes.append(self.membership.ended.node)

@@ -1,7 +1,7 @@
 """The tables of a node's database: writes a journal's changes as rows with checksums, and reads them back.
 
-Each batch has one row, which its entries share. The promises of one prepare also share a row. It is written again only
-if some of them end before the others.
+Each batch has one row, which its entries share. The promises of one prepare also share a row. That row is rewritten
+only if some of its promises end while others stay open.
 """
 
 from __future__ import annotations

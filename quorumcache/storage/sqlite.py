@@ -1,8 +1,8 @@
-"""Storage in SQLite, in WAL mode: one transaction for each frame that changed something.
+"""Storage in SQLite, in WAL mode: one transaction for each group of requests that changed something.
 
-Transactions run on the event loop's thread. They only append to the log in the system's page cache, which takes tens
-of microseconds, less than a thread would. Slow work runs in threads: syncing the log, for durability "power", and
-moving the log into the database file.
+Transactions run on the event loop's thread. They only append to the write-ahead log in the system's page cache. That
+takes tens of microseconds, which is less than handing them to a thread. Slow work runs in threads: syncing the log, for
+durability "power", and moving the log into the database file.
 
 Every row has a checksum. Counts and sums over all rows tell whether one is missing.
 """

@@ -156,7 +156,7 @@ def found_cluster(
     """
     # Check the numbers before making keys. A mistyped number of nodes could mean a huge number of keys.
     if not 0 <= f <= F_MAX:
-        raise ConfigurationError(f"f = {f}; it is a number from 0 to {F_MAX}")
+        raise ConfigurationError(f"f = {f}; it has to be a number from 0 to {F_MAX}")
     count = 3 * f + 1 if nodes is None else nodes
     if count > NODES_MAX:
         raise ConfigurationError(f"{count} nodes; a cluster has at most {NODES_MAX}")

@@ -55,7 +55,7 @@ class SealRecord:
     - `made` has the time when the key was made, if the record began together with the key.
     - `DIGEST.toml` is the successor for which the node sealed this epoch.
     - `DIGEST.seals` has the seals that prove that the next epoch has begun.
-    - `DIGEST.joined`: the node has recovered the shards that it joined in the next epoch, or served them and lost them.
+    - `DIGEST.joined`: the node has finished joining the shards that it got in the next epoch (see `joined`).
     - `DIGEST.serves`: the node began to serve in this epoch.
     - `DIGEST.json` is a configuration that the node knows.
     - `KEY.proof` proves that the owner of this key misbehaved.
@@ -142,9 +142,10 @@ class SealRecord:
         self._write(self._file(before, "seals"), "".join(lines))
 
     def joined(self, before: Configuration) -> None:
-        """Note on disk that the node need not ask the members of `before` for the shards that it joined afterwards.
+        """Note on disk that the node has finished joining the shards that it got in the epoch after `before`.
 
-        It has recovered these shards, or it served them and lost its state since.
+        It no longer asks the members of `before` for these shards. Either it has recovered them, or it has served them
+        and then lost its state. Such a loss is recovered like any other.
         """
         self._write(self._file(before, "joined"), "")
 

@@ -52,7 +52,8 @@ def sign_successor(
         raise ConfigurationError(
             f"the key {key.public.hex()} belongs to no administrator of epoch {after.epoch} or of the draft"
         )
-    # A new administrator may sign several drafts. The administrators of `after` let only one of them be completed.
+    # A key that only the draft names as an administrator needs no note, and may sign several drafts. That is safe,
+    # because each draft also needs the administrators of `after`, who sign only one.
     message = draft.signed_message
     known = signatures_of(draft, after, verify).signed
     # Leave out signatures that do not count, because they would take up the places of valid ones.

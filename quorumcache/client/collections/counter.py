@@ -11,7 +11,8 @@ from quorumcache.core.types import FIELD_TYPES
 
 #: The largest amount of one increment. The sum of all increments in flight then cannot overflow a field's totals.
 AMOUNT_MAX: Final = 1 << 46
-#: How many counters' totals a client remembers. For a forgotten counter, it starts a fresh field.
+#: A client keeps its own totals of a counter's increments in one field of the key. It remembers this field for so many
+#: counters. If it adds to a counter that it has forgotten, it starts another field.
 ADDERS_MAX: Final = 4096
 _COUNTER: Final = FIELD_TYPES["counter"]
 

@@ -167,7 +167,7 @@ class PostgresStore(Store):
                 )
             except (self._asyncpg.UniqueViolationError, self._asyncpg.DuplicateTableError):
                 pass  # Another process created it at the same moment.
-        async with connection.transaction():  # As in _learn_types.
+        async with connection.transaction():  # A pooler must not send these steps to different servers.
             statement = await connection.prepare(f"SELECT * FROM {self._table} LIMIT 0", name="", timeout=self._timeout)
         types = {column.name: column.type for column in statement.get_attributes()}
         columns = {name: kind.name for name, kind in types.items()}

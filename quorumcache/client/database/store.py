@@ -33,7 +33,8 @@ class Store(ABC):
     An error of `save` says what `WriteBehind` does with the changes:
 
     - InvalidKey, InvalidValue: the database refuses them. They become dead letters.
-    - ChangesFailed: they are tried again, and become dead letters if the database takes others meanwhile.
+    - ChangesFailed: they are tried again. After `attempts_max` attempts they become dead letters, but only if the
+      database has saved other changes between their last two attempts.
     - Any other StoreFailed, or OSError (including TimeoutError): the database is unavailable. They are tried again
       without a limit.
     - Anything else: they are tried again, and become dead letters after `attempts_max` attempts.

@@ -460,7 +460,7 @@ def check_loader(loader: object) -> None:
     if inspect.isasyncgenfunction(loader) or inspect.isgeneratorfunction(loader):
         raise Misuse("a source that is a generator: let it return one value for the key")
     if not callable(loader):
-        raise Misuse(f"a source of type {type(loader).__name__}: it is an async function of a key, or a Store")
+        raise Misuse(f"a source of type {type(loader).__name__}: give an async function of a key, or a Store")
 
 
 def check_store(store: object) -> None:

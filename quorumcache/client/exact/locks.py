@@ -186,7 +186,7 @@ class Lock:
 
     @property
     def left(self) -> float:
-        """The seconds for which the lock is held by every clock in the cluster, or 0 if it may be lost."""
+        """The seconds until the lock can expire on the fastest correct node's clock, or 0 if it may be lost."""
         if not self.token:
             return 0.0
         skew_us = 2 * self._operations.configuration.max_skew_us

@@ -76,7 +76,7 @@ class Keys:
         if callable(self._maker):
             key = self._maker(*args, **kwargs)
             if not isinstance(key, (str, bytes)):
-                raise InvalidKey(f"the key function of {self.name} returned a {type(key).__name__}: str or bytes")
+                raise InvalidKey(f"the key function of {self.name} returned a {type(key).__name__}, not str or bytes")
             return key
         bound = self._bind((*self._args, *args), {**self._kwargs, **kwargs})
         given = bound.arguments
@@ -125,7 +125,7 @@ class Keys:
             return inspect.signature(self.function)
         except ValueError:
             raise Misuse(
-                f"Python does not tell the parameters of {self.name}: give cached(...) a key function"
+                f"Python cannot inspect the parameters of {self.name}: give cached(...) a key function"
             ) from None
 
     @cached_property
@@ -189,8 +189,10 @@ class _Template:
             self._literals.append("")
 
     def key_of(self, arguments: Mapping[str, Any]) -> str:
-        """Return the text with the arguments in it. If other arguments could give the same text, a hash tells them
-        apart: ("a:b", "c") and ("a", "b:c") in "{tenant}:{name}"."""
+        """Return the template with the arguments filled in. Append a hash if other arguments could give the same text.
+
+        For example, "{tenant}:{name}" gives "a:b:c" both for ("a:b", "c") and for ("a", "b:c").
+        """
         key, texts, shapes = self._literals[0], [], []
         for (field, template), literal in zip(self.fields, self._literals[1:], strict=True):
             value = arguments[field] if field in arguments else _FORMATTER.get_field(field, (), arguments)[0]
@@ -238,7 +240,7 @@ def _splits_one_way(texts: Sequence[str], separators: Sequence[str]) -> bool:
 def check_maker(maker: object) -> None:
     """Raise Misuse unless `maker` is a template, a function or None."""
     if maker is not None and not isinstance(maker, str) and not callable(maker):
-        raise Misuse(f"a key of type {type(maker).__name__}: it is a template or a function of the arguments")
+        raise Misuse(f"a key of type {type(maker).__name__}: give a template or a function of the arguments")
 
 
 def unbound(function: Any) -> tuple[Any, tuple[Any, ...], dict[str, Any]]:

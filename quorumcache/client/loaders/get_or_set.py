@@ -86,9 +86,9 @@ def policy_of(
     """Return the policy for these arguments of `Client.get_or_set`. Raises Misuse for an invalid argument."""
     given: object = eagerness
     if not isinstance(given, Real) or not eagerness >= 0:
-        raise Misuse(f"eagerness is {eagerness!r}; it is a number of 0 or more")
+        raise Misuse(f"eagerness is {eagerness!r}; it has to be a number of 0 or more")
     if on_unavailable not in ("load", "raise"):
-        raise Misuse(f"on_unavailable is {on_unavailable!r}; it is 'load' or 'raise'")
+        raise Misuse(f"on_unavailable is {on_unavailable!r}; it has to be 'load' or 'raise'")
     return Policy(
         ttl=None if ttl is None else seconds_of(ttl, "ttl"),
         eagerness=eagerness,

@@ -266,8 +266,8 @@ class Operations:
         if type(data) is not bytes:
             # For example json.dumps. Without this check, the whole batch would fail when it is sent.
             raise InvalidValue(
-                f"the serializer made a {type(data).__name__} of the value, where bytes are expected: encode it, or "
-                'ask for one by name, as serializer="json"'
+                f"the serializer returned a {type(data).__name__}, where bytes are expected: let it encode its result, "
+                'or use a built-in one, such as serializer="json"'
             )
         return data
 
@@ -309,7 +309,7 @@ class Operations:
         if ttl_s == math.inf:
             return 0
         if ttl_s * 1e6 > _LIFETIME_US_MAX:
-            raise InvalidValue(f"a ttl of {ttl_s:g} s is beyond what can be written; None means no end")
+            raise InvalidValue(f"a ttl of {ttl_s:g} s is too long; use None for a value that never expires")
         return math.ceil(ttl_s * 1e6)
 
     @property

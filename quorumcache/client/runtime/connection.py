@@ -222,7 +222,7 @@ class Connection:
         while engine.core.epoch_watcher.lacks_history:
             if engine.loop.time() >= end_s:
                 raise Unavailable(
-                    f"no node told which configurations came before epoch {engine.configuration.epoch} of cluster "
+                    f"no node sent the configurations before epoch {engine.configuration.epoch} of cluster "
                     f"{engine.configuration.cluster_id}: without them, older values cannot be checked"
                 )
             await asyncio.sleep(0.01)

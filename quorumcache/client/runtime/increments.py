@@ -16,6 +16,7 @@ from quorumcache.core.types.counter import CounterTotals
 class Adder:
     """Writes this connection's increments of one counter: one write at a time, with the latest totals.
 
+    The *totals* are the sums of all that the adder has added and subtracted. They are stored in a field of its own.
     After a failed write, the adder moves to a fresh field. Nodes may have promised the failed totals, and would refuse
     lower ones. The old field keeps its count.
     """

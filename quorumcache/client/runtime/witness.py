@@ -101,7 +101,7 @@ class Witness:
         counts = Counter(statistics.outcomes)
         counts["operations"] = counts.total()
         counts.update({name: core.counts[name] for name in ("reads_fast", "reads_settled")})
-        # The last bucket has no bound of its own, and is reported as a minute.
+        # The histograms' last bucket has no upper bound, so report one minute as its bound.
         bounds_us = [*(round(bound_s * 1e6) for bound_s in BOUNDS_S), MINUTE_US]
         latencies_us = Counter[int]()
         for histogram in statistics.timings.histograms.values():

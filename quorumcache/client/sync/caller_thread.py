@@ -36,7 +36,7 @@ def run_with_blocking_loader(ask: Ask, loader: Callable[[], Any], submit: Submit
         if is_gone.is_set():  # Check after appending: the thread first sets the flag, then reads the list.
             job.cancel()
             raise _interrupted()
-        # The context tells `SingleFlight` which shared calls the loader runs in.
+        # The context tells `SingleFlight` which shared calls have led to this loader.
         jobs.put((job, copy_context()))
         return await job
 
