@@ -46,7 +46,8 @@ def cross_check(
     """Check a node's answers about `slot`. The result is an offence, `PASSED` or `UNANSWERED`.
 
     `known` is a verified entry of the slot. A node that lacks it receives it, and must show it afterwards. The driver
-    has to give up after op_time, because a node may lose entries in a power cut between two answers.
+    has to give up after op_time. In a longer check, a correct node could lose entries in a power cut between two
+    answers, and look like a liar.
     """
     digest = configuration.digest
 
@@ -61,7 +62,7 @@ def cross_check(
         return FORGED_ENTRY
     space = configuration.namespace(slot_parts(slot)[0])
     if space is None or space.mode != "quorum" or space.type not in ("register", "exact"):
-        return PASSED  # The checks below need slots that never return to an earlier entry.
+        return PASSED  # The checks below need a plain key that never goes back to an earlier entry.
     if known is not None and _lacks(first, known):
         item = m.Item(known.position, known.header, known.salted, known.path)
         stored = yield m.Commit(new_id(), digest, [m.Bundle(known.certificate, b"", [item])])

@@ -106,7 +106,7 @@ class Turns:
     def is_over(self, ballot: bytes, now_us: int) -> bool:
         """Return whether the client whose turn it is may outbid `ballot` at once.
 
-        It may if the ballot has a ticket, because its proposer is then waiting or gone.
+        It may if `ballot` has a ticket. The proposer of such a ballot takes turns too, so it is waiting or gone.
         """
         return len(ballot) > 8 and self._arrived(ballot, now_us) is not None
 

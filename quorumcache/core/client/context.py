@@ -1,6 +1,7 @@
 """The state that all operations of a client share: keys, clock, outbox, timers, and what is known about the nodes.
 
-Operations import this module. The coordinator extends `Context` and starts them, so no operation imports it.
+`Coordinator` extends `Context` and starts the operations. Operations import `Context` and not `Coordinator`, which
+avoids an import cycle.
 """
 
 from __future__ import annotations
@@ -54,8 +55,9 @@ class Context(WriteQueue):
         self.latest_reads: Operation | None = None
         self.latest_writes: Operation | None = None
         self.latest_exact: Operation | None = None
-        #: The driver may set this. It gets an exact slot, a value's size, and how many nodes claim to have no room. If
-        #: it returns True, it makes room, and the write keeps trying. It must be quick and must not raise.
+        #: An optional callback of the driver: `on_full(slot, size_bytes, node_count)`. It is called if nodes claim to
+        #: have no room for an exact value. If it returns True, the driver makes room and the write keeps trying. The
+        #: callback must be quick and must not raise.
         self.on_full: Callable[[bytes, int, int], bool] | None = None
         self._next_id = first_id
         self._routes: dict[int, Operation] = {}

@@ -63,8 +63,9 @@ def draft(context: Context, group: Group, writes: list[PendingWrite], now_us: in
             generation = write.metadata[:STAMP_BYTES] if base is None else stamps[bases[base.slot]]
             details = write.details(generation) if callable(write.details) else write.details
             write.metadata = generation + details
-            # A field's stamp must be above its generation. For an existing generation, that takes a later time. With an
-            # equal time, the stamp could sort below another writer's, or repeat an earlier stamp of this slot.
+            # A field's stamp must be above its generation. If the generation is from an earlier batch, the field needs
+            # a later time. With an equal time, the field's stamp could sort below another writer's base, or repeat an
+            # earlier stamp of this slot.
             least_us = max(
                 least_us,
                 stamp_time(generation) + (base is None),
@@ -72,7 +73,8 @@ def draft(context: Context, group: Group, writes: list[PendingWrite], now_us: in
             )
         if least_us > time_us:
             if least_us > TIME_US_MAX:
-                # There is no later time. No node accepts such a stamp, but a random nonce keeps it from repeating.
+                # The time does not fit into a stamp, so use the maximum. Nodes will refuse it. A random nonce makes
+                # sure that the client still never signs two headers with the same stamp.
                 least_us, stamp = TIME_US_MAX, stamp_of(TIME_US_MAX, writer, context.random_u64())
             else:
                 stamp = stamp_of(least_us, writer, nonce)

@@ -64,7 +64,7 @@ def move_to_epoch(old: Coordinator, chain: Sequence[Configuration], now_us: int)
         else:
             new.enqueue(_untried_copy(write))
     if new.epoch_watcher.lacks_history:
-        new.epoch_watcher.ask_for_next_epoch(now_us)  # `old` had asked for its own epoch only.
+        new.epoch_watcher.ask_for_next_epoch(now_us)  # This also fetches the missing earlier configurations.
     return new
 
 
@@ -75,7 +75,7 @@ def _untried_copy(write: PendingWrite) -> PendingWrite:
         rest = (write.details, write.tokens, write.base_expires_at_us)
         anew = FieldWrite(write.slot, write.kind, write.value, write.expires_at_us, *rest)
         if write.committed:
-            # A read may find this write. Its stamp tells it from an older write of the same generation.
+            # The earlier commit may have taken effect. Keep its stamp, so that a read can recognise this write.
             anew.committed, anew.stamp = write.committed, write.stamp
     else:
         anew = PendingWrite(write.slot, write.kind, write.value, write.expires_at_us, write.metadata, write.tokens)

@@ -20,8 +20,9 @@ REST_US: Final = 500_000
 class EpochWatcher:
     """Watches whether the cluster is still in the epoch of `context`.
 
-    `known` holds the earlier configurations, the oldest first. `ask_for_next_epoch` also asks for missing ones whose
-    certificates count. When the cluster has moved on, `chain` is set, and the driver calls `move_to_epoch`.
+    `known` holds the earlier configurations, the oldest first. If one is missing whose certificates are still valid,
+    `ask_for_next_epoch` fetches it too. When the cluster has moved on, `chain` is set, and the driver calls
+    `move_to_epoch`.
     """
 
     def __init__(self, context: Context, known: Sequence[Configuration], verify: Verify, moved_us: int) -> None:
@@ -102,8 +103,8 @@ class EpochWatcher:
     def absorbs(self, node: int, reply: m.Reject, now_us: int) -> bool:
         """Return whether an operation should ignore this rejection, because it is about epochs.
 
-        That is so if more than f nodes say that the epoch has ended, or if the node has not begun the client's
-        epoch yet.
+        That is so if more than f nodes say that the epoch has ended. It is also so if the node has not begun the
+        client's epoch yet, but only for op_time after the client moved there.
         """
         if reply.code == m.SEALED:
             if now_us >= self._rest_until_us:
@@ -111,11 +112,12 @@ class EpochWatcher:
                 # sealed.
                 self.ask_for_next_epoch(now_us)
             if node in self._sealed or len(self._sealed) < self._context.configuration.f:
-                # Up to f rejections may be lies. They cannot fail an operation, and it need not wait for those nodes.
+                # The first f nodes may be lying, so pass their rejections on. The operation then need not wait for
+                # these nodes, and f rejections are too few to fail it.
                 self._sealed.add(node)
                 return False
             return True
-        # A node that does not know the client's epoch knows no later one either.
+        # WRONG_CONFIGURATION means that the node is behind, so there is no reason to ask for a later epoch.
         return reply.code == m.WRONG_CONFIGURATION and (
             now_us < self._moved_us + self._context.configuration.op_time_us
         )

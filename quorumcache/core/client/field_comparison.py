@@ -318,7 +318,8 @@ class Comparison:
     def _finish(self, listing: _Listing, view: View, now_us: int) -> bool:
         """Store a complete listing in `view`. Return False if the type needs a snapshot, and the listing is not one."""
         if listing.known and not all(digest in self._pool for digest in listing.digests):
-            # An attacker can make two digests with the same first 8 bytes. Ask again for all entries.
+            # The node left out an entry that the client lacks. It need not be lying: `known` has only 8 bytes of each
+            # digest, and an attacker can make those collide. Ask again for all entries.
             again = _Listing(self._context.new_id(self._owner), listing.node, listing.buckets, b"", now_us)
             self._listings[again.id] = again
             self._send(again)

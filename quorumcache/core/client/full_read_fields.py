@@ -127,7 +127,7 @@ class FullKeyRead(Operation):
         self._target: Entry | None = None  # the base being settled
         self._base_id = 0
         self._base_holders: set[int] = set()
-        #: digest -> the nodes that say its writer is revoked. If more than f do, the digest is banned.
+        #: digest -> the nodes that say its writer is revoked. If more than f do, `_ban` drops views with that entry.
         self._revokers: dict[bytes, Tally[None]] = {}
         self._banned: set[bytes] = set()
         self._id = context.new_id(self)

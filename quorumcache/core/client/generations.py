@@ -36,7 +36,8 @@ from quorumcache.core.quorum import nth_lowest
 from quorumcache.core.types.base import base_slot_of, generation_of
 
 KNOWN_MAX: Final = 65_536
-#: The longest patience of a write, as a fraction of op_time. `_PATIENCE_LEAST` is the shortest.
+#: The longest patience of a write, as a fraction of op_time: (numerator, denominator). `_PATIENCE_LEAST` is the
+#: shortest.
 _PATIENCE: Final = (3, 5)
 #: If a generation's last refusal is older than this fraction of op_time, the write tries it again before giving it up.
 _RECENT: Final = (2, 5)
@@ -330,7 +331,7 @@ class Generations:
         return write.began_us + max(least_us, min(most_us, op_time_us - _ROUNDS_LEFT * self._context.round_us))
 
     def _give_generation_up(self, write: FieldWrite, generation: bytes, now_us: int) -> None:
-        """Allow `write` to wipe `generation`, under which no quorum accepted it, if its patience is over.
+        """Allow `write` to wipe `generation` if the write's patience is over. No quorum accepted the write under it.
 
         A write does this only once. It spares a young generation, which may still be on its way to a quorum.
         """

@@ -98,7 +98,7 @@ class ScanPart(Operation):
         request, keys, digests = self._request, reply.keys, reply.digests
         configuration = self._context.configuration
         if len(keys) > request.count or len(digests) != 32 * len(keys):
-            raise Malformed("too many keys, or another number of digests")
+            raise Malformed("too many keys, or not one digest for each key")
         places: list[Place] = []
         for key in keys:
             if not 0 < len(key) <= KEY_BYTES_MAX or not key.startswith(request.prefix):

@@ -91,7 +91,7 @@ class Ranking:
         return node in self._unreachable, self._suspicion[node], self._distance_us(node)
 
     def _distance_us(self, node: int) -> float:
-        # A node without a measurement has never answered before an operation ended.
+        # A node without a measurement counts as farthest, because none of its answers has come in time.
         return self._trips.distance_us(node) or float("inf")
 
     def _nearest(self, group: Group) -> tuple[int, ...]:

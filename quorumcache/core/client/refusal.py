@@ -23,7 +23,7 @@ BACKOFF_US: Final = 20_000
 BACKOFF_US_MAX: Final = 500_000
 #: The wait before a batch that is ahead of the nodes' clocks is sent again.
 AHEAD_POLL_US: Final = 10_000
-#: For this many attempts, a write that met a rival ignores floors in the future that at most f nodes claim.
+#: How many attempts of a write ignore floors in the future if a rival was in the way too. See `raise_time`.
 _RIVAL_ATTEMPTS: Final = 4
 
 
@@ -174,9 +174,10 @@ def should_resend_later(refusals: dict[int, m.Refusal], hoped: int, q: int, ahea
     A new stamp would gain nothing, and would leave one more open promise at each granting node. There are two cases:
 
     - All refusals are in `NOT_NOW`.
-    - The nodes that said AHEAD make a quorum together with `hoped` granting or silent nodes.
+    - The nodes that said AHEAD and the `hoped` nodes make a quorum together.
 
-    `ahead_us` is how far the stamp was ahead of cluster time when it was sent. If it is negative, AHEAD is a lie.
+    `hoped` is the number of nodes that have granted the header or not answered yet. `ahead_us` is how far the stamp was
+    ahead of cluster time when it was sent. If it is negative, AHEAD is a lie.
     """
     codes = [refusal.code for refusal in refusals.values()]
     if all(code in NOT_NOW for code in codes):
@@ -189,8 +190,9 @@ def should_wait_for_base(
 ) -> bool:
     """Return whether to send a new base again unchanged, because another client's open base may end soon.
 
-    The nodes that said "not now" have to make a quorum together with `hoped` granting or silent nodes. If any node
-    shows a live base, return False, so that the client reads the key. But ignore that base if all of these hold:
+    `hoped` nodes have granted the base or not answered yet. They have to make a quorum together with the nodes whose
+    refusals are in `NOT_NOW`. If any node shows a live base, return False, so that the client reads the key. But ignore
+    that base if all of these hold:
 
     - The base is old.
     - At most f nodes show it.

@@ -28,7 +28,7 @@ class Unreachable(m.Reject):
 def is_temporary(reject: m.Reject) -> bool:
     """Return whether the same request may succeed later at the node that sent `reject`.
 
-    A node that has sealed the previous epoch is about to begin the client's.
+    SEALED is temporary, because it may come from a node that is just moving to the client's epoch.
     """
     return reject.code in (m.OVERLOADED, m.SEALED) or isinstance(reject, Unreachable)
 

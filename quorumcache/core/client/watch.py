@@ -172,7 +172,8 @@ class Watching:
             is_new = places[node] == FROM_NOW
             breaks_off = reply.lost or (is_new and self._has_begun)
             if breaks_off or not (is_new or self._take_headers(node, reply, now_us)):
-                # Other nodes may store the same write up to op_time later, and then only they report it.
+                # The watch may have missed a change at this node. Other nodes may store that write up to op_time later,
+                # so the uncovered period lasts until then.
                 self._note_uncovered(node, self._heard_us[node], now_us + self.configuration.op_time_us)
             places[node] = reply.feed, reply.following
             self._heard_us[node] = answered_us

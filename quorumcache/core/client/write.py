@@ -275,8 +275,8 @@ class WriteBatch(Operation):
         proved = judgement.proved
         if isinstance(write, FieldWrite):
             proved = [s for s, g in zip(judgement.proved, judgement.generations, strict=False) if g == generation]
-            # `away` nodes report another generation. If a node proved an entry of the write's own generation, leave
-            # that generation only if `away` exceeds f, because f nodes may lie.
+            # `away` counts the nodes that report another generation. Up to f of them may lie. So f or fewer are ignored
+            # if some node proved an entry of the write's own generation.
             away = conflict.count + len(judgement.proved) - len(proved)
             if away > f or (away and not proved):
                 self._leave(i)
@@ -286,9 +286,9 @@ class WriteBatch(Operation):
                 self._generations.relearn(write, now_us, conflict)
                 return
         if write.first_bound_us is None:
-            # The bound is the latest time that q answers show (protocol 4, write 3a). A later entry was not complete
-            # when the write began, so it may overtake the write. Without a bound, the write could be refused for ever.
-            # Any attempt can give the bound. A liar's answer may give no time, so wait for more answers if possible.
+            # The bound is the latest time in q answers (protocol 4, write 3a). An entry after the bound is concurrent
+            # with this write, and may overtake it. Without a bound, rivals could keep this write out for ever. A liar's
+            # answer may have no time. Then wait for more answers, or take the bound from a later attempt.
             write.first_bound_us = judgement.bound_us(q)
             if write.first_bound_us is None and may_wait:
                 return
@@ -645,8 +645,8 @@ class WriteBatch(Operation):
         if ASKED in self._states:
             silent = self._tally.to_ask_again()
             if silent:
-                # `_refused` judges AHEAD by the time of the last send. With an old time here, a liar could delay its
-                # answers, and say AHEAD for ever.
+                # `_refused` believes AHEAD if the stamp was ahead at `_asked_us`. If that time stayed at the first
+                # send, a liar could answer AHEAD for ever.
                 self._asked_us = now_us
                 context.send(silent, self._prepare)
                 for node in silent:

@@ -16,7 +16,7 @@ def verify_lock(verifier: Verifier, configuration: Configuration, locked: m.Lock
     """Verify a lock's value, its writer's intent and its q votes, and return its header. Raises Malformed."""
     header = parse_header(locked.header)
     if not configuration.is_exact(header.slot) or not is_ballot(locked.ballot) or locked.ballot < header.stamp:
-        raise Malformed("a lock that is not of an exact namespace, or whose ballot is below its header")
+        raise Malformed("a lock outside the exact namespaces, or with a ballot below its header's stamp")
     check_lineage(header)
     check_value(header.raw, locked.salted)
     root = merkle.root_of(header.digest)

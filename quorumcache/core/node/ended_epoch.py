@@ -82,7 +82,7 @@ class EndedEpoch:
             return node.handle(request, now_us)
         instances = node.slots.instances
         if is_exact and instances is not None and instances.is_unsure(request.shard):
-            return self._silent(request, now_us, "this node was silent about the shard itself when it sealed")
+            return self._silent(request, now_us, "this node had not recovered the shard's exact keys when it sealed")
         if not is_exact and shards[request.shard].recovering:
             # If this empty report counted towards q reports, it would hide entries that other nodes have.
             return self._silent(request, now_us, "this node was recovering the shard itself when it sealed")

@@ -36,7 +36,7 @@ def vote(node: NodeState, request: m.Vote, now_us: int, client: bytes | None) ->
     unlocks = False
     if is_locked:
         if not is_ballot(request.lock_ballot) or not header.stamp <= request.lock_ballot < ballot:
-            raise Malformed("a lock that is not of an earlier ballot of its header")
+            raise Malformed("a lock whose ballot is not between the header's stamp and the request's ballot")
         node.verifier.check_votes(header.slot, root, request.lock_ballot, request.votes)
         unlocks = True
     refusal = take_vote(node, instances, request, header, now_us, client, unlocks=unlocks)
@@ -210,7 +210,7 @@ def _denied(
         made_us = header.time_us + node.configuration.op_time_us // _EARLY_PART
         why = admission.denial(node, header, made_us, EXACT)
     if not why and client is not None and client != proposer:
-        why, who = "the ballot names another proposer than its sender", client
+        why, who = "the sender is not the proposer that the ballot names", client
     if not why and proposer != header.writer:
         namespace, name, _ = slot_parts(header.slot)
         if not node.rights.may(proposer, WRITE, namespace, name):
@@ -269,7 +269,7 @@ def is_open(instance: Instance, header: Header) -> bool:
 def store(node: NodeState, header: Header, held: Held, now_us: int) -> int:
     """Continue `commit.store` for an entry of an exact namespace, and return a commit code."""
     slots, instances = node.slots, node.slots.instances
-    assert instances is not None, "no certificate with a ballot is valid elsewhere"
+    assert instances is not None, "a certificate with a ballot is valid only in an exact namespace"
     slot, stamp = header.slot, header.stamp
     before = slots.current.get(slot)
     if before is not None:

@@ -236,8 +236,9 @@ class Lifecycle:
         self._joining = joining
         self._joins_open.update((before.digest, before) for before, _ in joining)
         self.jobs, self.recoveries = [], []
-        # The first pair, with `before` None, recovers lost shards from the present members, and skips `joined`. Each
-        # further pair recovers joined shards from the members of an earlier epoch.
+        # Each pass creates two recoveries: one for entries, one for votes and locks. The first pass recovers lost
+        # shards from the present members, and skips `joined`. Each further pass recovers joined shards from the members
+        # of the earlier epoch `before`.
         joined = {number for _, numbers in joining for number in numbers}
         for before, numbers in [(None, joined), *to_ask(joining, known[-1] if known else None)]:
             entries = Recovery(node, now_us, first_id=self._first_id(), joined=numbers, before=before)

@@ -39,7 +39,7 @@ _VOTE_TAG: Final = b"quorumcache vote 1\x00"
 _EXACT_GRANT_TAG: Final = b"quorumcache exact grant 1\x00"
 _ONE: Final = b"\x01"
 #: A lock of compare-and-set can be finished for this many epochs. Afterwards nobody can verify the lock, and it blocks
-#: its key. Each further epoch costs one more verification of a bad signature.
+#: its key. The limit bounds the work for a bad signature, which is tried against each of these epochs.
 EPOCHS_BACK: Final = 64
 
 
@@ -181,7 +181,7 @@ class Verifier:
             raise Malformed("the certificate's intent is not signed by its writer")
         if certificate.ballot:
             if count != 1 or not is_ballot(certificate.ballot):
-                raise Malformed("a certificate with a ballot is not of one header, or the ballot is not a stamp")
+                raise Malformed("a certificate with a ballot must have one header, and the ballot must be a stamp")
             self.check_ballot(configuration, exact_grant_string(*head, certificate.ballot), grants)
             return configuration, group, b""
         for grant in grants:
@@ -240,9 +240,9 @@ class Verifier:
     ) -> bool:
         """Return whether the writer signed the intent for the header under `root` in one of the `epochs_for_votes`.
 
-        Another client may finish a header in a later epoch than the one in which it was locked. The intent may also be
-        from the epoch before the oldest of those. The verifier knows only the digest of that epoch, which is enough if
-        the group was the same.
+        Earlier epochs count because another client may finish a locked header in a later epoch. One more epoch is
+        tried: the predecessor of the oldest in `epochs_for_votes`. Only its digest is used, so this works only if the
+        slot had the same group in both epochs.
         """
         heads = [(each.digest, group.id) for each, group in self.epochs_for_votes(slot, under)]
         first = self._standing[b"" if under is None else under.digest][-1]

@@ -282,7 +282,7 @@ def _check_retraction(proof: Retraction, configuration: Configuration, verifier:
     for witnessed in (first, second):
         check_witnessed(proof.configuration, proof.node, witnessed, verifier)
     if first.slot != second.slot or not may_witness(configuration, first.slot):
-        raise Malformed("the two answers are not of one slot that answers are signed for")
+        raise Malformed("the two answers are about different slots, or about a slot for which nodes sign no answers")
     if first.incarnation != second.incarnation:
         raise Malformed("the node restarted between the two answers")
     if second.challenge != challenge_after(proof.configuration, first):

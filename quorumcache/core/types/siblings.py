@@ -29,7 +29,8 @@ from quorumcache.core.types.base import GENERATION_BYTES, FieldEntry, FieldType,
 SIBLING_FIELD_BYTES: Final = 40
 #: This is small, because each write is compared with all siblings.
 SIBLINGS_MAX: Final = 256
-#: One writer must not fill a key. It could give each sibling a full vector, and such a sibling can never be replaced.
+#: One writer must not fill a key, because it can make siblings that nobody can replace. If a sibling's vector has
+#: `SEEN_MAX` items, no other vector has room for all of them and the sibling itself.
 SIBLINGS_OF_WRITER_MAX: Final = 64
 _ITEM: Final = struct.Struct(">40sQ")
 #: As many client objects as the metadata has room for.
@@ -127,7 +128,11 @@ class Siblings(FieldType):
         return max((t for _, t in _ITEM.iter_unpack(header.metadata[GENERATION_BYTES:])), default=0)
 
     def after_us(self, details: bytes, author: bytes) -> int:
-        """Return the vector's time for `author`. Another writer may have put a future time there."""
+        """Return the time for `author` in the vector `details`.
+
+        The stamp has to exceed it, because a sibling cannot have seen itself. The time may be in the future if it was
+        copied from another writer's vector.
+        """
         return 0 if len(details) % _ITEM.size else dict(_ITEM.iter_unpack(details)).get(author, 0)
 
     def replaced(self, raw: bytes, others: Iterable[bytes]) -> bool:

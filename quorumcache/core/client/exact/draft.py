@@ -24,8 +24,8 @@ from quorumcache.core.model import (
 )
 from quorumcache.core.proofs.lineage import successor_of
 
-#: A first ballot is at most op_time / `_EARLY_PART` old, because nodes refuse old ballots. `first_ballot_us` explains
-#: its time, and protocol 17, client rule 1, has the formula with `_EARLY_STEP`.
+#: `first_ballot_us` dates a ballot back by at most op_time / `_EARLY_PART`, because nodes refuse old ballots. Its
+#: margin shrinks by 1 microsecond every `_EARLY_STEP` microseconds (protocol 17, client rule 1).
 _EARLY_PART: Final = 8
 _EARLY_STEP: Final = 256
 #: The bitmap of a vote or grant. A proposal is a batch of one header.

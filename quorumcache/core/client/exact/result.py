@@ -38,14 +38,16 @@ def verdict_of(mine: bytes, before: bytes, settled: bytes, ballot_us: int, gap_u
     if before and _name(before) in names:
         return LOST  # The line shows that another header followed `before`.
     if before and header_stamp(before) < header_stamp(settled) and names[-1][1] <= header_time(mine):
-        return LOST  # Times rise along a line. So this one goes back far enough to name `mine`, had it won.
+        # The line reaches back to the time of `mine`. If `mine` had won, the line would name it.
+        return LOST
     if not lineage.is_whole:
         return BEYOND_LINE
-    # The line is whole, and does not name `mine`. Still, `mine` may have been decided in another line, if the nodes
-    # forgot the slot between the two lines. In that case the times differ by more than the gap:
-    # - `mine` came first: it is older than this line's first entry by more than the gap.
-    # - `mine` came afterwards: it replaced nothing, and is younger than that entry's decision by more than the gap.
-    # The time of that decision is the first entry's stamp, or `ballot_us` if the first entry is `settled`.
+    # The line is complete, and does not name `mine`. But if nodes forget a slot, its next entry starts another line,
+    # and `mine` may have won in that other line. There are two such cases:
+    # - `mine` won before this line began. Then `mine` is more than `gap_us` older than the line's first entry.
+    # - `mine` won after this line was forgotten. Then `before` is empty, and `mine` is more than `gap_us` later than
+    #   `decided_us`.
+    # `decided_us` is the time of the line's first entry. If that entry is `settled` itself, its ballot's time counts.
     first_us, mine_us = names[-1][1], header_time(mine)
     decided_us = first_us if lineage.line else max(first_us, ballot_us)
     return LOST if first_us - mine_us <= gap_us and (before or mine_us - decided_us <= gap_us) else FORGOTTEN

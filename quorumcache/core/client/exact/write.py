@@ -532,8 +532,8 @@ class ExactWrite(Operation):
     def _is_nothing_signed(self) -> bool:
         """Return whether the proposal cannot have votes from an earlier round.
 
-        Only then do q refusals prove that the write has no effect. Quotas differ from node to node, so other nodes may
-        have locked the header in an earlier round. The next client would then finish it.
+        Only then do q refusals prove that the write has no effect. A refusal can depend on a node's current use of
+        a quota, so nodes may have voted for the header and locked it earlier. The next client would then finish it.
         """
         if not self._is_sent:
             return True
@@ -580,8 +580,8 @@ class ExactWrite(Operation):
             self._waits_for_clock = True
         self._reads_first = self._answers_with(m.BUSY, m.LOCKED) > 0
         if not self._reads_first:
-            # Go above the claimed floor only if no rival explains the failure. It may be the floor of a node that has
-            # just joined, which is in the future.
+            # Go above the claimed floor only if no rival explains the failure. A node that has just joined has a floor
+            # in the future, and a ballot above that floor would have to wait.
             self._obstacles.above = max(self._obstacles.above, self._obstacles.floor)
         self._pause(now_us)
 

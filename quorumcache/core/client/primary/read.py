@@ -102,7 +102,7 @@ class GetBatch(InOrder):
         context = self._context
         verifier, configuration = context.verifier, context.configuration
         if reply.answered > len(part) or (part and not reply.answered):
-            raise Malformed("an answer to more than was asked, or to nothing")
+            raise Malformed("an answer for more slots than were asked for, or for none")
         asked = set(part[: reply.answered])
         found: dict[bytes, tuple[bytes, Entry]] = {}
         for bundle in reply.bundles:

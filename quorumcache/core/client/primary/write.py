@@ -45,8 +45,8 @@ class PutBatch(InOrder):
         for write in writes:
             write.begin_attempt(now_us + configuration.op_time_us)
         super().__init__(context, order, ack, min(write.deadline_us for write in writes), now_us)
-        #: Until when to count on a node that answers AHEAD or BUSY. A stamp is at most 3 max_skew ahead, so a correct
-        #: clock has passed it by then. Half of op_time is kept for the other nodes.
+        #: Until when to count on a node that answers AHEAD or BUSY. A stamp is at most 3 max_skew ahead, so every
+        #: correct clock passes it within 4 max_skew. At least half of op_time is kept for the other nodes.
         self._patience_us = now_us + min(4 * configuration.max_skew_us, configuration.op_time_us // 2)
         self._writes = writes
         self._left = len(writes)

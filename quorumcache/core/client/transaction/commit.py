@@ -55,7 +55,7 @@ class Commit:
         written = [slot for slot, new in self._new.items() if new is not None or before[slot].content is not None]
         if not written:
             return (yield from self._confirm_reads()) or self._committed
-        # The anchor's mark also lists the other keys, and is written twice. So the smallest one is the anchor.
+        # Choose the slot with the smallest values. The anchor's mark is written twice, and also lists the other keys.
         anchor = min(written, key=lambda slot: (_size(before[slot].content) + _size(self._new[slot]), slot))
         identity = Identity(
             actor.writer,

@@ -107,7 +107,9 @@ def abort(actor: Actor, identity: Identity, anchor: bytes, seen: Seen) -> Progra
     if seen.mark is not None and seen.mark.identity == identity:
         content = seen.mark.old
     elif seen.mark is None and digest_of(seen.header) == identity.replaces:
-        content = seen.content  # The anchor's mark may still be on its way. A new header makes that swap fail.
+        # The swap that marks the anchor may still be on its way. Store the same content under a new header, so that
+        # this late swap fails.
+        content = seen.content
     else:
         return True
     return (yield from swap_all(actor, actor.store({anchor: seen}, {anchor: content})))

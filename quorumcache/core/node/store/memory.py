@@ -49,8 +49,10 @@ _COMMON_PART_MIN: Final = 8
 
 
 class Pool:
-    """Memory that keys compete for. `bytes_max` is the namespace's quota, or 0 without one. Before `look_again_us`
-    there is nothing to evict."""
+    """Memory that keys compete for. `bytes_max` is the namespace's quota, or 0 without one.
+
+    After a search that found nothing to evict, the next search waits until `look_again_us`.
+    """
 
     __slots__ = ("bytes_max", "bytes_used", "look_again_us", "namespace", "number", "policy")
 
@@ -312,8 +314,10 @@ class Memory:
     def pools_to_evict(self, key: bytes, cost: int) -> Iterator[Pool]:
         """Yield the pools that have to evict so that the key can grow by `cost` bytes.
 
-        A namespace at its quota evicts its own keys. Otherwise the pool that uses the largest part of its share comes
-        first, then the other pools that use more than their share, and the key's own.
+        A namespace at its quota evicts its own keys. Otherwise the pools are ordered by how much of their share they
+        use, the fullest first. After the first, only the key's own pool and pools above their share are yielded.
+
+        A pool's share is its quota. The common pool's share is the memory that the quotas leave.
         """
         if not self._by_namespace:
             yield self.pools[0]

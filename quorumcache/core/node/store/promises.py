@@ -109,8 +109,9 @@ class Promises:
     def settle_promises(self, slot: bytes, stamp: bytes, rank: bytes = b"") -> None:
         """Forget the slot's promises up to `stamp`, because an entry or a floor covers them.
 
-        For a key with fields, pass the entry's `rank`: promises up to that rank are forgotten. The key's barrier covers
-        their stamps, which may be higher. If the node lacks the key, promises above the floor stay.
+        For a key with fields, pass the entry's `rank`: promises up to that rank are forgotten. A promise of an older
+        generation may have a stamp above `stamp`, so the key's barrier rises to its time. If the node lacks the key,
+        there is no barrier, and promises above the floor stay.
         """
         here = self.open.get(slot)
         if here is None:

@@ -347,7 +347,7 @@ class Slots(Promises):
         return shard.recovering + 2 * instances.is_unsure(number) + 4 * (number in instances.joining)
 
     def is_behind(self, number: int) -> bool:
-        """Return whether the node still has to recover a shard, or the votes that predate its joining."""
+        """Return whether the node still has to recover a shard's entries, or the earlier votes of a joined shard."""
         return self.shards[number].recovering or (self.instances is not None and number in self.instances.joining)
 
     def activate(self, shard: Shard) -> None:

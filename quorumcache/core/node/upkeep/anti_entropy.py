@@ -84,7 +84,7 @@ class AntiEntropy:
         self._heard_us = 0
         self._requests: dict[int, m.Request] = {}
         self._overdue = OverduePromises(node, self._new_id, self._send)
-        # A promise outlives op_time by 2 max_skew. Ask at least once in that time.
+        # A promise is overdue after op_time, and may be dropped 2 max_skew later. Ask at least once in between.
         self._overdue_interval_us = min(interval_us, max(50_000, 3 * node.configuration.max_skew_us // 2))
         self._overdue_us = now_us + self._overdue_interval_us
         self._to_sum: deque[int] = deque()

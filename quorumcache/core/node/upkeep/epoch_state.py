@@ -70,9 +70,9 @@ Joining = Sequence[tuple[Configuration, Collection[int]]]
 def still_joining(joining: Joining, now: Slots) -> Joining:
     """Return the part of `joining` that the node has not recovered yet, the oldest epoch first.
 
-    The node keeps asking the members of the epoch before it joined, even if more epochs follow. A later epoch may have
-    fewer than q members that know the shard and answer. Late answers are as good as early ones, because the node has
-    not answered for the shard in between.
+    The node keeps asking the nodes that served the shard before it joined, even if more epochs follow. A later epoch
+    may have fewer than q members that know the shard and answer. Late reports are safe to use: the node has confirmed
+    nothing in the shard meanwhile, so they cannot lack anything that it confirmed.
     """
     latest: dict[int, Configuration] = {}
     for before, numbers in joining:

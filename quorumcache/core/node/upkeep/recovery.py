@@ -263,8 +263,9 @@ class Recovery(ReportCollector[_PeerReport, m.ReportReply]):
             return
         found = [report.entries[slot] for report in reports if slot in report.entries]
         if is_primary:
-            # Mode primary uses neither quorums nor floors, so it skips `_is_doubtful`. For the same reason, the
-            # node's current entry may be older than a reported one. Store the highest entry that the rules accept.
+            # Mode primary uses neither quorums nor floors, so it skips `_is_doubtful`. Without floors, the node may
+            # have stored an entry since its start that is older than a reported one. Store the highest entry that the
+            # rules accept.
             for header, entry in sorted(found, key=lambda pair: pair[0].stamp + pair[0].digest, reverse=True):
                 if commit.store(node, header, held_of(node, header, entry), now_us) == m.OK:
                     self.recovered_count += 1
