@@ -76,8 +76,8 @@ def read_cursor(text: object, configuration: Configuration, namespace: bytes, pr
         raise Misuse("the cursor is from another version of quorumcache: begin the listing again, without one")
     if cursor.configuration != configuration.digest[:8]:
         raise Misuse(
-            f"the cursor is from another configuration than this client's, epoch {configuration.epoch}, where keys may "
-            "be in another order: begin the listing again, without one"
+            f"the cursor is from another configuration than this client's (epoch {configuration.epoch}), so the order "
+            "of keys may differ: begin the listing again, without a cursor"
         )
     if cursor.listing != listing_name(namespace, prefix):
         raise Misuse("the cursor is from another namespace or prefix: use it only with the listing that returned it")

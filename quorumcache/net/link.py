@@ -415,7 +415,7 @@ def words_of(fault: BaseException, *, tls: bool) -> str:
         )
     if not tls and isinstance(fault, aiohttp.ServerDisconnectedError | aiohttp.ClientResponseError):
         return (
-            f"it does not answer as a node without TLS does ({fault.__class__.__name__}); "
+            f"it gave no valid answer to a connection without TLS ({fault.__class__.__name__}); "
             "if it is the node, it works under another configuration, with tls = true"
         )
     if isinstance(fault, aiohttp.ClientConnectorError):

@@ -52,7 +52,7 @@ class Directory:
             path.mkdir(parents=True, exist_ok=True, mode=0o700)
             self._lock = os.open(path / "lock", os.O_RDWR | os.O_CREAT, 0o600)
         except OSError as fault:
-            raise DiskFailed(f"{path}: cannot be used to keep entries in: {fault.strerror}") from None
+            raise DiskFailed(f"{path}: cannot be used as a data directory: {fault.strerror}") from None
         if sys.platform != "win32":
             import fcntl
 

@@ -177,7 +177,7 @@ def found_cluster(
         raise ConfigurationError(f"{len(places)} addresses for {count} nodes; one for each is needed")
     zone_names = _zones(zones, count)
     if len(set(admins)) != len(admins) or len(admins) > ADMINS_MAX or not admins:
-        raise ConfigurationError(f"{len(admins)} administrators; 1 to {ADMINS_MAX}, each with a name of its own")
+        raise ConfigurationError(f"{len(admins)} administrators; name 1 to {ADMINS_MAX}, each differently")
     for name in filter(None, admins):
         check_name("admins", name)
     admin_keys = {name: SigningKey.generate() for name in admins}

@@ -77,7 +77,7 @@ def write_key_file(path: str | os.PathLike[str], key: SigningKey, *, role: str) 
     """
     path = Path(path)
     if role not in KEY_ROLES:
-        raise KeyFileError(f"{path}: no key file has the role {role[:40]!r}; one of {', '.join(KEY_ROLES)}")
+        raise KeyFileError(f"{path}: the role {role[:40]!r} is unknown; use one of {', '.join(KEY_ROLES)}")
     create_secret_file(
         path, f"{_KEY_FILE_FORMAT}\nrole: {role}\npublic: {key.public.hex()}\nsecret: {key.seed.hex()}\n"
     )

@@ -221,7 +221,7 @@ async def test_invalid_http_is_not_logged(caplog: pytest.LogCaptureFixture) -> N
 
 
 @pytest.mark.attack
-async def test_of_too_many_sessions_that_never_open_the_oldest_go() -> None:
+async def test_the_oldest_sessions_without_a_hello_are_closed_if_there_are_too_many() -> None:
     """If too many sessions never send their Hello, the oldest are closed. Other clients can still open theirs."""
     async with LocalCluster() as cluster, aiohttp.ClientSession() as http:
         server = cluster.node(0).server

@@ -149,7 +149,7 @@ def test_missing_places_and_roles_get_clear_errors(tmp_path: Path) -> None:
         read_key_file(tmp_path / "none.key")
     with pytest.raises(KeyFileError, match="cannot be created"):
         write_key_file(tmp_path / "none" / "a.key", KEY, role="node")
-    with pytest.raises(KeyFileError, match="no key file has the role 'king'; one of admin, node, writer"):
+    with pytest.raises(KeyFileError, match="the role 'king' is unknown; use one of admin, node, writer"):
         write_key_file(tmp_path / "a.key", KEY, role="king")
     write_key_file(tmp_path / "a.key", KEY, role="writer")
     with pytest.raises(KeyFileError, match="for the role writer, and one for the role node is needed"):

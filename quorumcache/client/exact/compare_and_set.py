@@ -69,7 +69,7 @@ async def incr(operations: Operations, key: Key, by: int, ttl: Duration | None) 
 async def append(operations: Operations, key: Key, data: bytes) -> int:
     slot, most = operations.exact_slot(key), operations.value_bytes_max
     if type(data) is not bytes:
-        raise InvalidValue(f"the data to append is bytes, not a {type(data).__name__}: encode it")
+        raise InvalidValue(f"the data to append has to be bytes, not a {type(data).__name__}: encode it")
     wrong: list[str] = []
 
     def change(header: bytes, salted: bytes, cluster_us: int) -> Change | None:

@@ -205,7 +205,7 @@ class _Template:
             if not isinstance(value, str) and _ADDRESS.search(text):
                 raise Misuse(
                     f"the key {self._text!r} of {self._name} would hold a memory address, {text[:80]!r}, which differs "
-                    f"in each process: name something that stays, as {{{field}.id}}"
+                    f"in each process: use a stable attribute, such as {{{field}.id}}"
                 )
             key += text + literal
             texts.append(text)

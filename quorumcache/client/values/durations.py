@@ -32,7 +32,7 @@ def seconds_of(duration: Duration, name: str, *, or_zero: bool = False) -> float
         except ValueError:  # Python writes out no integer of more than 4,300 digits.
             given = "a number too large to be written out"
         raise InvalidValue(
-            f"{name} is {given}; it is a time {least}: seconds, a timedelta, or text such as '90s' or '1h30m'"
+            f"{name} is {given}; it must be a time {least}: seconds, a timedelta, or text like '90s' or '1h30m'"
         )
     return seconds
 

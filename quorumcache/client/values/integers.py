@@ -19,5 +19,5 @@ def integer_of(number: object, name: str, least: int, most: int | None = None) -
     if integer is None or integer < least or (most is not None and integer > most):
         given = repr(number)[:80] if integer is None or integer.bit_length() < 256 else "too large to be written out"
         bounds = f"of {least} or more" if most is None else f"from {least} to {most}"
-        raise InvalidValue(f"{name} is {given}; it is a whole number {bounds}")
+        raise InvalidValue(f"{name} is {given}; it has to be a whole number {bounds}")
     return int(integer)

@@ -140,7 +140,7 @@ def right_changes(successor: Configuration, after: Configuration) -> list[str]:
     lists = {x.name: (x.writers, x.readers) for x in after.namespaces}
     others = any(lists.get(x.name, (x.writers, x.readers)) != (x.writers, x.readers) for x in successor.namespaces)
     if not lines and (others or successor.rights != after.rights):
-        lines.append("rights are written in another way; who may do what stays as it is")
+        lines.append("the list of rights changes, but nobody gains or loses a permission")
     return lines
 
 

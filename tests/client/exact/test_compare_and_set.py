@@ -55,7 +55,7 @@ async def test_incr_and_append_refuse_wrong_types_before_queueing(
     _, client = exact
     wrong: list[Any] = ["text", None, 1.5, float("nan")]
     for one in wrong:
-        with pytest.raises(InvalidValue, match="is bytes, not a"):
+        with pytest.raises(InvalidValue, match="has to be bytes, not a"):
             await client.append("k", one)
         with pytest.raises(InvalidValue, match="is a whole number"):
             await client.incr("k", one)

@@ -317,7 +317,9 @@ def test_no_two_calls_share_the_key_of_a_template(template: str, one: tuple[str]
 
 def test_a_template_refuses_memory_addresses() -> None:
     for value in (shop.Shop(), [shop.Shop()], shop.load, object()):
-        with pytest.raises(Misuse, match=r"would hold a memory address.* name something that stays, as \{value\.id\}"):
+        with pytest.raises(
+            Misuse, match=r"would hold a memory address.* use a stable attribute, such as \{value\.id\}"
+        ):
             text("x:{value}", shop.one, value)
     assert text("x:{value}", shop.one, "<Shop object at 0x7f00>") == "x:<Shop object at 0x7f00>"
     assert text("x:{value:>4}:{{}}", shop.one, 7) == "x:   7:{}"

@@ -118,5 +118,5 @@ async def test_int_enums_are_valid_amounts_and_huge_numbers_are_not() -> None:
         assert await counter.value() == 2
         assert await client.set_("s").scan(Count.TWO) == (set(), None)
         for add in (client.within("locks").incr("n", 10**5000), counter.add(10**5000), counter.add(True)):
-            with pytest.raises(InvalidValue, match="it is a whole number from"):
+            with pytest.raises(InvalidValue, match="it has to be a whole number from"):
                 await add

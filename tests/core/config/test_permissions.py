@@ -161,7 +161,7 @@ CLOSED = replace(
         ),
         (
             amend.successor_of(CLOSED, rights=CLOSED.rights[::-1]),
-            ["rights are written in another way; who may do what stays as it is"],
+            ["the list of rights changes, but nobody gains or loses a permission"],
         ),
     ],
 )
