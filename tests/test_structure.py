@@ -17,8 +17,6 @@ def test_files_import_each_other_only_in_known_pairs() -> None:
     """Only two import cycles are allowed. In each, a container and its members need each other's types."""
     imports = grimp.build_graph(*PACKAGES, cache_dir=None)
     graph = networkx.DiGraph({name: imports.find_modules_directly_imported_by(name) for name in imports.modules})
-    # The one exception, which docs/architecture.md explains.
-    graph.remove_edge("quorumcache.client.collections.shared", "quorumcache.gateway.redis.embedded")
     assert sorted(sorted(circle) for circle in networkx.strongly_connected_components(graph) if len(circle) > 1) == [
         ["quorumcache.gateway.redis.connection", "quorumcache.gateway.redis.server"],
         ["quorumcache.gateway.redis.state.session", "quorumcache.gateway.redis.state.shared"],

@@ -48,7 +48,7 @@ def backup(
     Example: [bold]quorumcache backup monday.backup --cluster my-cluster[/bold]
     """
     from quorumcache.cli.event_loops import run_loop
-    from quorumcache.gateway.redis.records import head_of
+    from quorumcache.client.redis_data.records import head_of
     from quorumcache.ops.backup import back_up
     from quorumcache.ops.backup_file import create_backup
 

@@ -28,8 +28,9 @@ from quorumcache.cli.logs import LogFormatOption, SlowOption, announce, service_
 from quorumcache.telemetry.timings import SLOW_MS_DEFAULT
 
 if TYPE_CHECKING:
+    from quorumcache.client.redis_data.database import DatabaseNames
     from quorumcache.gateway.redis import RedisGateway, Settings
-    from quorumcache.gateway.redis.settings import DatabaseNames, Worker
+    from quorumcache.gateway.redis.settings import Worker
 
 PASSWORD_VARIABLE = "QUORUMCACHE_GATEWAY_PASSWORD"
 _PASSWORD_BYTES_MAX = 1024
@@ -253,7 +254,7 @@ def _prefix(text: str) -> tuple[bytes, DatabaseNames]:
 
 
 def _names(words: str) -> DatabaseNames | None:
-    from quorumcache.gateway.redis.settings import DatabaseNames
+    from quorumcache.client.redis_data.database import DatabaseNames
 
     parts = [name.strip() or None for name in words.split(",")]
     if not parts[0] or len(parts) > 3:
@@ -321,8 +322,8 @@ def _announce(gateway: RedisGateway, log_format: str) -> None:
     announce(log_format, f"Serving cluster {client.configuration.cluster_id} ({may}) on {' and '.join(addresses)}")
     first = gateway.databases[0]
     places = [("strings", first.strings), ("hashes", first.hashes), ("sets", first.sets)]
-    where = ", ".join(f"{what} in {part.namespace_name}" for what, part in places if part is not None)
+    where = ", ".join(f"{what} in {part.namespace}" for what, part in places if part is not None)
     if first.is_exact and not first.is_by_fields:
-        where = f"all types in {first.strings.namespace_name}"
+        where = f"all types in {first.strings.namespace}"
     # Say this, because keys that `quorumcache get` finds in other namespaces would otherwise seem to be missing.
     announce(log_format, f"Namespaces of database 0: {where}")

@@ -275,7 +275,7 @@ class Client:
     @property
     def writer(self) -> bytes | None:
         """The public key that the client writes with, or None if it only reads."""
-        return self._engine.core.writer
+        return self._operations.writer
 
     @property
     def counts(self) -> dict[str, int]:

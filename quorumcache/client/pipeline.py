@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from quorumcache.client.client import Client
+from quorumcache.client.namespace.operations import Operations
 from quorumcache.client.runtime.bulk import Many, Part, Receiver, run_many
 from quorumcache.client.runtime.engine import Engine, Token
 from quorumcache.client.runtime.window import EXACT_BYTES
@@ -23,13 +23,13 @@ class ReadSlot(NamedTuple):
 
 
 class WriteSlot(NamedTuple):
-    """A write of one slot. The value is encrypted if the namespace of `client` asks for that.
+    """A write of one slot. The value is encrypted if the namespace of `space` asks for that.
 
     `expires_at_us` is the expiry of a plain key or a base slot. `base_expires_at_us` is the expiry of the key, if the
     write of a field creates it. Both are in cluster time, and 0 means never.
     """
 
-    client: Client
+    space: Operations
     slot: bytes
     kind: int
     value: bytes = b""
@@ -51,12 +51,12 @@ class ChangeSlot(NamedTuple):
 Operation = ReadSlot | WriteSlot | ChangeSlot
 
 
-async def run_pipeline(client: Client, parts: Sequence[Operation]) -> list[Outcome]:
-    """Run `parts` concurrently over the client's sessions, and return their outcomes in order.
+async def run_pipeline(space: Operations, parts: Sequence[Operation]) -> list[Outcome]:
+    """Run `parts` concurrently over the sessions of `space`, and return their outcomes in order.
 
     Operations on the same slot may take effect in any order. Raises Misuse if the client is closed.
     """
-    engine = await client._operations.open()
+    engine = await space.open()
     if not parts:
         return []
     return await run_many(
@@ -64,12 +64,12 @@ async def run_pipeline(client: Client, parts: Sequence[Operation]) -> list[Outco
     )
 
 
-def begin_pipeline(client: Client, parts: Sequence[Operation], receiver: Receiver) -> bool:
+def begin_pipeline(space: Operations, parts: Sequence[Operation], receiver: Receiver) -> bool:
     """Start `parts` as `run_pipeline` does, and give their outcomes to `receiver` later.
 
     Return False, and start nothing, if the client is not connected or its window lacks room for all of them.
     """
-    engine = client._operations.connection.engine
+    engine = space.connection.engine
     if not engine.is_ready or not engine.window.take_all(len(parts), sum(map(_cost_of, parts))):
         return False
     many = Many(receiver, len(parts), [None] * len(parts))
@@ -88,7 +88,7 @@ def begin_pipeline(client: Client, parts: Sequence[Operation], receiver: Receive
 def _cost_of(part: Operation) -> int:
     """Return the bytes that an operation takes of the client's window."""
     if isinstance(part, WriteSlot):
-        return len(part.value) + (EXACT_BYTES if part.client._operations.is_exact else 0)
+        return len(part.value) + (EXACT_BYTES if part.space.is_exact else 0)
     return EXACT_BYTES if isinstance(part, ChangeSlot) else 0
 
 
@@ -102,5 +102,5 @@ def _queue(engine: Engine, part: Operation, token: Token) -> None:
         engine.window.weigh(token, EXACT_BYTES)
         engine.core.exact(part.slot, part.change, token)
         return
-    writer, slot, kind, value, expires_at_us, base_expires_at_us = part  # type: ignore[misc]
-    writer._operations.queue_write(slot, kind, value, expires_at_us, token, b"", base_expires_at_us)
+    space, slot, kind, value, expires_at_us, base_expires_at_us = part  # type: ignore[misc]
+    space.queue_write(slot, kind, value, expires_at_us, token, b"", base_expires_at_us)

@@ -8,10 +8,10 @@ import pytest
 from quorumcache.cli import exit_codes
 from quorumcache.client import Client
 from quorumcache.client.exact.transaction import commit
+from quorumcache.client.redis_data.records import Head, pack_root
 from quorumcache.core.client.exact.draft import Change
 from quorumcache.core.config import NamespaceInfo, amend, to_toml
 from quorumcache.core.model import PUT, Entry
-from quorumcache.gateway.redis.records import Head, pack_root
 from quorumcache.ops.backup_file import BackupWriter
 from quorumcache.testing import LocalCluster
 from quorumcache.wire.sealing import read_data_keys

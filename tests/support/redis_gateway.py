@@ -12,9 +12,9 @@ from typing import Any, Self
 import pytest
 
 from quorumcache.client import Client
+from quorumcache.client.redis_data.database import DatabaseNames
 from quorumcache.core.config import NamespaceInfo, to_toml
 from quorumcache.gateway.redis import RedisGateway, Settings
-from quorumcache.gateway.redis.settings import DatabaseNames
 from quorumcache.net.http_server import free_ports
 from quorumcache.testing import LocalCluster
 from quorumcache.wire.keys import write_key_file

@@ -5,15 +5,15 @@ from __future__ import annotations
 from types import SimpleNamespace
 from typing import Any, cast
 
+from quorumcache.client.redis_data.database import Database
+from quorumcache.client.redis_data.errors import Fault, unknown_command
+from quorumcache.client.redis_data.globs import Glob
+from quorumcache.client.redis_data.keyspace.keys import Blocked, Keys
+from quorumcache.client.redis_data.keyspace.view import NotLoaded, Snapshot, View
+from quorumcache.client.redis_data.records import Record
 from quorumcache.core.model import VALUE_BYTES_MAX, slot_of, slot_parts
 from quorumcache.gateway.redis import commands
-from quorumcache.gateway.redis.database import Database
 from quorumcache.gateway.redis.execution.table import Call, find
-from quorumcache.gateway.redis.keyspace.keys import Blocked, Keys
-from quorumcache.gateway.redis.keyspace.view import NotLoaded, Snapshot, View
-from quorumcache.gateway.redis.protocol.errors import Fault, unknown_command
-from quorumcache.gateway.redis.protocol.globs import Glob
-from quorumcache.gateway.redis.records import Record
 from quorumcache.gateway.redis.state.cursors import Cursors
 
 assert commands.LOADED
@@ -28,14 +28,11 @@ class InMemory:
             type="exact",
             value_bytes_max=VALUE_BYTES_MAX,
             expires_at=lambda ttl: 0,
+            namespace="exact",
+            cluster_us=lambda: 0,
+            lifetime_us=lambda ttl: 0,
         )
-        client = SimpleNamespace(
-            _operations=operations,
-            namespace_name="exact",
-            time_us=0,
-            check_ttl=lambda ttl: None,
-        )
-        self.database = Database(0, cast(Any, client), None, None, shared=True)
+        self.database = Database(0, cast(Any, operations), None, None, shared=True)
         self.session: Any = SimpleNamespace(
             resp3=resp3, id=1, gateway=SimpleNamespace(databases={0: self.database}, cursors=Cursors())
         )

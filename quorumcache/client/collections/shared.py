@@ -7,9 +7,10 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from quorumcache.client.collections.handle import FieldChange, Handle
+from quorumcache.client.redis_data.collection import RedisCollection
 from quorumcache.client.values.envelope import ROOT_KINDS, ROOT_MARK
 from quorumcache.client.values.integers import integer_of
 from quorumcache.core.client.outcome import Found, Outcome, Written
@@ -23,9 +24,6 @@ from quorumcache.core.model import (
     slot_parts,
 )
 from quorumcache.core.types.base import FieldEntry, field_name, field_of, field_slot, name_field
-
-if TYPE_CHECKING:
-    from quorumcache.gateway.redis.embedded import RedisCollection
 
 #: The cursor of a moved key: "r", and the next name in hexadecimal.
 _MOVED_CURSOR: Final = re.compile("r(?:[0-9a-f]{2})*")
@@ -112,7 +110,7 @@ class SharedHandle(Handle):
         if "exact" not in first or first.get(self.type) != operations.namespace or operations._encryption or not key[0]:
             return None
         slot = slot_of(first["exact"].encode(), key)
-        if not operations.configuration.rights_table.may_read(operations.engine.core.writer or b"", slot):
+        if not operations.configuration.rights_table.may_read(operations.writer or b"", slot):
             return None
         root = await operations.read(slot)
         if not isinstance(root, Found):
@@ -120,7 +118,4 @@ class SharedHandle(Handle):
             return None
         if not root.salted.startswith(ROOT_MARK + bytes([ROOT_KINDS.index(kind)]), SALT_BYTES):
             return None
-        # This is the only import that breaks the order in docs/architecture.md. It avoids a copy of the gateway's code.
-        from quorumcache.gateway.redis.embedded import RedisCollection
-
         return _Moved(root, RedisCollection(operations, key, kind))

@@ -103,6 +103,11 @@ class Operations:
         """The configuration of the client's current epoch."""
         return self.connection.engine.configuration
 
+    @property
+    def writer(self) -> bytes | None:
+        """The public key that the client writes with, or None if it only reads."""
+        return self.connection.engine.core.writer
+
     def open(self) -> Awaitable[Engine]:
         """Connect if necessary, and return the engine. Raises Misuse, PermissionDenied and Unavailable."""
         return self._direct.open()

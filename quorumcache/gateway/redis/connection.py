@@ -9,14 +9,14 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Any, Final, cast
 
+from quorumcache.client.redis_data.errors import Fault
+from quorumcache.client.redis_data.executor.memory import LARGE_VALUE_BYTES
 from quorumcache.gateway.redis.execution import dispatch
 from quorumcache.gateway.redis.execution.batches import Batches
 from quorumcache.gateway.redis.execution.steps import Running
 from quorumcache.gateway.redis.protocol.encoding import encode
-from quorumcache.gateway.redis.protocol.errors import Fault
 from quorumcache.gateway.redis.protocol.output import Output
 from quorumcache.gateway.redis.protocol.parsing import Oversized, ProtocolFault, Requests
-from quorumcache.gateway.redis.state.memory import LARGE_VALUE_BYTES
 from quorumcache.gateway.redis.state.session import Session
 
 if TYPE_CHECKING:

@@ -8,40 +8,11 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from ipaddress import ip_address
 from pathlib import Path
-from typing import Final
 
+from quorumcache.client.redis_data.database import DatabaseNames
+from quorumcache.client.redis_data.executor.eviction import POLICIES
+from quorumcache.client.redis_data.executor.executor import STEP_S_MAX
 from quorumcache.errors import Misuse
-
-#: Databases 0 to 15, as in Redis without configuration.
-DATABASES: Final = 16
-#: Which keys of exact databases are deleted when the nodes are full: any, those with a time to live, or none.
-POLICIES: Final = ("allkeys-lru", "volatile-lru", "noeviction")
-
-
-@dataclass(frozen=True)
-class DatabaseNames:
-    """The namespaces of one database.
-
-    If `hashes` and `sets` are None, the result depends on the type of the strings' namespace. With type register, the
-    database has strings only, which is faster. With type exact, it has all types.
-    """
-
-    #: Of type register or exact.
-    strings: str
-    #: Of type map.
-    hashes: str | None = None
-    #: Of type set.
-    sets: str | None = None
-    #: Whether stored keys have the database's number. They always have it if another database uses the namespaces.
-    shared: bool = False
-    #: Whether `hashes` and `sets` are only read. The first change of a key moves it to the namespace `strings`.
-    #: Ignored unless that namespace is exact.
-    adopts: bool = False
-
-    @property
-    def namespaces(self) -> set[str]:
-        """The names of all its namespaces."""
-        return {name for name in (self.strings, self.hashes, self.sets) if name is not None}
 
 
 @dataclass(frozen=True)
@@ -63,7 +34,7 @@ class Settings:
     #: Key prefix -> the namespaces for those keys of database 0 that begin with it.
     prefixes: Mapping[bytes, DatabaseNames] = field(default_factory=dict)
     #: How long a command may wait for the cluster: for one round of its operations, or for its job in the executor.
-    timeout_s: float = 15.0
+    timeout_s: float = STEP_S_MAX
     #: The time after which an idle connection is closed; 0 for never.
     idle_s: float = 0.0
     connections_max: int = 10_000

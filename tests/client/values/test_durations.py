@@ -63,7 +63,7 @@ def test_a_time_as_people_write_it(duration: Any, seconds: float) -> None:
     ids=lambda duration: type(duration).__name__,
 )
 def test_an_invalid_duration_is_refused_with_examples(duration: Any) -> None:
-    with pytest.raises(InvalidValue, match=r"^ttl is .*above 0: seconds, a timedelta, or text such as '90s'"):
+    with pytest.raises(InvalidValue, match=r"^ttl is .*above 0: seconds, a timedelta, or text like '90s'"):
         seconds_of(duration, "ttl")
 
 

@@ -15,9 +15,9 @@ from redis.asyncio import Redis
 from redis.exceptions import ResponseError, WatchError
 
 from quorumcache.client import Client
+from quorumcache.client.redis_data.database import DatabaseNames
 from quorumcache.errors import Misuse
 from quorumcache.gateway.redis import RedisGateway
-from quorumcache.gateway.redis.settings import DatabaseNames
 from tests.support.redis_gateway import WITH_EXACT, refused, serving
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")

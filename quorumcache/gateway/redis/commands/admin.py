@@ -5,10 +5,10 @@ from __future__ import annotations
 import secrets
 from hashlib import sha256
 
+from quorumcache.client.redis_data.errors import Fault, shown, unknown_subcommand, wrong_arguments
 from quorumcache.gateway.redis.commands.info import categories_of
 from quorumcache.gateway.redis.execution.table import COMMANDS, Call, command
 from quorumcache.gateway.redis.protocol.encoding import OK
-from quorumcache.gateway.redis.protocol.errors import Fault, shown, unknown_subcommand, wrong_arguments
 from quorumcache.gateway.redis.protocol.numbers import integer
 
 
@@ -49,7 +49,7 @@ async def wait(call: Call) -> object:
     if integer(call.arguments[2]) < 0:
         raise Fault("ERR timeout is negative")
     configuration = call.session.gateway.client.configuration
-    names = {part.strings.namespace_name for _, part in call.database.parts}
+    names = {part.strings.namespace for _, part in call.database.parts}
     used = [info for info in configuration.namespaces if info.name in names]
     return min(info.ack - 1 if info.mode == "primary" else 2 * configuration.f for info in used)
 

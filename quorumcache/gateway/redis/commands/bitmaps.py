@@ -7,15 +7,15 @@ from collections.abc import Iterator
 from functools import partial, reduce
 from typing import Final, NamedTuple
 
+from quorumcache.client.redis_data.errors import (
+    SYNTAX,
+    Fault,
+)
+from quorumcache.client.redis_data.keyspace.keys import Keys
 from quorumcache.gateway.redis.commands.paged import (
     is_first_of,
 )
 from quorumcache.gateway.redis.execution.table import ONE_KEY, Call, atomic
-from quorumcache.gateway.redis.keyspace.keys import Keys
-from quorumcache.gateway.redis.protocol.errors import (
-    SYNTAX,
-    Fault,
-)
 from quorumcache.gateway.redis.protocol.numbers import at_least, index_range, integer
 from quorumcache.gateway.redis.protocol.words import Words
 

@@ -6,15 +6,15 @@ from decimal import Context, Decimal, InvalidOperation
 from functools import partial
 from typing import Final
 
+from quorumcache.client.redis_data.errors import (
+    NOT_A_FLOAT,
+    Fault,
+)
+from quorumcache.client.redis_data.keyspace.keys import Keys
 from quorumcache.gateway.redis.execution.table import (
     ONE_KEY,
     Call,
     atomic,
-)
-from quorumcache.gateway.redis.keyspace.keys import Keys
-from quorumcache.gateway.redis.protocol.errors import (
-    NOT_A_FLOAT,
-    Fault,
 )
 from quorumcache.gateway.redis.protocol.numbers import (
     integer,

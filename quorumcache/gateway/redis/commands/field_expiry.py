@@ -5,16 +5,16 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-from quorumcache.gateway.redis.commands.hashes import open_hash
+from quorumcache.client.redis_data.errors import (
+    Fault,
+)
+from quorumcache.client.redis_data.keyspace.hashes import open_hash
+from quorumcache.client.redis_data.keyspace.keys import Keys
 from quorumcache.gateway.redis.commands.keys import CONDITIONS, expiry_reply, may_expire
 from quorumcache.gateway.redis.execution.table import (
     ONE_KEY,
     Call,
     atomic,
-)
-from quorumcache.gateway.redis.keyspace.keys import Keys
-from quorumcache.gateway.redis.protocol.errors import (
-    Fault,
 )
 from quorumcache.gateway.redis.protocol.numbers import (
     DEADLINES,

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Annotated, Final
+from typing import Final
 
-import msgspec
-
-from quorumcache.core.model import TIME_US_MAX
+from quorumcache.client.redis_data.errors import (
+    SYNTAX,
+    Fault,
+)
+from quorumcache.client.redis_data.keyspace.hashes import in_order, open_hash
+from quorumcache.client.redis_data.keyspace.keys import Keys
 from quorumcache.gateway.redis.commands.counters import as_float, checked_sum, float_words
-from quorumcache.gateway.redis.commands.paged import store
 from quorumcache.gateway.redis.commands.picking import cursor_of, random_positions, scan_items, scan_options
 from quorumcache.gateway.redis.commands.strings import pairs_of
 from quorumcache.gateway.redis.execution.table import (
@@ -18,105 +20,13 @@ from quorumcache.gateway.redis.execution.table import (
     Call,
     atomic,
 )
-from quorumcache.gateway.redis.keyspace.keys import Keys, Value
 from quorumcache.gateway.redis.protocol.encoding import OK, Pairs
-from quorumcache.gateway.redis.protocol.errors import (
-    SYNTAX,
-    Fault,
-)
 from quorumcache.gateway.redis.protocol.numbers import (
     integer,
     negatable,
 )
-from quorumcache.gateway.redis.structures.section import Section
-from quorumcache.gateway.redis.structures.tree import PagedMap, decoded
-from quorumcache.gateway.redis.whole_values import HASH
 
-_TIME_BYTES: Final = 8
 _hash: Final = partial(atomic, keys=ONE_KEY, group="hash")
-
-
-class Field(msgspec.Struct, array_like=True):
-    """A stored field."""
-
-    value: bytes
-    #: Sorts the fields in replies by when they were added: `Head.revision` at that time, then a counter.
-    order: tuple[int, int]
-    #: 0 for never.
-    expires_at_ms: Annotated[int, msgspec.Meta(ge=0, le=TIME_US_MAX // 1000)] = 0
-
-
-_FIELD_DECODER: Final = msgspec.msgpack.Decoder(Field)
-
-
-class Hash:
-    """A hash without its expired fields. Its tree has the fields by name, and their expiry times in order."""
-
-    def __init__(self, keys: Keys, value: Value) -> None:
-        self._keys = keys
-        self._value = value
-        self.tree = PagedMap(value.pages, value.body)
-        self.fields = Section(self.tree, b"f")
-        self._deadlines = Section(self.tree, b"d")
-        self._added = 0
-        for name, content in (value.items or {}).items():
-            self.set(name, content)
-        if self.tree.rank(b"f"):  # Some fields have an expiry time.
-            self._expire_fields()
-
-    def _expire_fields(self) -> None:
-        """Delete the expired fields, and note when the next one expires."""
-        expired = self._deadlines.rank((self._keys.now_ms + 1).to_bytes(_TIME_BYTES))
-        deadlines = [deadline for deadline, _ in self._deadlines.items(0, expired + 1)]
-        if len(deadlines) > expired:
-            self._keys.view.changes_at_ms[self._value.key] = int.from_bytes(deadlines.pop()[:_TIME_BYTES])
-        names = [deadline[_TIME_BYTES:] for deadline in deadlines]
-        self.fields.prefetch(names)
-        for name in names:
-            self.delete(name)
-
-    def field(self, name: bytes) -> Field | None:
-        """Return a field, or None."""
-        stored = self.fields.get(name)
-        return None if stored is None else decoded(_FIELD_DECODER, stored)
-
-    def get(self, name: bytes) -> bytes | None:
-        """Return the value of a field, or None."""
-        return field.value if (field := self.field(name)) else None
-
-    def set(self, name: bytes, value: bytes, expires_at_ms: int = 0) -> bool:
-        """Set a field and its expiry time. Return whether the field is new."""
-        old = self.field(name)
-        self._added += 1
-        order = old.order if old else (self._value.pages.head.revision, self._added)
-        self.fields.put(name, msgspec.msgpack.encode(Field(value, order, expires_at_ms)))
-        self._drop_deadline(name, old)
-        if expires_at_ms:
-            self._deadlines.put(expires_at_ms.to_bytes(_TIME_BYTES) + name)
-        return old is None
-
-    def delete(self, name: bytes) -> bool:
-        """Delete a field. Return whether it existed."""
-        self._drop_deadline(name, self.field(name))
-        return self.fields.pop(name) is not None
-
-    def store(self, event: str) -> None:
-        """Save the changes. If all fields expire, the key expires with the last one."""
-        count = self.tree.rank(b"f")
-        last = self._deadlines.items(count - 1) if count and 2 * count == len(self.tree) else []
-        self._value.ends_at_us = min(1000 * int.from_bytes(last[0][0][:_TIME_BYTES]), TIME_US_MAX) if last else 0
-        store(self._keys, self._value, self.tree, event)
-
-    def _drop_deadline(self, name: bytes, field: Field | None) -> None:
-        if field and field.expires_at_ms:
-            self._deadlines.pop(field.expires_at_ms.to_bytes(_TIME_BYTES) + name)
-
-
-def open_hash(keys: Keys, key: bytes, names: Iterable[bytes] = ()) -> Hash:
-    """Return the hash under `key`, or an empty one. Load the pages of the fields in `names` together."""
-    found = Hash(keys, keys.open(key, HASH))
-    found.fields.prefetch(names)
-    return found
 
 
 def field_of(keys: Keys, key: bytes, name: bytes) -> bytes | None:
@@ -124,13 +34,8 @@ def field_of(keys: Keys, key: bytes, name: bytes) -> bytes | None:
     return open_hash(keys, key).get(name)
 
 
-def _in_order(items: list[tuple[bytes, bytes]]) -> dict[bytes, bytes]:
-    fields = [(name, decoded(_FIELD_DECODER, stored)) for name, stored in items]
-    return {name: field.value for name, field in sorted(fields, key=lambda item: item[1].order)}
-
-
 def _all(call: Call, keys: Keys) -> dict[bytes, bytes]:
-    return _in_order(open_hash(keys, call.arguments[1]).fields.items())
+    return in_order(open_hash(keys, call.arguments[1]).fields.items())
 
 
 @_hash("hset", -4, "write denyoom fast", summary="Sets the values of fields.")
@@ -247,7 +152,7 @@ def hrandfield(call: Call, keys: Keys) -> object:
     _, key, *options = call.arguments
     count, fields = random_count(options), open_hash(keys, key).fields
     picked = fields.items_at(random_positions(keys.random, len(fields), count))
-    values = _in_order(list(set(picked)))
+    values = in_order(list(set(picked)))
     return random_reply(options, [(name, values[name]) for name, _ in picked])
 
 
@@ -259,4 +164,4 @@ def hscan(call: Call, keys: Keys) -> object:
         return [b"0", []]
     options = scan_options(call.arguments[3:], b"NOVALUES")
     cursor, items = scan_items(call, found.fields, options)
-    return [cursor, [word for item in _in_order(items).items() for word in item[: 1 + options.has_values]]]
+    return [cursor, [word for item in in_order(items).items() for word in item[: 1 + options.has_values]]]

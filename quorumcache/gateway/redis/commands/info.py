@@ -6,9 +6,9 @@ import os
 import time
 from typing import Any, Final
 
+from quorumcache.client.redis_data.errors import Fault, unknown_subcommand, wrong_arguments
 from quorumcache.gateway.redis.execution.table import COMMANDS, Call, Command, command
 from quorumcache.gateway.redis.protocol import REDIS_VERSION
-from quorumcache.gateway.redis.protocol.errors import Fault, unknown_subcommand, wrong_arguments
 from quorumcache.gateway.redis.state.shared import SharedState
 from quorumcache.version import VERSION
 

@@ -5,17 +5,17 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-from quorumcache.gateway.redis.database import needs_exact_fields
+from quorumcache.client.redis_data.database import needs_exact_fields
+from quorumcache.client.redis_data.errors import (
+    Fault,
+    shown,
+)
+from quorumcache.client.redis_data.keyspace.keys import Keys
 from quorumcache.gateway.redis.execution.table import (
     ALL_KEYS,
     ONE_KEY,
     Call,
     atomic,
-)
-from quorumcache.gateway.redis.keyspace.keys import Keys
-from quorumcache.gateway.redis.protocol.errors import (
-    Fault,
-    shown,
 )
 from quorumcache.gateway.redis.protocol.numbers import (
     deadline_ms,

@@ -7,17 +7,15 @@ import random
 from typing import Final
 
 from quorumcache.client.pipeline import ReadSlot, WriteSlot, run_pipeline
-from quorumcache.core.model import DELETE
-from quorumcache.gateway.redis.commands.picking import cursor_of, scan_options
-from quorumcache.gateway.redis.database import STRING, Database, check_written
-from quorumcache.gateway.redis.execution.jobs import names_of, run_function
-from quorumcache.gateway.redis.execution.table import (
-    Call,
-    atomic,
-    plain,
+from quorumcache.client.redis_data.database import STRING, Database, check_written
+from quorumcache.client.redis_data.errors import (
+    SYNTAX,
+    Fault,
 )
-from quorumcache.gateway.redis.keyspace.keys import Keys
-from quorumcache.gateway.redis.listings import (
+from quorumcache.client.redis_data.globs import Glob
+from quorumcache.client.redis_data.keyspace.keys import Keys
+from quorumcache.client.redis_data.keyspace.view import names_of
+from quorumcache.client.redis_data.listings import (
     Listing,
     all_keys,
     keys_of_shards,
@@ -25,12 +23,15 @@ from quorumcache.gateway.redis.listings import (
     pages_of_keys,
     stored_keys,
 )
-from quorumcache.gateway.redis.protocol.encoding import OK
-from quorumcache.gateway.redis.protocol.errors import (
-    SYNTAX,
-    Fault,
+from quorumcache.core.model import DELETE
+from quorumcache.gateway.redis.commands.picking import cursor_of, scan_options
+from quorumcache.gateway.redis.execution.jobs import run_function
+from quorumcache.gateway.redis.execution.table import (
+    Call,
+    atomic,
+    plain,
 )
-from quorumcache.gateway.redis.protocol.globs import Glob
+from quorumcache.gateway.redis.protocol.encoding import OK
 
 _TYPE_READS_MAX: Final = 16
 #: A cursor has this many bits for the shard, and as many for the index in the result of `listings_of`.
@@ -101,7 +102,7 @@ async def scan(call: Call) -> object:
     found: list[bytes] = []
     while number < len(listings):
         listing = listings[number]
-        stored, following = await keys_of_shards(listing.client, listing.prefix, shard, options.limit)
+        stored, following = await keys_of_shards(listing.space, listing.prefix, shard, options.limit)
         found += await _of_kind(listing, list(filter(glob.matches, await listing.live(stored))), options.kind)
         if following is not None:
             return [b"%d" % ((epoch * size + number) * size + following), found]
@@ -139,14 +140,14 @@ async def randomkey(call: Call) -> object:
 @plain("flushdb", "flushall")
 async def flush(call: Call) -> object:
     for database in _flushed(call):
-        for part, prefix, kind, client in listings_of(database):
-            async for stored in stored_keys(client, prefix):
+        for part, prefix, kind, space in listings_of(database):
+            async for stored in stored_keys(space, prefix):
                 keys = part.keys_among(stored)
                 if kind == STRING and part.is_exact:
                     await asyncio.gather(*(_delete(call, part, key) for key in keys))
                 else:
-                    slots = [client._operations.base_slot(part.stored_key(key)) for key in keys]
-                    check_written(await run_pipeline(client, [WriteSlot(client, slot, DELETE) for slot in slots]))
+                    slots = [space.base_slot(part.stored_key(key)) for key in keys]
+                    check_written(await run_pipeline(space, [WriteSlot(space, slot, DELETE) for slot in slots]))
         call.session.gateway.notifications.committed([(database.number, b"", b"flushdb", call.session.id)], {})
     return OK
 

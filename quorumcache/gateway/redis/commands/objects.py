@@ -4,24 +4,24 @@ from __future__ import annotations
 
 from typing import Final
 
-from quorumcache.gateway.redis.commands.sets import are_integers, members_of
-from quorumcache.gateway.redis.database import STRING
-from quorumcache.gateway.redis.execution.table import (
-    Call,
-    atomic,
-)
-from quorumcache.gateway.redis.keyspace.keys import Keys
-from quorumcache.gateway.redis.protocol.errors import (
+from quorumcache.client.redis_data.database import STRING
+from quorumcache.client.redis_data.errors import (
     SYNTAX,
     Fault,
     unknown_subcommand,
     wrong_arguments,
 )
+from quorumcache.client.redis_data.keyspace.keys import Keys
+from quorumcache.client.redis_data.records import head_of, size_of
+from quorumcache.client.redis_data.whole_values import HASH, SET
+from quorumcache.gateway.redis.commands.sets import are_integers, members_of
+from quorumcache.gateway.redis.execution.table import (
+    Call,
+    atomic,
+)
 from quorumcache.gateway.redis.protocol.numbers import (
     integer,
 )
-from quorumcache.gateway.redis.records import head_of, size_of
-from quorumcache.gateway.redis.whole_values import HASH, SET
 
 #: Type -> Redis's name for the encoding of a large value. Here that is a value with pages.
 _LARGE: Final = {HASH: b"hashtable", SET: b"hashtable", "list": b"quicklist", "zset": b"skiplist"}

@@ -1,47 +1,19 @@
-"""Shared parts of the commands whose values are trees: storing a value, and the arguments of pops."""
+"""The arguments that the commands for lists, sets and sorted sets share."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from typing import Final
 
+from quorumcache.client.redis_data.errors import SYNTAX, Fault
+from quorumcache.client.redis_data.keyspace.keys import Blocked, Keys
 from quorumcache.gateway.redis.execution.table import Call
-from quorumcache.gateway.redis.keyspace.keys import Blocked, Keys, Value
 from quorumcache.gateway.redis.protocol.encoding import NULL_ARRAY
-from quorumcache.gateway.redis.protocol.errors import SYNTAX, Fault
 from quorumcache.gateway.redis.protocol.numbers import at_least, double
 from quorumcache.gateway.redis.protocol.words import Words
-from quorumcache.gateway.redis.structures.tree import Tree
 
 TWO_KEYS: Final = (1, 2, 1)
 KEYS_BEFORE_TIMEOUT: Final = (1, -2, 1)
-
-
-def store(keys: Keys, value: Value, tree: Tree, event: str) -> None:
-    """Save `tree` as the content of `value`, and publish `event`. An empty tree deletes the key."""
-    if len(tree):
-        value.body = tree.save()
-        keys.save(value)
-        keys.notify(event, value.key)
-    else:
-        keys.notify(event, value.key)
-        _delete(keys, value.key)
-
-
-def store_result(keys: Keys, value: Value, tree: Tree, event: str) -> None:
-    """Do the same as `store` for the destination of a command such as ZUNIONSTORE.
-
-    An empty result does not publish `event`.
-    """
-    if len(tree):
-        store(keys, value, tree, event)
-    else:
-        _delete(keys, value.key)
-
-
-def _delete(keys: Keys, key: bytes) -> None:
-    if keys.delete(key):
-        keys.notify("del", key)
 
 
 def timeout_s(word: bytes, keys: Keys) -> float:

@@ -5,11 +5,11 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 
+from quorumcache.client.redis_data.errors import Fault, unknown_subcommand, wrong_arguments
+from quorumcache.client.redis_data.globs import PATTERN_BYTES_MAX, Glob
 from quorumcache.errors import QuorumCacheError
 from quorumcache.gateway.redis.execution.table import Call, command
 from quorumcache.gateway.redis.protocol.encoding import Push, Several
-from quorumcache.gateway.redis.protocol.errors import Fault, unknown_subcommand, wrong_arguments
-from quorumcache.gateway.redis.protocol.globs import PATTERN_BYTES_MAX, Glob
 from quorumcache.gateway.redis.state.messaging.relay import Published
 from quorumcache.gateway.redis.state.session import PATTERNS_MAX, SUBSCRIPTIONS_MAX, Session
 

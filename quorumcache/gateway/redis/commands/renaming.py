@@ -4,27 +4,27 @@ from __future__ import annotations
 
 from typing import Final
 
-from quorumcache.gateway.redis.commands.hashes import Hash
+from quorumcache.client.redis_data.database import STRING, Database
+from quorumcache.client.redis_data.errors import (
+    NO_SUCH_KEY,
+    SYNTAX,
+    Fault,
+)
+from quorumcache.client.redis_data.keyspace.hashes import Hash
+from quorumcache.client.redis_data.keyspace.keys import Keys
+from quorumcache.client.redis_data.keyspace.trees import members_in
+from quorumcache.client.redis_data.records import Record
+from quorumcache.client.redis_data.whole_values import HASH
 from quorumcache.gateway.redis.commands.paged import TWO_KEYS
-from quorumcache.gateway.redis.commands.sets import members_in
-from quorumcache.gateway.redis.database import STRING, Database
 from quorumcache.gateway.redis.execution.table import (
     ONE_KEY,
     Call,
     atomic,
 )
-from quorumcache.gateway.redis.keyspace.keys import Keys
 from quorumcache.gateway.redis.protocol.encoding import OK
-from quorumcache.gateway.redis.protocol.errors import (
-    NO_SUCH_KEY,
-    SYNTAX,
-    Fault,
-)
 from quorumcache.gateway.redis.protocol.numbers import (
     integer,
 )
-from quorumcache.gateway.redis.records import Record
-from quorumcache.gateway.redis.whole_values import HASH
 
 _SAME: Final = "ERR source and destination objects are the same"
 

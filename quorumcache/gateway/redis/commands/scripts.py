@@ -6,9 +6,16 @@ import re
 from functools import partial
 from typing import Any, Final
 
+from quorumcache.client.redis_data.database import needs_exact_fields
+from quorumcache.client.redis_data.errors import (
+    Fault,
+    unknown_subcommand,
+    wrong_arguments,
+)
+from quorumcache.client.redis_data.keyspace.keys import Keys
+from quorumcache.client.redis_data.whole_values import HASH, SET
 from quorumcache.gateway.redis.commands.pubsub import publish_after
 from quorumcache.gateway.redis.commands.renaming import database_of
-from quorumcache.gateway.redis.database import needs_exact_fields
 from quorumcache.gateway.redis.execution.jobs import run_inside
 from quorumcache.gateway.redis.execution.table import (
     Call,
@@ -17,18 +24,11 @@ from quorumcache.gateway.redis.execution.table import (
     counted_keys,
     find,
 )
-from quorumcache.gateway.redis.keyspace.keys import Keys
 from quorumcache.gateway.redis.lua.scripting import run
 from quorumcache.gateway.redis.protocol.encoding import OK
-from quorumcache.gateway.redis.protocol.errors import (
-    Fault,
-    unknown_subcommand,
-    wrong_arguments,
-)
 from quorumcache.gateway.redis.protocol.numbers import (
     integer,
 )
-from quorumcache.gateway.redis.whole_values import HASH, SET
 
 #: The commands that a script may run although they are not atomic.
 _WITHOUT_KEYS: Final = ("select", "publish", "ping", "echo", "time", "info")

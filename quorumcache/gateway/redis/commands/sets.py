@@ -6,7 +6,16 @@ from collections.abc import Iterable
 from functools import partial
 from typing import Final
 
-from quorumcache.gateway.redis.commands.paged import TWO_KEYS, store, store_result
+from quorumcache.client.redis_data.errors import (
+    NOT_POSITIVE,
+    SYNTAX,
+    Fault,
+)
+from quorumcache.client.redis_data.keyspace.keys import Keys, Value
+from quorumcache.client.redis_data.keyspace.trees import members_in, store, store_result
+from quorumcache.client.redis_data.structures.tree import PagedMap
+from quorumcache.client.redis_data.whole_values import SET
+from quorumcache.gateway.redis.commands.paged import TWO_KEYS
 from quorumcache.gateway.redis.commands.picking import cursor_of, random_positions, scan_items, scan_options
 from quorumcache.gateway.redis.execution.table import (
     ALL_KEYS,
@@ -15,29 +24,13 @@ from quorumcache.gateway.redis.execution.table import (
     atomic,
     counted_keys,
 )
-from quorumcache.gateway.redis.keyspace.keys import Keys, Value
-from quorumcache.gateway.redis.protocol.errors import (
-    NOT_POSITIVE,
-    SYNTAX,
-    Fault,
-)
 from quorumcache.gateway.redis.protocol.numbers import (
     at_least,
     integer,
     negatable,
 )
-from quorumcache.gateway.redis.structures.tree import PagedMap
-from quorumcache.gateway.redis.whole_values import SET
 
 _set: Final = partial(atomic, group="set")
-
-
-def members_in(value: Value) -> PagedMap:
-    """Return the tree of a set."""
-    tree = PagedMap(value.pages, value.body)
-    for member in value.items or ():
-        tree.put(member)
-    return tree
 
 
 def members_of(keys: Keys, key: bytes) -> list[bytes]:

@@ -4,18 +4,19 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
+from quorumcache.client.redis_data.errors import Fault
+from quorumcache.client.redis_data.keyspace.keys import Keys
+from quorumcache.client.redis_data.keyspace.trees import store_result
+from quorumcache.client.redis_data.structures.node import ITEMS_MAX
+from quorumcache.client.redis_data.structures.tree import PagedList
 from quorumcache.gateway.redis.commands.hashes import field_of
 from quorumcache.gateway.redis.commands.lists import open_list
-from quorumcache.gateway.redis.commands.paged import is_first_of, store_result
+from quorumcache.gateway.redis.commands.paged import is_first_of
 from quorumcache.gateway.redis.commands.sets import members_of
 from quorumcache.gateway.redis.commands.sorted_sets.members import open_sorted
 from quorumcache.gateway.redis.execution.table import ONE_KEY, Call, atomic
-from quorumcache.gateway.redis.keyspace.keys import Keys
-from quorumcache.gateway.redis.protocol.errors import Fault
 from quorumcache.gateway.redis.protocol.numbers import double, integer
 from quorumcache.gateway.redis.protocol.words import Words
-from quorumcache.gateway.redis.structures.node import ITEMS_MAX
-from quorumcache.gateway.redis.structures.tree import PagedList
 
 
 @dataclass

@@ -5,20 +5,20 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-from quorumcache.gateway.redis.database import STRING
+from quorumcache.client.redis_data.database import STRING
+from quorumcache.client.redis_data.errors import (
+    SYNTAX,
+    Fault,
+    wrong_arguments,
+)
+from quorumcache.client.redis_data.keyspace.keys import Keys
 from quorumcache.gateway.redis.execution.table import (
     ALL_KEYS,
     ONE_KEY,
     Call,
     atomic,
 )
-from quorumcache.gateway.redis.keyspace.keys import Keys
 from quorumcache.gateway.redis.protocol.encoding import OK
-from quorumcache.gateway.redis.protocol.errors import (
-    SYNTAX,
-    Fault,
-    wrong_arguments,
-)
 from quorumcache.gateway.redis.protocol.numbers import (
     OPTIONS,
     integer,
@@ -192,7 +192,7 @@ def append(call: Call, keys: Keys) -> object:
 @_string("setrange", 4, "write denyoom", ONE_KEY, summary="Overwrites a part of a value.")
 def setrange(call: Call, keys: Keys) -> object:
     _, key, word, part = call.arguments
-    offset, most = integer(word), call.database.strings._operations.value_bytes_max
+    offset, most = integer(word), call.database.strings.value_bytes_max
     if offset < 0:
         raise Fault("ERR offset is out of range")
     value = keys.string(key) or b""

@@ -6,10 +6,18 @@ import random
 from contextlib import suppress
 from typing import Any, Final
 
+from quorumcache.client.redis_data.database import needs_exact_fields
+from quorumcache.client.redis_data.errors import (
+    Fault,
+)
+from quorumcache.client.redis_data.executor.batch import BULK_KEYS_MAX, KEYS_MAX
+from quorumcache.client.redis_data.executor.job import TooLarge
+from quorumcache.client.redis_data.keyspace.keys import Keys
+from quorumcache.client.redis_data.keyspace.view import NotLoaded, View, names_of
+from quorumcache.client.redis_data.records import Record
 from quorumcache.gateway.redis.commands.renaming import database_of
-from quorumcache.gateway.redis.database import needs_exact_fields
 from quorumcache.gateway.redis.execution import dispatch
-from quorumcache.gateway.redis.execution.jobs import is_atomic, names_of, run_function, run_inside
+from quorumcache.gateway.redis.execution.jobs import is_atomic, run_function, run_inside
 from quorumcache.gateway.redis.execution.table import (
     ALL_KEYS,
     Call,
@@ -17,15 +25,7 @@ from quorumcache.gateway.redis.execution.table import (
     command,
     find,
 )
-from quorumcache.gateway.redis.executor.batch import BULK_KEYS_MAX, KEYS_MAX
-from quorumcache.gateway.redis.executor.job import TooLarge
-from quorumcache.gateway.redis.keyspace.keys import Keys
-from quorumcache.gateway.redis.keyspace.view import NotLoaded, View
 from quorumcache.gateway.redis.protocol.encoding import NULL_ARRAY, OK
-from quorumcache.gateway.redis.protocol.errors import (
-    Fault,
-)
-from quorumcache.gateway.redis.records import Record
 from quorumcache.gateway.redis.state.session import Session
 
 #: Stands for the version of a watched key that has changed already.

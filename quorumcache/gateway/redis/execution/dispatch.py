@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
+from quorumcache.client.redis_data.errors import NO_AUTH, Fault, fault_of, unknown_command
 from quorumcache.errors import QuorumCacheError
 from quorumcache.gateway.redis.execution.gets import RunningGets, are_gets
 from quorumcache.gateway.redis.execution.jobs import RunningJobs, is_atomic, run_blocking, run_jobs
@@ -13,7 +14,6 @@ from quorumcache.gateway.redis.execution.routing import routed
 from quorumcache.gateway.redis.execution.steps import Running, RunningSteps, run_calls
 from quorumcache.gateway.redis.execution.table import Call, Command, find
 from quorumcache.gateway.redis.protocol.encoding import encode, joined
-from quorumcache.gateway.redis.protocol.errors import NO_AUTH, Fault, fault_of, unknown_command
 from quorumcache.gateway.redis.state.session import Session
 
 #: The size limit of all replies to commands that run together, or in one transaction.
@@ -154,7 +154,7 @@ async def _run_together(session: Session, calls: list[Numbered], replies: list[A
         await run_calls(gateway.client, gateway.deadlines, session.memory, calls, replies)
         bound(session, replies, calls[0][0])
     else:
-        # Readers of large values take turns (state/memory.py), and the executor needs a turn of its own. End this
+        # Readers of large values take turns (`ReplyMemory`), and the executor needs a turn of its own. End this
         # session's turn first, or the executor would wait for the session that waits for it.
         session.memory.end()
         await run_jobs(calls, replies)

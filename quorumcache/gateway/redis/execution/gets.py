@@ -6,11 +6,11 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from quorumcache.client.pipeline import ReadSlot, begin_pipeline
+from quorumcache.client.redis_data.errors import Fault
 from quorumcache.core.client.outcome import Found, Outcome
 from quorumcache.core.model import SALT_BYTES
 from quorumcache.gateway.redis.execution.steps import RunningSteps
 from quorumcache.gateway.redis.execution.table import COMMANDS, Call
-from quorumcache.gateway.redis.protocol.errors import Fault
 from quorumcache.gateway.redis.state.session import Session
 
 Ended = Callable[[Exception | None], None]
@@ -47,7 +47,7 @@ class RunningGets:
             self._reads = [ReadSlot(database.string_slot(key)) for _, key in self._requests]
         except Fault:
             return False
-        return begin_pipeline(gateway.client, self._reads, self)
+        return begin_pipeline(gateway.client._operations, self._reads, self)
 
     def stop(self) -> None:
         """Abandon the commands."""

@@ -1,22 +1,21 @@
-"""Turns calls of atomic commands into jobs for the executor (executor/)."""
+"""Turns calls of atomic commands into jobs for the executor (client/redis_data/executor/)."""
 
 from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
-from quorumcache.gateway.redis.database import Database
+from quorumcache.client.redis_data.errors import Fault
+from quorumcache.client.redis_data.executor.job import Job, TooLarge, Wait
+from quorumcache.client.redis_data.executor.memory import ReplyMemory
+from quorumcache.client.redis_data.keyspace.keys import Blocked, Keys
+from quorumcache.client.redis_data.keyspace.view import Name, View, names_of
 from quorumcache.gateway.redis.execution.ordering import Numbered
 from quorumcache.gateway.redis.execution.steps import run_calls
 from quorumcache.gateway.redis.execution.table import Call
-from quorumcache.gateway.redis.executor.job import Job, TooLarge, Wait
-from quorumcache.gateway.redis.keyspace.keys import Blocked, Keys
-from quorumcache.gateway.redis.keyspace.view import Name, View
-from quorumcache.gateway.redis.protocol.errors import Fault
-from quorumcache.gateway.redis.state.memory import ReplyMemory
 from quorumcache.gateway.redis.state.session import Session
 
 _WITH_FIELDS: Final = ("hash", "set")
@@ -32,18 +31,6 @@ def is_atomic(call: Call) -> bool:
     if not database.is_exact:
         return command.group == "scripting" and not command.keys_of(call.arguments)
     return not (database.is_by_fields and command.group in _WITH_FIELDS)
-
-
-def names_of(database: Database, keys: Iterable[bytes]) -> dict[bytes, Name]:
-    """Return keys by their slots. Invalid keys are left out: the command refuses them when it runs."""
-    names = {}
-    for key in keys:
-        part = database.part_of(key)
-        try:
-            names[part.exact_slot(key)] = Name(part, key)
-        except Fault:
-            continue
-    return names
 
 
 def run_inside(call: Call, keys: Keys) -> Any:

@@ -12,16 +12,16 @@ from typing import Any, Final, Protocol
 
 from quorumcache.client import Client
 from quorumcache.client.pipeline import Operation, ReadSlot, begin_pipeline, run_pipeline
+from quorumcache.client.redis_data.database import Steps
+from quorumcache.client.redis_data.errors import Fault, fault_of
+from quorumcache.client.redis_data.executor.memory import ReplyMemory
 from quorumcache.core.client.outcome import Outcome
 from quorumcache.errors import QuorumCacheError
-from quorumcache.gateway.redis.database import Steps
 from quorumcache.gateway.redis.execution.ordering import Numbered, turns_of
 from quorumcache.gateway.redis.execution.set_then_expire import fold
-from quorumcache.gateway.redis.protocol.errors import Fault, fault_of
 from quorumcache.gateway.redis.state.deadlines import Deadlines
-from quorumcache.gateway.redis.state.memory import ReplyMemory
 
-#: How many operations of one step are sent together. state/memory.py may set a lower limit for reads.
+#: How many operations of one step are sent together. `ReplyMemory` may set a lower limit for reads.
 _OPERATIONS_MAX: Final = 1024
 
 
@@ -104,7 +104,7 @@ class RunningSteps:
         self._parts: list[Operation] = []
         self._outcomes: list[Outcome] = []
         self._at = 0
-        #: Whether the commands wait for permission to read more (state/memory.py).
+        #: Whether the commands wait for permission to read more (`ReplyMemory`).
         self._is_in_line = False
         self._asked: _StepReceiver | None = None
         self._task: asyncio.Task[None] | None = None
@@ -199,7 +199,7 @@ class RunningSteps:
         self._asked = asked = _StepReceiver(self)
         self._deadlines.begin(self)
         try:
-            if not begin_pipeline(self._client, parts, asked):
+            if not begin_pipeline(self._client._operations, parts, asked):
                 self._task = asyncio.get_running_loop().create_task(self._ask_later(parts, asked))
         except QuorumCacheError as error:
             self._fail(error)
@@ -220,7 +220,7 @@ class RunningSteps:
     async def _ask_later(self, parts: Sequence[Operation], asked: _StepReceiver) -> None:
         """Do the same as `begin_pipeline`, but wait until the client accepts the operations."""
         try:
-            outcomes = await run_pipeline(self._client, parts)
+            outcomes = await run_pipeline(self._client._operations, parts)
         except QuorumCacheError as error:
             if not asked.done():
                 self._task = None

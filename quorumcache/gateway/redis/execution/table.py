@@ -7,10 +7,10 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Any, Final, NamedTuple
 
+from quorumcache.client.redis_data.database import Database, needs_exact, needs_exact_fields
+from quorumcache.client.redis_data.errors import Fault, wrong_arguments
+from quorumcache.client.redis_data.keyspace.keys import Keys
 from quorumcache.core.client.outcome import Outcome
-from quorumcache.gateway.redis.database import Database, needs_exact, needs_exact_fields
-from quorumcache.gateway.redis.keyspace.keys import Keys
-from quorumcache.gateway.redis.protocol.errors import Fault, wrong_arguments
 from quorumcache.gateway.redis.state.session import Session
 
 
@@ -140,7 +140,7 @@ def _kind_of(run: Callable[[Call], Any]) -> str:
 def atomic(
     name: str, arity: int, flags: str, keys: tuple[int, int, int] | FindKeys = NO_KEYS, *, group: str, summary: str
 ) -> Callable[[Atomic], Atomic]:
-    """Add an atomic command to the table. Its function takes the `Call` and the `Keys` (keyspace/keys.py).
+    """Add an atomic command to the table. Its function takes the `Call` and the `Keys` of the database.
 
     The function does no IO: the executor loads its keys, and commits all its changes together.
     If `keys` is a function, it must not raise an error for invalid arguments.

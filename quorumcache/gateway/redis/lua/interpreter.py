@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from lupa import lua51
 
+from quorumcache.client.redis_data.errors import Fault
 from quorumcache.gateway.redis.lua import bit, cjson, cmsgpack, patterns, sandbox, structs
 from quorumcache.gateway.redis.lua.values import (
     LUA_VALUE_BYTES_MAX,
@@ -18,7 +19,6 @@ from quorumcache.gateway.redis.lua.values import (
     reply_of,
 )
 from quorumcache.gateway.redis.protocol import REDIS_VERSION
-from quorumcache.gateway.redis.protocol.errors import Fault
 
 LUA_MEMORY_BYTES_MAX: Final = 64 << 20
 _OUT_OF_MEMORY: Final = f"ERR the script needs more than {LUA_MEMORY_BYTES_MAX >> 20} MiB"

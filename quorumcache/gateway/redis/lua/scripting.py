@@ -11,8 +11,8 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any, Final
 
+from quorumcache.client.redis_data.errors import Fault
 from quorumcache.gateway.redis.lua.values import seen_by_script, string_of, word_of
-from quorumcache.gateway.redis.protocol.errors import Fault
 
 #: The processor time of a script with its commands. All clients wait, because the gateway has only one thread.
 SECONDS_MAX: Final = 2.0

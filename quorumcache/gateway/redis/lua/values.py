@@ -10,8 +10,8 @@ from collections.abc import Callable
 from io import BytesIO
 from typing import Any, Final
 
+from quorumcache.client.redis_data.errors import Fault
 from quorumcache.gateway.redis.protocol.encoding import encode
-from quorumcache.gateway.redis.protocol.errors import Fault
 
 #: The limits of everything that leaves Lua at once, such as a script's result. Lua's memory limit is not enough,
 #: because a table can refer to the same value many times.

@@ -1,4 +1,4 @@
-"""The Redis protocol: requests, replies, errors, numbers and patterns."""
+"""The Redis protocol: requests, replies and numbers."""
 
 from typing import Final
 

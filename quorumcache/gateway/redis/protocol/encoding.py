@@ -21,7 +21,7 @@ from __future__ import annotations
 from itertools import groupby
 from typing import Any, Final
 
-from quorumcache.gateway.redis.protocol.errors import Fault
+from quorumcache.client.redis_data.errors import Fault
 from quorumcache.gateway.redis.protocol.numbers import double_text
 
 

@@ -7,8 +7,8 @@ import re
 from decimal import Decimal
 from typing import Final
 
+from quorumcache.client.redis_data.errors import NOT_A_FLOAT, NOT_AN_INTEGER, Fault
 from quorumcache.core.model import TIME_US_MAX
-from quorumcache.gateway.redis.protocol.errors import NOT_A_FLOAT, NOT_AN_INTEGER, Fault
 
 #: Commands that set an expiry time: name -> (milliseconds in a unit, whether the time counts since 1970).
 DEADLINES: Final = {

@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable
 from typing import Any, Final, Protocol
 
-from quorumcache.gateway.redis.state.memory import ReplyMemory
+from quorumcache.client.redis_data.executor.memory import ReplyMemory
 from quorumcache.gateway.redis.state.messaging.tracking import Tracker
 from quorumcache.gateway.redis.state.shared import SharedState
 

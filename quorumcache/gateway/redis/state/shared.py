@@ -7,14 +7,14 @@ import time
 from typing import TYPE_CHECKING
 
 from quorumcache.client import Client
-from quorumcache.gateway.redis.database import databases_of
-from quorumcache.gateway.redis.executor.executor import Executor
+from quorumcache.client.redis_data.database import databases_of
+from quorumcache.client.redis_data.executor.executor import Executor
+from quorumcache.client.redis_data.executor.memory import ReplyBudget, ReplyMemory
 from quorumcache.gateway.redis.lua.scripting import Scripts
 from quorumcache.gateway.redis.settings import Settings, Worker
 from quorumcache.gateway.redis.state.activity import Activity
 from quorumcache.gateway.redis.state.cursors import Cursors
 from quorumcache.gateway.redis.state.deadlines import Deadlines
-from quorumcache.gateway.redis.state.memory import ReplyBudget, ReplyMemory
 from quorumcache.gateway.redis.state.messaging.channels import Channels
 from quorumcache.gateway.redis.state.messaging.notifications import Notifications
 from quorumcache.telemetry.timings import Timings
@@ -31,13 +31,21 @@ class SharedState:
         self.settings = settings
         #: None if the gateway has only one process.
         self.worker = worker
-        self.databases = databases_of(client, settings)
+        self.databases = databases_of(client._operations, settings.databases, settings.prefixes)
         self.deadlines = Deadlines(asyncio.get_running_loop(), settings.timeout_s)
         self.channels = Channels()
         parts = [part for database in self.databases.values() for _, part in database.parts]
-        self.notifications = Notifications(self.channels, parts)
+        self.notifications = Notifications(client, self.channels, parts)
         committed, will_change = self.notifications.committed, self.notifications.tracking.invalidate_later
-        self.executor = Executor(client, settings, parts, lambda: ReplyMemory(replies), committed, will_change)
+        self.executor = Executor(
+            client._operations,
+            parts,
+            lambda: ReplyMemory(replies),
+            committed,
+            will_change,
+            timeout_s=settings.timeout_s,
+            policy=settings.maxmemory_policy,
+        )
         self.activity = Activity()
         self.timings = Timings()
         #: CONFIG SET can change these settings.

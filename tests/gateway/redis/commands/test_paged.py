@@ -6,10 +6,10 @@ from random import Random
 
 import pytest
 
-from quorumcache.gateway.redis.keyspace.keys import Blocked
+from quorumcache.client.redis_data.errors import Fault
+from quorumcache.client.redis_data.keyspace.keys import Blocked
+from quorumcache.client.redis_data.structures import node, tree
 from quorumcache.gateway.redis.protocol.encoding import encode
-from quorumcache.gateway.redis.protocol.errors import Fault
-from quorumcache.gateway.redis.structures import node, tree
 from tests.support.redis_grammar import draw_command, templates
 from tests.support.redis_in_memory import InMemory
 

@@ -18,6 +18,9 @@ from hypothesis import strategies as st
 
 from quorumcache.client import Client
 from quorumcache.client.pipeline import ReadSlot
+from quorumcache.client.redis_data.database import Database, Steps, check_written
+from quorumcache.client.redis_data.errors import Fault
+from quorumcache.client.redis_data.executor.memory import ReplyBudget, ReplyMemory
 from quorumcache.client.runtime.bulk import Receiver
 from quorumcache.client.runtime.outcomes import error_of
 from quorumcache.core.client.outcome import (
@@ -33,15 +36,12 @@ from quorumcache.core.client.outcome import (
 from quorumcache.errors import Misuse, QuorumCacheError
 from quorumcache.gateway.redis import Settings
 from quorumcache.gateway.redis.commands.plain.strings import write_strings
-from quorumcache.gateway.redis.database import Database, Steps, check_written
 from quorumcache.gateway.redis.execution import steps
 from quorumcache.gateway.redis.execution.ordering import turns_of
 from quorumcache.gateway.redis.execution.steps import RunningSteps
 from quorumcache.gateway.redis.execution.table import COMMANDS, Call, find
-from quorumcache.gateway.redis.protocol.errors import Fault
 from quorumcache.gateway.redis.state import memory
 from quorumcache.gateway.redis.state.deadlines import Deadlines
-from quorumcache.gateway.redis.state.memory import ReplyBudget, ReplyMemory
 
 
 class _Clock:

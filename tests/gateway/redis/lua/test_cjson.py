@@ -9,8 +9,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from quorumcache.client.redis_data.errors import Fault
 from quorumcache.gateway.redis.lua.scripting import run
-from quorumcache.gateway.redis.protocol.errors import Fault
 
 
 def plainly(source: str, *argv: bytes) -> Any:

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
+from quorumcache.client.redis_data.errors import Fault
 from quorumcache.gateway.redis.lua.scripting import SCRIPTS_MAX, Scripts, run
-from quorumcache.gateway.redis.protocol.errors import Fault
 
 pytestmark = pytest.mark.usefixtures("small_limits")
 

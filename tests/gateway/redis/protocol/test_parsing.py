@@ -7,9 +7,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from quorumcache.client.redis_data.errors import Fault
+from quorumcache.client.redis_data.globs import Glob
 from quorumcache.gateway.redis.protocol.encoding import Push, Several, encode
-from quorumcache.gateway.redis.protocol.errors import Fault
-from quorumcache.gateway.redis.protocol.globs import Glob
 from quorumcache.gateway.redis.protocol.numbers import integer
 from quorumcache.gateway.redis.protocol.parsing import (
     ARGUMENT_BYTES_MAX,

@@ -8,18 +8,18 @@ from __future__ import annotations
 import random
 
 from quorumcache.client.pipeline import ReadSlot, WriteSlot
+from quorumcache.client.redis_data.database import Database, Entry, Steps, check_written
+from quorumcache.client.redis_data.errors import Fault
+from quorumcache.client.redis_data.globs import Glob
+from quorumcache.client.redis_data.whole_values import HASH
 from quorumcache.core.model import DELETE
 from quorumcache.core.types.ranges import COUNT, Range
 from quorumcache.gateway.redis.commands.hashes import random_count, random_reply
 from quorumcache.gateway.redis.commands.picking import SCANNED_MIN, random_positions, scan_options
 from quorumcache.gateway.redis.commands.strings import pairs_of
-from quorumcache.gateway.redis.database import Database, Entry, Steps, check_written
 from quorumcache.gateway.redis.execution.table import ALL_FIELDS, ONE_FIELD, PAIRS, Call, plain
 from quorumcache.gateway.redis.protocol.encoding import OK
-from quorumcache.gateway.redis.protocol.errors import Fault
-from quorumcache.gateway.redis.protocol.globs import Glob
 from quorumcache.gateway.redis.protocol.numbers import integer
-from quorumcache.gateway.redis.whole_values import HASH
 
 
 def check_collections(database: Database, kind: str) -> None:
@@ -100,9 +100,9 @@ def remove_names(call: Call, kind: str, names: list[bytes]) -> Steps:
     database, key = call.database, call.arguments[1]
     wanted = list(dict.fromkeys(names))
     before = yield from read_names(database, kind, key, wanted)
-    client = database.collections[kind]
+    space = database.collections[kind]
     outcomes = yield [
-        WriteSlot(client, database.name_slot(kind, key, name), DELETE)
+        WriteSlot(space, database.name_slot(kind, key, name), DELETE)
         for name, entry in zip(wanted, before, strict=True)
         if entry is not None
     ]

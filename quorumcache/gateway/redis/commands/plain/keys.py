@@ -5,10 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from quorumcache.client.pipeline import WriteSlot
-from quorumcache.core.client.outcome import Missed
-from quorumcache.core.model import DELETE, PUT, header_expires_at
-from quorumcache.gateway.redis.commands.keys import conditions_of, expiry_reply
-from quorumcache.gateway.redis.database import (
+from quorumcache.client.redis_data.database import (
     STRING,
     Database,
     Steps,
@@ -16,6 +13,9 @@ from quorumcache.gateway.redis.database import (
     needs_exact,
     needs_exact_fields,
 )
+from quorumcache.core.client.outcome import Missed
+from quorumcache.core.model import DELETE, PUT, header_expires_at
+from quorumcache.gateway.redis.commands.keys import conditions_of, expiry_reply
 from quorumcache.gateway.redis.execution.table import Call, plain
 from quorumcache.gateway.redis.protocol.numbers import deadline_ms
 
@@ -24,7 +24,7 @@ def delete_keys(database: Database, keys: Sequence[bytes]) -> Steps:
     """Delete keys. Return how many existed when they were read."""
     wanted = list(dict.fromkeys(keys))
     seen = yield from database.look_up(wanted)
-    outcomes = yield [WriteSlot(client, slot, DELETE) for each in seen for client, slot in each.slots]
+    outcomes = yield [WriteSlot(space, slot, DELETE) for each in seen for space, slot in each.slots]
     check_written(outcomes)
     return sum(each.kind is not None for each in seen)
 
@@ -72,7 +72,7 @@ def expire(call: Call) -> Steps:
     if at_ms <= database.now_ms:
         return (yield from delete_keys(database, [key]))
     # Nodes accept a new expiry time only for a hash or set that still exists, so no compare-and-set is needed.
-    outcomes = yield [WriteSlot(client, slot, PUT, b"", database.expires_at_us(at_ms)) for client, slot in seen.slots]
+    outcomes = yield [WriteSlot(space, slot, PUT, b"", database.expires_at_us(at_ms)) for space, slot in seen.slots]
     written = [outcome for outcome in outcomes if not isinstance(outcome, Missed)]
     check_written(written)
     return min(1, len(written))

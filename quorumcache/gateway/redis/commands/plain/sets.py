@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from quorumcache.client.redis_data.database import Steps
+from quorumcache.client.redis_data.globs import Glob
+from quorumcache.client.redis_data.whole_values import SET
 from quorumcache.gateway.redis.commands.picking import SCANNED_MIN, scan_options
 from quorumcache.gateway.redis.commands.plain.hashes import (
     check_collections,
@@ -16,10 +19,7 @@ from quorumcache.gateway.redis.commands.plain.hashes import (
     remove_names,
 )
 from quorumcache.gateway.redis.commands.sets import random_count
-from quorumcache.gateway.redis.database import Steps
 from quorumcache.gateway.redis.execution.table import ALL_FIELDS, ONE_FIELD, Call, plain
-from quorumcache.gateway.redis.protocol.globs import Glob
-from quorumcache.gateway.redis.whole_values import SET
 
 
 @plain("sadd", fields=ALL_FIELDS)

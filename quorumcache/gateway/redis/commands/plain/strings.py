@@ -5,6 +5,8 @@ from __future__ import annotations
 from typing import Final
 
 from quorumcache.client.pipeline import ReadSlot, WriteSlot
+from quorumcache.client.redis_data.database import Steps, check_written, needs_exact
+from quorumcache.client.redis_data.errors import WRONG_TYPE, Fault
 from quorumcache.core.model import DELETE
 from quorumcache.gateway.redis.commands.strings import (
     REPLY_BYTES_MAX,
@@ -15,11 +17,9 @@ from quorumcache.gateway.redis.commands.strings import (
     setex_ms,
     substring,
 )
-from quorumcache.gateway.redis.database import Steps, check_written, needs_exact
 from quorumcache.gateway.redis.execution.dispatch import REPLIES_BYTES_MAX, TOO_MUCH
 from quorumcache.gateway.redis.execution.table import Call, plain
 from quorumcache.gateway.redis.protocol.encoding import OK
-from quorumcache.gateway.redis.protocol.errors import WRONG_TYPE, Fault
 from quorumcache.gateway.redis.protocol.numbers import integer, option_ms
 
 _READ_AT_ONCE: Final = 64

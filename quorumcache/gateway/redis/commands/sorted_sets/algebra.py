@@ -8,14 +8,14 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
+from quorumcache.client.redis_data.errors import SYNTAX, Fault
+from quorumcache.client.redis_data.keyspace.keys import Keys
+from quorumcache.client.redis_data.structures.node import ITEMS_MAX
 from quorumcache.gateway.redis.commands.sets import members_of
 from quorumcache.gateway.redis.commands.sorted_sets.members import open_sorted, scored_reply, store_sorted
 from quorumcache.gateway.redis.execution.table import Call, atomic, counted_keys
-from quorumcache.gateway.redis.keyspace.keys import Keys
-from quorumcache.gateway.redis.protocol.errors import SYNTAX, Fault
 from quorumcache.gateway.redis.protocol.numbers import at_least, double, integer
 from quorumcache.gateway.redis.protocol.words import Words
-from quorumcache.gateway.redis.structures.node import ITEMS_MAX
 
 _Scores = dict[bytes, float]
 _Aggregate = Callable[[float, float], float]

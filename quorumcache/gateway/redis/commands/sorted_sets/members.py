@@ -6,26 +6,21 @@ import math
 from functools import partial
 from typing import Final
 
-from quorumcache.gateway.redis.commands.paged import (
-    KEYS_BEFORE_TIMEOUT,
-    pop_from_any,
-    store,
-    store_result,
-    timeout_s,
-)
-from quorumcache.gateway.redis.commands.picking import cursor_of, random_positions, scan_items, scan_options
-from quorumcache.gateway.redis.execution.table import ONE_KEY, Call, atomic, counted_keys
-from quorumcache.gateway.redis.keyspace.keys import Blocked, Keys, Value
-from quorumcache.gateway.redis.protocol.encoding import NULL_ARRAY, Pairs
-from quorumcache.gateway.redis.protocol.errors import (
+from quorumcache.client.redis_data.errors import (
     NOT_POSITIVE,
     SYNTAX,
     Fault,
     wrong_arguments,
 )
+from quorumcache.client.redis_data.keyspace.keys import Blocked, Keys, Value
+from quorumcache.client.redis_data.keyspace.trees import store, store_result
+from quorumcache.client.redis_data.structures.sorted_set import Scored, SortedSet, unpack_score
+from quorumcache.gateway.redis.commands.paged import KEYS_BEFORE_TIMEOUT, pop_from_any, timeout_s
+from quorumcache.gateway.redis.commands.picking import cursor_of, random_positions, scan_items, scan_options
+from quorumcache.gateway.redis.execution.table import ONE_KEY, Call, atomic, counted_keys
+from quorumcache.gateway.redis.protocol.encoding import NULL_ARRAY, Pairs
 from quorumcache.gateway.redis.protocol.numbers import at_least, double, double_text, negatable
 from quorumcache.gateway.redis.protocol.words import Words
-from quorumcache.gateway.redis.structures.sorted_set import Scored, SortedSet, unpack_score
 
 _ADD_OPTIONS: Final = (b"NX", b"XX", b"GT", b"LT", b"CH", b"INCR")
 _command = partial(atomic, group="sorted-set")

@@ -7,21 +7,18 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
-from quorumcache.gateway.redis.commands.paged import (
-    TWO_KEYS,
-    is_first_of,
-    store,
-)
-from quorumcache.gateway.redis.commands.sorted_sets.members import open_sorted, scored_reply, store_sorted
-from quorumcache.gateway.redis.execution.table import ONE_KEY, Call, atomic
-from quorumcache.gateway.redis.keyspace.keys import Keys
-from quorumcache.gateway.redis.protocol.errors import (
+from quorumcache.client.redis_data.errors import (
     SYNTAX,
     Fault,
 )
+from quorumcache.client.redis_data.keyspace.keys import Keys
+from quorumcache.client.redis_data.keyspace.trees import store
+from quorumcache.client.redis_data.structures.sorted_set import Scored, SortedSet
+from quorumcache.gateway.redis.commands.paged import TWO_KEYS, is_first_of
+from quorumcache.gateway.redis.commands.sorted_sets.members import open_sorted, scored_reply, store_sorted
+from quorumcache.gateway.redis.execution.table import ONE_KEY, Call, atomic
 from quorumcache.gateway.redis.protocol.numbers import double, index_range, integer
 from quorumcache.gateway.redis.protocol.words import Words
-from quorumcache.gateway.redis.structures.sorted_set import Scored, SortedSet
 
 #: Returns the first rank of a range, and the rank after its last.
 _Ranks = Callable[[SortedSet], tuple[int, int]]

@@ -6,6 +6,15 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
+from quorumcache.client.redis_data.errors import (
+    NO_SUCH_KEY,
+    SYNTAX,
+    Fault,
+    wrong_arguments,
+)
+from quorumcache.client.redis_data.keyspace.keys import Keys, Value
+from quorumcache.client.redis_data.structures.node import ITEMS_MAX
+from quorumcache.client.redis_data.structures.stream import ID_MAX, ID_MIN, Stream
 from quorumcache.gateway.redis.commands.streams.ids import (
     entries_reply,
     id_text,
@@ -15,18 +24,9 @@ from quorumcache.gateway.redis.commands.streams.ids import (
     parse_new_id,
 )
 from quorumcache.gateway.redis.execution.table import ONE_KEY, Call, atomic
-from quorumcache.gateway.redis.keyspace.keys import Keys, Value
 from quorumcache.gateway.redis.protocol.encoding import NULL_ARRAY, OK
-from quorumcache.gateway.redis.protocol.errors import (
-    NO_SUCH_KEY,
-    SYNTAX,
-    Fault,
-    wrong_arguments,
-)
 from quorumcache.gateway.redis.protocol.numbers import integer
 from quorumcache.gateway.redis.protocol.words import Words
-from quorumcache.gateway.redis.structures.node import ITEMS_MAX
-from quorumcache.gateway.redis.structures.stream import ID_MAX, ID_MIN, Stream
 
 #: Trimming with ~ deletes entries in steps of this size, and at most `_TRIM_LIMIT` by default. Redis uses the same
 #: numbers.

@@ -4,22 +4,22 @@ from __future__ import annotations
 
 from typing import Final
 
-from quorumcache.gateway.redis.commands.streams.entries import open_stream, save_stream
-from quorumcache.gateway.redis.commands.streams.ids import (
-    parse_id,
-)
-from quorumcache.gateway.redis.execution.table import Call, atomic
-from quorumcache.gateway.redis.keyspace.keys import Keys, Value
-from quorumcache.gateway.redis.protocol.encoding import OK
-from quorumcache.gateway.redis.protocol.errors import (
+from quorumcache.client.redis_data.errors import (
     Fault,
     shown,
     unknown_subcommand,
     wrong_arguments,
 )
+from quorumcache.client.redis_data.keyspace.keys import Keys, Value
+from quorumcache.client.redis_data.structures.stream import Consumer, Group, Position, Stream
+from quorumcache.gateway.redis.commands.streams.entries import open_stream, save_stream
+from quorumcache.gateway.redis.commands.streams.ids import (
+    parse_id,
+)
+from quorumcache.gateway.redis.execution.table import Call, atomic
+from quorumcache.gateway.redis.protocol.encoding import OK
 from quorumcache.gateway.redis.protocol.numbers import integer
 from quorumcache.gateway.redis.protocol.words import Words
-from quorumcache.gateway.redis.structures.stream import Consumer, Group, Position, Stream
 
 SUBCOMMAND_KEY: Final = (2, 2, 1)
 _ARITIES: Final = {"create": -5, "setid": -5, "destroy": 4, "createconsumer": 5, "delconsumer": 5}

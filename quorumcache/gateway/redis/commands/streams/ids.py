@@ -6,11 +6,11 @@ import re
 from collections.abc import Iterable
 from typing import Final
 
-from quorumcache.gateway.redis.protocol.encoding import NULL_ARRAY
-from quorumcache.gateway.redis.protocol.errors import (
+from quorumcache.client.redis_data.errors import (
     Fault,
 )
-from quorumcache.gateway.redis.structures.stream import ID_MAX, ID_MIN
+from quorumcache.client.redis_data.structures.stream import ID_MAX, ID_MIN
+from quorumcache.gateway.redis.protocol.encoding import NULL_ARRAY
 
 _INVALID: Final = "ERR Invalid stream ID specified as stream command argument"
 _ID: Final = re.compile(rb"\+?([0-9]{1,60})(?:-\+?([0-9]{1,60}))?")

@@ -4,6 +4,13 @@ from __future__ import annotations
 
 from typing import Final
 
+from quorumcache.client.redis_data.errors import (
+    NO_SUCH_KEY,
+    Fault,
+)
+from quorumcache.client.redis_data.keyspace.keys import Keys, Value
+from quorumcache.client.redis_data.structures.node import ITEMS_MAX
+from quorumcache.client.redis_data.structures.stream import ID_MAX, ID_MIN, Consumer, Group, Stream
 from quorumcache.gateway.redis.commands.streams.entries import open_stream
 from quorumcache.gateway.redis.commands.streams.groups import (
     SUBCOMMAND_KEY,
@@ -16,15 +23,8 @@ from quorumcache.gateway.redis.commands.streams.ids import (
     id_text,
 )
 from quorumcache.gateway.redis.execution.table import Call, atomic
-from quorumcache.gateway.redis.keyspace.keys import Keys, Value
-from quorumcache.gateway.redis.protocol.errors import (
-    NO_SUCH_KEY,
-    Fault,
-)
 from quorumcache.gateway.redis.protocol.numbers import integer
 from quorumcache.gateway.redis.protocol.words import Words
-from quorumcache.gateway.redis.structures.node import ITEMS_MAX
-from quorumcache.gateway.redis.structures.stream import ID_MAX, ID_MIN, Consumer, Group, Stream
 
 _Report = dict[bytes, object]
 _FULL_COUNT: Final = 10

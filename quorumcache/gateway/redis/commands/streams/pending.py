@@ -7,6 +7,13 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
+from quorumcache.client.redis_data.errors import (
+    SYNTAX,
+    Fault,
+    shown,
+)
+from quorumcache.client.redis_data.keyspace.keys import Keys
+from quorumcache.client.redis_data.structures.stream import ID_MIN, Delivery, Group, Position
 from quorumcache.gateway.redis.commands.streams.entries import open_stream, save_stream
 from quorumcache.gateway.redis.commands.streams.groups import (
     open_group,
@@ -20,16 +27,9 @@ from quorumcache.gateway.redis.commands.streams.ids import (
     parse_id,
 )
 from quorumcache.gateway.redis.execution.table import ONE_KEY, Call, atomic
-from quorumcache.gateway.redis.keyspace.keys import Keys
 from quorumcache.gateway.redis.protocol.encoding import NULL_ARRAY
-from quorumcache.gateway.redis.protocol.errors import (
-    SYNTAX,
-    Fault,
-    shown,
-)
 from quorumcache.gateway.redis.protocol.numbers import at_least, integer
 from quorumcache.gateway.redis.protocol.words import Words
-from quorumcache.gateway.redis.structures.stream import ID_MIN, Delivery, Group, Position
 
 #: XAUTOCLAIM looks at this many pending entries for each one that it may claim, as in Redis.
 _ATTEMPTS: Final = 10

@@ -6,6 +6,14 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
+from quorumcache.client.redis_data.errors import (
+    SYNTAX,
+    Fault,
+    shown,
+)
+from quorumcache.client.redis_data.keyspace.keys import Blocked, Keys
+from quorumcache.client.redis_data.structures.node import ITEMS_MAX
+from quorumcache.client.redis_data.structures.stream import ID_MAX, ID_MIN, Delivery, Group, Stream
 from quorumcache.gateway.redis.commands.paged import (
     checked_timeout_s,
 )
@@ -21,17 +29,9 @@ from quorumcache.gateway.redis.commands.streams.ids import (
     parse_id,
 )
 from quorumcache.gateway.redis.execution.table import Call, atomic
-from quorumcache.gateway.redis.keyspace.keys import Blocked, Keys
 from quorumcache.gateway.redis.protocol.encoding import NULL_ARRAY, Rows
-from quorumcache.gateway.redis.protocol.errors import (
-    SYNTAX,
-    Fault,
-    shown,
-)
 from quorumcache.gateway.redis.protocol.numbers import integer
 from quorumcache.gateway.redis.protocol.words import Words
-from quorumcache.gateway.redis.structures.node import ITEMS_MAX
-from quorumcache.gateway.redis.structures.stream import ID_MAX, ID_MIN, Delivery, Group, Stream
 
 #: How many values each option before STREAMS has.
 _OPTION_VALUES: Final = {b"COUNT": 1, b"BLOCK": 1, b"GROUP": 2}

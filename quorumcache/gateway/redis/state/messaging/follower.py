@@ -8,11 +8,11 @@ from itertools import islice
 from typing import Final, NamedTuple, cast
 
 from quorumcache.client import Change, Client, Gap
+from quorumcache.client.redis_data.database import STRING, Database
 from quorumcache.client.runtime.outcomes import error_of
 from quorumcache.core.client.outcome import Failed, Found
 from quorumcache.core.model import header_expires_at, header_time
 from quorumcache.errors import QuorumCacheError
-from quorumcache.gateway.redis.database import STRING, Database
 from quorumcache.gateway.redis.state.messaging.background import Background, wait_for
 from quorumcache.gateway.redis.state.messaging.expiries import EXPIRIES_MAX, Expiries
 

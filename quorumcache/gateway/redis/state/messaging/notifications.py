@@ -20,10 +20,10 @@ from dataclasses import dataclass
 from typing import Final
 
 from quorumcache.client import Client
+from quorumcache.client.redis_data.database import STRING, Database
+from quorumcache.client.redis_data.records import head_of
 from quorumcache.core.client.transaction.marks import version_of
 from quorumcache.core.model import SALT_BYTES
-from quorumcache.gateway.redis.database import STRING, Database
-from quorumcache.gateway.redis.records import head_of
 from quorumcache.gateway.redis.state.messaging.background import Background, wait_for
 from quorumcache.gateway.redis.state.messaging.channels import Channels
 from quorumcache.gateway.redis.state.messaging.directory import Interest
@@ -57,10 +57,13 @@ class _History:
 class Notifications:
     """Reports the changes in `databases` to `channels` and to tracking clients."""
 
-    def __init__(self, channels: Channels, databases: list[Database]) -> None:
+    def __init__(self, client: Client, channels: Channels, databases: list[Database]) -> None:
+        self._client = client = client.namespace(serializer="bytes")
         self._channels = channels
         self._databases = databases
-        self.relay = Relay(_relay_client(min(databases, key=lambda each: each.number)), self.interest, self._deliver)
+        self.relay = Relay(
+            _relay_client(client, min(databases, key=lambda each: each.number)), self.interest, self._deliver
+        )
         self.tracking = Tracking()
         #: The setting `notify-keyspace-events`, and whether a client has set it.
         self.letters = parse_letters("AKE")
@@ -91,8 +94,10 @@ class Notifications:
                 return
             places: dict[str, tuple[Client, str, list[Database]]] = {}
             for database in self._databases:
-                for kind, client in ((STRING, database.strings), *database.collections.items()):
-                    places.setdefault(client.namespace_name, (client, kind, []))[2].append(database)
+                for kind, space in ((STRING, database.strings), *database.collections.items()):
+                    places.setdefault(space.namespace, (self._client.within(space.namespace), kind, []))[2].append(
+                        database
+                    )
             followers = [Follower(*place, self._observed, self._gap) for place in places.values()]
             for follower in followers:
                 await follower.watch.__aenter__()
@@ -223,7 +228,7 @@ class Notifications:
                 self._channels.publish(b"__keyevent@%d__:%b" % (number, event), key)
 
 
-def _relay_client(database: Database) -> Client:
+def _relay_client(client: Client, database: Database) -> Client:
     """Return a client of the database's namespace if that is exact, or else of the cluster's first exact one."""
-    exact = [info.name for info in database.strings.configuration.namespaces if info.type == "exact"]
-    return database.strings.namespace(None if database.is_exact or not exact else exact[0])
+    exact = [info.name for info in client.configuration.namespaces if info.type == "exact"]
+    return client.within(database.strings.namespace if database.is_exact or not exact else exact[0])

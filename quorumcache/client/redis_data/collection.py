@@ -1,0 +1,153 @@
+"""Works on hashes and sets of database 0 inside a Python client, for client/collections/shared.py."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Final, TypeVar, cast
+
+from quorumcache.client.namespace.operations import Operations
+from quorumcache.client.redis_data.database import databases_of
+from quorumcache.client.redis_data.errors import Fault, error_in
+from quorumcache.client.redis_data.executor.executor import Executor
+from quorumcache.client.redis_data.executor.job import Job
+from quorumcache.client.redis_data.executor.memory import ReplyBudget, ReplyMemory
+from quorumcache.client.redis_data.keyspace.hashes import open_hash
+from quorumcache.client.redis_data.keyspace.keys import Keys
+from quorumcache.client.redis_data.keyspace.trees import members_in, store
+from quorumcache.client.redis_data.keyspace.view import names_of
+from quorumcache.client.redis_data.structures.section import Section
+from quorumcache.client.redis_data.structures.tree import PagedMap
+from quorumcache.client.redis_data.whole_values import HASH
+from quorumcache.client.runtime.engine import Engine
+from quorumcache.client.values.durations import seconds_of
+from quorumcache.errors import DeadlineExceeded, OutcomeUnknown, QuorumCacheError
+
+T = TypeVar("T")
+_LOG: Final = logging.getLogger(__name__)
+
+
+class _Embedded:
+    """An executor that the concurrent calls of one client share, so that they do not race for a key."""
+
+    def __init__(self, operations: Operations) -> None:
+        replies = ReplyBudget()
+        self.database = databases_of(operations, {}, {})[0]
+        self.executor = Executor(operations, [self.database], lambda: ReplyMemory(replies), lambda *_: None)
+        self.calls_count = 0
+
+    async def close(self) -> None:
+        await self.executor.stop()
+        try:
+            await self.executor.sweeper.free(at_once=True)
+        except QuorumCacheError as error:
+            _LOG.info("unused pages stay until a gateway's next sweep: %s", error)
+
+
+_in_use: dict[Engine, _Embedded] = {}
+
+
+class RedisCollection:
+    """The hash or set `key`, by `kind`. Members of a set have empty values. Methods raise the client's errors."""
+
+    def __init__(self, operations: Operations, key: bytes, kind: str) -> None:
+        self._operations = operations
+        self._key = key
+        self._kind = kind
+
+    async def count(self) -> int:
+        """Return the number of names."""
+        return await self._run(lambda keys: len(self._open(keys)[0]))
+
+    async def items(self, first: bytes = b"", limit: int | None = None) -> dict[bytes, bytes]:
+        """Return up to `limit` items in the order of their names, from the name `first` on."""
+
+        def read(keys: Keys) -> dict[bytes, bytes]:
+            tree, get = self._open(keys)
+            start = tree.rank(first)
+            return {name: get(name) or b"" for name, _ in tree.items(start, start + (limit or len(tree)))}
+
+        return await self._run(read)
+
+    async def values(self, names: Sequence[bytes]) -> list[bytes | None]:
+        """Return the value of each name, or None."""
+
+        def read(keys: Keys) -> list[bytes | None]:
+            tree, get = self._open(keys)
+            tree.prefetch(names)
+            return [get(name) for name in names]
+
+        return await self._run(read)
+
+    async def change(self, changes: Mapping[bytes, bytes | None]) -> bool:
+        """Set names, and remove those with None. Return False, and change nothing, if the key does not exist."""
+
+        def change_hash(keys: Keys) -> None:
+            found = open_hash(keys, self._key, changes)
+            for name, value in changes.items():
+                if value is None:
+                    found.delete(name)
+                else:
+                    found.set(name, value)
+            found.store("hset")
+
+        def change_set(keys: Keys) -> None:
+            tree = members_in(found := keys.open(self._key, self._kind))
+            tree.prefetch(changes)
+            for name, value in changes.items():
+                if value is None:
+                    tree.pop(name)
+                else:
+                    tree.put(name)
+            store(keys, found, tree, "sadd")
+
+        return await self._write(change_hash if self._kind == HASH else change_set)
+
+    async def expire(self, at_us: int) -> bool:
+        """Set when the key expires; 0 for never. Return whether it exists."""
+        return await self._write(lambda keys: keys.expire(self._key, at_us // 1000 or None))
+
+    async def delete(self) -> None:
+        """Delete the key."""
+        await self._write(lambda keys: keys.delete(self._key))
+
+    def _open(self, keys: Keys) -> tuple[Section | PagedMap, Callable[[bytes], bytes | None]]:
+        """Return the tree of the names, and the function that returns a name's value."""
+        if self._kind == HASH:
+            found = open_hash(keys, self._key)
+            return found.fields, found.get
+        tree = members_in(keys.open(self._key, self._kind))
+        return tree, tree.get
+
+    async def _write(self, change: Callable[[Keys], object]) -> bool:
+        def if_it_exists(keys: Keys) -> bool:
+            if exists := keys.kind(self._key) == self._kind:
+                change(keys)
+            return exists
+
+        return await self._run(if_it_exists, is_write=True)
+
+    async def _run(self, work: Callable[[Keys], T], *, is_write: bool = False) -> T:
+        engine, timeout = await self._operations.open(), self._operations.settings.timeout
+        embedded = _in_use[engine] = _in_use.get(engine) or _Embedded(self._operations)
+        database, replies = embedded.database, asyncio.Queue[Any](1)
+        names = names_of(database, [self._key])
+        embedded.executor.submit(
+            Job(names, lambda view: work(Keys(view, database, 0, 0)), replies.put_nowait, is_write)
+        )
+        embedded.calls_count += 1
+        try:
+            async with asyncio.timeout(None if timeout is None else seconds_of(timeout, "timeout")):
+                reply = await replies.get()
+        except TimeoutError:
+            if is_write:
+                raise OutcomeUnknown("not confirmed within the timeout: it may take effect or not") from None
+            raise DeadlineExceeded("no result within the timeout: try again") from None
+        finally:
+            embedded.calls_count -= 1
+            if not embedded.calls_count:
+                await _in_use.pop(engine).close()
+        if isinstance(reply, Exception):
+            raise error_in(reply) if isinstance(reply, Fault) else reply
+        return cast("T", reply)

@@ -1,0 +1,356 @@
+"""Commits jobs with common keys together: loads the keys, runs the jobs, commits, and repeats after a conflict.
+
+Most batches have one key without pages, and need no asyncio task. If their jobs write, they run inside one
+compare-and-set. Otherwise they run after one read.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import time
+from collections.abc import Callable, Coroutine, Sequence
+from contextlib import closing
+from dataclasses import dataclass
+from typing import Any, Final
+
+from quorumcache.client.namespace.operations import Operations
+from quorumcache.client.pipeline import ChangeSlot, Operation, ReadSlot, begin_pipeline, run_pipeline
+from quorumcache.client.redis_data.errors import Fault, fault_of
+from quorumcache.client.redis_data.executor.attempt import Attempt
+from quorumcache.client.redis_data.executor.commits import (
+    changes_of,
+    commit_view,
+    database_of,
+    repeat_commit,
+    write_outside,
+)
+from quorumcache.client.redis_data.executor.eviction import Eviction
+from quorumcache.client.redis_data.executor.job import Job, TooLarge
+from quorumcache.client.redis_data.executor.memory import ReplyMemory
+from quorumcache.client.redis_data.executor.page_cache import PageCache
+from quorumcache.client.redis_data.executor.priority import Priority
+from quorumcache.client.redis_data.executor.store import (
+    Loader,
+    raise_if_failed,
+    record_in,
+    record_of,
+    version_after,
+)
+from quorumcache.client.redis_data.executor.sweeper import Sweeper
+from quorumcache.client.redis_data.executor.turns import Turns
+from quorumcache.client.redis_data.executor.waiters import Waiter, Waiters
+from quorumcache.client.redis_data.keyspace.view import Event, Name, Snapshot, View
+from quorumcache.client.redis_data.records import NO_RECORD, Record
+from quorumcache.client.runtime.outcomes import error_of
+from quorumcache.core.client.exact.draft import Change, Unconditional
+from quorumcache.core.client.outcome import Decided, Failed, Outcome
+from quorumcache.errors import OutcomeUnknown, QuorumCacheError, Unavailable
+
+#: The limit of keys that one job may name.
+KEYS_MAX: Final = 4096
+#: A write with more keys uses `Job.fallback`, if it has one, because a larger commit could time out on busy nodes.
+BULK_KEYS_MAX: Final = 1024
+#: A batch asks for priority (priority.py) after it has had conflicts for this time.
+_LOSING_S: Final = 0.1
+#: A batch waits this long for free memory. That has to outlast the tombstones of evicted keys (eviction.py).
+_ROOM_S_MAX: Final = 30.0
+#: After a conflict, a batch pauses for a random time. Its upper limit doubles with each conflict.
+_CONFLICT_PAUSE_S: Final = 0.004
+_CONFLICT_PAUSE_S_MAX: Final = 0.016
+
+
+@dataclass(frozen=True, slots=True)
+class Services:
+    """The parts of an executor that its batches use."""
+
+    space: Operations
+    pages: PageCache
+    waiters: Waiters
+    turns: Turns
+    priority: Priority
+    sweeper: Sweeper
+    eviction: Eviction
+    new_limit: Callable[[], ReplyMemory]
+    #: Takes the events of a commit, and the versions of the keys that it wrote.
+    committed: Callable[[list[Event], dict[bytes, bytes]], None]
+    #: Takes a key, and the seconds after which it changes without a write.
+    will_change: Callable[[bytes, float], None]
+    spawn: Callable[[Coroutine[Any, Any, None]], None]
+
+
+class Batch:
+    """Runs `jobs` until each has its reply or waits for a key. `names` has the keys of all jobs.
+
+    At the end, the batch calls `ended(has_succeeded)`.
+    """
+
+    __slots__ = (
+        "_attempt",
+        "_claimed",
+        "_ended",
+        "_has_proposed",
+        "_jobs",
+        "_names",
+        "_priority",
+        "_services",
+        "_snapshot",
+    )
+
+    def __init__(
+        self, services: Services, jobs: list[Job], names: dict[bytes, Name], ended: Callable[[bool], object]
+    ) -> None:
+        self._services = services
+        self._jobs = jobs
+        self._names = names
+        self._ended = ended
+        self._snapshot = Snapshot(services.pages.get)
+        self._claimed: list[Waiter] = []
+        self._attempt: Attempt | None = None
+        self._has_proposed = False
+        self._priority = b""
+
+    def start(self) -> None:
+        """Begin the work."""
+        services = self._services
+        if len(self._names) == 1:
+            ((slot, (database, key)),) = self._names.items()
+            is_write = any(job.is_write for job in self._jobs)
+            first = ChangeSlot(slot, Unconditional(self._change)) if is_write else ReadSlot(slot)
+            # A recently used key is probably in the exact namespace, so do not look in those of type map and set.
+            probes = database.probes(key) if services.eviction.idle_s(slot) is None else ()
+            if not begin_pipeline(services.space, [first, *probes], self):
+                services.spawn(self._begin_when_free([first, *probes]))
+        else:
+            services.spawn(self._run(()))
+
+    # --- one key, without a task ---
+
+    async def _begin_when_free(self, operations: list[Operation]) -> None:
+        """Send the operations of `start` as soon as the client's window has room for them."""
+        try:
+            outcomes = await run_pipeline(self._services.space, operations)
+        except QuorumCacheError as error:
+            self._answer_all(fault_of(error))
+        else:
+            self.set_result(outcomes)
+
+    def _change(self, header: bytes, salted: bytes, now_us: int) -> Change | None:
+        view = self._try_alone(record_of(header, salted), now_us)
+        self._has_proposed = view is not None
+        return None if view is None else next(iter(changes_of(view).values()), None)
+
+    def _try_alone(self, record: Record, now_us: int) -> View | None:
+        """Run the jobs on the record of the only key. Return their view, unless they need more than that record."""
+        ((slot, name),) = self._names.items()
+        self._snapshot.roots[slot] = record
+        try:
+            view = self._run_jobs(now_us)
+        except Exception:  # noqa: BLE001 - the client's core calls this; `_run` meets the bug again and reports it
+            self._attempt = None
+            return None
+        may_be_outside = record.data is None and name.database.collections and slot in view.read
+        return view if view.is_complete and not view.pages and not may_be_outside else None
+
+    def done(self) -> bool:
+        """Return False: the batch always waits for its outcomes (`Receiver` in client/runtime/bulk.py)."""
+        return False
+
+    def set_result(self, outcomes: list[Outcome], /) -> None:
+        """Take the outcomes of `start`. End the batch if nothing is left to do."""
+        first, *probed = outcomes
+        ((slot, name),), space = self._names.items(), self._services.space
+        if (record := record_in(space, first)) is not None:
+            self._try_alone(record, space.cluster_us())
+        if self._attempt is not None and type(first) is not Failed:
+            view = self._attempt.view
+            if probed or not name.database.collections:
+                is_inside = all(record_in(space, probe) is NO_RECORD for probe in probed)
+            else:
+                is_inside = self._snapshot.roots[slot].data is not None and view.root(slot).data is not None
+            if is_inside and type(first) is Decided:
+                return self._succeed({slot: version_after(first)})
+            if is_inside and view.is_complete and not changes_of(view):
+                return self._succeed({})
+        return self._services.spawn(self._run(outcomes))
+
+    # --- any jobs ---
+
+    async def _run(self, outcomes: Sequence[Outcome]) -> None:
+        """Do all that is left after the `outcomes` of `start`, if there are any."""
+        try:
+            try:
+                with closing(Loader(self._services.space, self._snapshot, self._services.new_limit())) as loader:
+                    versions = await self._commit_with_room(loader, outcomes)
+            except (Fault, QuorumCacheError) as error:
+                await self._recover(error if isinstance(error, Fault) else self._fault_of(error))
+            else:
+                self._succeed(versions)
+        except Exception as bug:  # noqa: BLE001 - a bug must not leave clients waiting; their connections report it
+            self._answer_all(bug)
+        self._services.priority.wanted.pop(self, None)
+        if self._priority:
+            await self._services.priority.give_back(self._priority)
+
+    async def _commit_with_room(self, loader: Loader, outcomes: Sequence[Outcome]) -> dict[bytes, bytes]:
+        """Do the same as `_commit`, but try again while the nodes are full and eviction is making room."""
+        end_s, doubt = time.monotonic() + _ROOM_S_MAX, None
+        while True:
+            try:
+                versions = await (
+                    self._commit(loader, outcomes) if doubt is None else repeat_commit(self._view, loader)
+                )
+            except QuorumCacheError as error:
+                doubt = error if isinstance(error, OutcomeUnknown) else doubt
+                # An unknown outcome may be due to full nodes, even if its text names another cause, such as a timeout.
+                may_be_full = error is doubt or str(fault_of(error)).startswith("OOM")
+                if not may_be_full or not self._services.eviction.expects_room or time.monotonic() > end_s:
+                    raise doubt or error from None
+                outcomes = ()
+                if doubt is None:
+                    loader.forget_roots()
+                continue
+            if versions is None:
+                assert doubt is not None
+                raise doubt
+            return versions
+
+    def _fault_of(self, error: QuorumCacheError) -> Fault:
+        fault = fault_of(error)
+        if str(fault).startswith("OOM") and isinstance(error, Unavailable) and self._attempt is not None:
+            only_deletes = all(root.data is None for root in self._attempt.view.roots.values())
+            if only_deletes and all(job.fallback for job in self._jobs):
+                return TooLarge("ERR full nodes delete only one key at a time")
+        return fault
+
+    async def _commit(self, loader: Loader, outcomes: Sequence[Outcome]) -> dict[bytes, bytes]:
+        """Run the jobs until one attempt is committed. Return the versions of the written keys."""
+        if len(self._names) > (BULK_KEYS_MAX if self._jobs[0].fallback and self._jobs[0].is_write else KEYS_MAX):
+            raise TooLarge(f"ERR one atomic step may use {KEYS_MAX} keys, not {len(self._names)}: split it")
+        if outcomes and (versions := await self._resume(loader, outcomes)):
+            return versions
+        is_rename = len(self._jobs) == 1 and self._jobs[0].is_rename
+        names, pause_s, began_s = self._names, _CONFLICT_PAUSE_S, time.monotonic()
+        while True:
+            await loader.load_roots(names)
+            while not (view := self._run_jobs(self._services.space.cluster_us())).is_complete:
+                self._check_time("its keys could not be loaded")
+                await loader.load_missing(view)
+                for slot in view.missing_pages:
+                    self._services.pages.put(slot, self._snapshot.pages[slot])
+            has_turn = self._services.priority.yielded.isdisjoint(view.roots)
+            if (
+                has_turn
+                and (versions := await commit_view(view, self._services.sweeper, is_rename=is_rename)) is not None
+            ):
+                await write_outside(view, loader)
+                return versions
+            self._check_time("other clients changed its keys again and again")
+            await self._pause(view, pause_s, is_losing=time.monotonic() > began_s + _LOSING_S)
+            names, pause_s = view.names, min(2 * pause_s, _CONFLICT_PAUSE_S_MAX)
+            loader.forget_roots()
+
+    async def _pause(self, view: View, pause_s: float, *, is_losing: bool) -> None:
+        priority = self._services.priority
+        priority.wanted[self] = view.names
+        await asyncio.sleep(random.uniform(0, pause_s))
+        while not priority.yielded.isdisjoint(view.names):
+            self._check_time("other gateways had priority for its keys")
+            await asyncio.sleep(pause_s)
+        if is_losing and self._services.space.writer is not None:
+            self._priority = await priority.take(database_of(view), view.names) or self._priority
+
+    async def _resume(self, loader: Loader, outcomes: Sequence[Outcome]) -> dict[bytes, bytes] | None:
+        """Take over from `start`. Return the key's version if its compare-and-set was the commit."""
+        first, *probed = outcomes
+        ((slot, name),) = self._names.items()
+        if type(first) is Failed and not self._has_proposed:
+            # These jobs proposed no commit, so there is none to repeat. Raise a Fault, because `_commit_with_room`
+            # would catch an OutcomeUnknown and try to repeat the commit.
+            raise fault_of(error_of(first))
+        raise_if_failed(first)
+        if isinstance(first, Decided):
+            await write_outside(self._view, loader)
+            return {slot: version_after(first)}
+        if slot in self._snapshot.roots:
+            await loader.add_root(slot, name, self._snapshot.roots[slot], probed)
+        return None
+
+    def _run_jobs(self, now_us: int) -> View:
+        services = self._services
+        self._attempt = Attempt(View(self._snapshot, now_us), services.waiters, services.turns, self._claimed)
+        self._attempt.run(self._jobs)
+        return self._attempt.view
+
+    @property
+    def _view(self) -> View:
+        assert self._attempt is not None
+        return self._attempt.view
+
+    def _check_time(self, reason: str) -> None:
+        if asyncio.get_running_loop().time() > self._jobs[-1].deadline_s:
+            raise Fault(f"UNAVAILABLE the command's time is over, because {reason}. Nothing was written: try again")
+
+    # --- the end ---
+
+    async def _recover(self, fault: Fault) -> None:
+        """End a batch that failed. If one job or the batch's size may be the cause, try smaller parts first."""
+        jobs = self._jobs
+        if len(jobs) > 1 and str(fault).startswith(("ERR", "NOPERM")):
+            self._release({})
+            results: list[bool] = []
+            for half in (jobs[: len(jobs) // 2], jobs[len(jobs) // 2 :]):
+                ended: asyncio.Queue[bool] = asyncio.Queue(1)
+                names = {slot: name for job in half for slot, name in job.names.items()}
+                Batch(self._services, half, names, ended.put_nowait).start()
+                results.append(await ended.get())
+            self._ended(any(results))
+        elif isinstance(fault, TooLarge) and jobs[0].fallback is not None:
+            self._release({})
+            self._answer_all(await jobs[0].fallback())
+        else:
+            self._answer_all(fault)
+
+    def _answer_all(self, reply: Any) -> None:
+        """Give all jobs the same reply.
+
+        A woken job, such as a BLPOP, gets it too, because the job may have taken an item. After UNAVAILABLE nothing
+        was written, so that job goes on waiting.
+        """
+        is_harmless = isinstance(reply, Fault) and str(reply).startswith("UNAVAILABLE")
+        self._release({} if is_harmless or self._attempt is None else dict.fromkeys(self._attempt.replies, reply))
+        self._ended(not isinstance(reply, Exception))
+        for job in self._jobs:
+            job.done(reply)
+
+    def _succeed(self, versions: dict[bytes, bytes]) -> None:
+        assert self._attempt is not None
+        services, view, replies = self._services, self._attempt.view, self._attempt.replies
+        for slot, page in view.pages.items():
+            services.pages.put(slot, page.content)
+        view.versions = versions
+        services.sweeper.note(view)
+        services.eviction.note(view)
+        for key, at_ms in view.changes_at_ms.items():
+            services.will_change(key, at_ms / 1e3 - services.space.cluster_us() / 1e6)
+        if view.events or versions:
+            services.committed(view.events, versions)
+        for callback in view.callbacks:
+            callback()
+        self._release(replies)
+        for waiter in self._attempt.blocked:
+            if waiter.job not in replies:
+                services.waiters.add(waiter)
+        self._ended(True)
+        for job in self._jobs:
+            if job in replies:
+                job.done(replies[job])
+
+    def _release(self, replies: dict[Job, Any]) -> None:
+        """Answer the claimed jobs that are in `replies`. The others go on waiting."""
+        for waiter in self._claimed:
+            if waiter.job in replies:
+                self._services.waiters.answer(waiter, replies[waiter.job])
+            else:
+                self._services.waiters.release(waiter)
+        self._claimed.clear()

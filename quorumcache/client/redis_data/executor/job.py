@@ -1,0 +1,50 @@
+"""A job is one command, transaction or script on its way through the executor."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Hashable
+from dataclasses import dataclass
+from typing import Any
+
+from quorumcache.client.redis_data.errors import Fault
+from quorumcache.client.redis_data.keyspace.view import Name, View
+
+
+class TooLarge(Fault):
+    """The reply of a job that does not fit into one commit. Nothing was changed."""
+
+
+@dataclass(slots=True)
+class Wait:
+    """The result of a job that has to wait until one of `names` has changed."""
+
+    names: dict[bytes, Name]
+    #: 0 for no limit.
+    timeout_s: float
+    #: The reply when the time is over.
+    reply: Any
+    #: Replaces `Job.run` for the later runs.
+    run: Callable[[View], Any]
+    #: Whether waiting clients compete for items, and so take turns with those of other gateways.
+    takes_turns: bool
+
+
+@dataclass(slots=True, eq=False)
+class Job:
+    """`run` returns a reply or a `Wait`, and may raise Fault. `done` gets the reply, or the exception of a bug."""
+
+    #: The keys that the job names, by slot. It may use others too.
+    names: dict[bytes, Name]
+    run: Callable[[View], Any]
+    done: Callable[[Any], None]
+    is_write: bool
+    #: Jobs with the same `chain` take effect in their order, even if their keys differ.
+    chain: Hashable | None = None
+    #: Does the job key by key if it is too large for one commit.
+    fallback: Callable[[], Awaitable[Any]] | None = None
+    #: Whether the job is a RENAME. If its string is too large for one commit, it uses two commits.
+    is_rename: bool = False
+    #: After this time on the loop's clock, no further attempt begins.
+    deadline_s: float = 0.0
+    #: Set when the client has left. The job then does not wait.
+    is_abandoned: bool = False

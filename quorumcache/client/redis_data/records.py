@@ -1,0 +1,115 @@
+"""The stored form of keys in an exact namespace.
+
+A string is stored as it is. Any other type has a *root* under its key: a `Head`, then a body of the type's own design.
+A large value also has *pages*, under hidden keys with the value's id.
+
+A page never changes. A command writes new pages first, and then commits the root that points to them. So only roots
+take part in commits, however large the change is.
+"""
+
+from __future__ import annotations
+
+import os
+import struct
+from typing import Final, NamedTuple
+
+from quorumcache.client.redis_data import whole_values
+from quorumcache.client.redis_data.errors import DAMAGED, Fault
+from quorumcache.client.values.envelope import ROOT_KINDS, ROOT_MARK
+from quorumcache.core.model import SALT_BYTES
+
+#: The salt of a value that a gateway may evict begins like this.
+_EVICTABLE: Final = b"\xc1qevic"
+#: Clients see no stored key with one of these beginnings. The first is for messages between gateways.
+HIDDEN: Final = (b"\0\xfe", b"\0\xff")
+PAGE_PREFIX: Final = b"\0\xffp"
+TICKETS_PREFIX: Final = b"\0\xfft"
+PRIORITY_KEY: Final = b"\0\xff!"
+PROBE_KEY: Final = b"\0\xff?"
+#: The page with this number names the key that the value belongs to.
+OWNER: Final = 0
+VALUE_ID_BYTES: Final = 12
+NUMBER_BYTES: Final = 6
+_ROOT_HEAD: Final = struct.Struct(f">4sB{VALUE_ID_BYTES}sIIQQQ")
+BODY_AT: Final = _ROOT_HEAD.size
+
+
+class Record(NamedTuple):
+    """The content of one slot."""
+
+    #: None if the slot is empty.
+    data: bytes | None
+    #: In cluster time; 0 for never.
+    expires_at_us: int = 0
+    #: Changes with each write. Empty for an empty slot, and for a record that is not committed yet.
+    version: bytes = b""
+    #: "hash" or "set" if the slot is empty, but the key exists in a namespace of type map or set.
+    outside: str = ""
+
+
+NO_RECORD: Final = Record(None)
+
+
+class Head(NamedTuple):
+    """The part of a root that all types have. `id` is empty until the value gets its first page."""
+
+    kind: str
+    id: bytes = b""
+    #: Rises by one each time the value is saved.
+    revision: int = 0
+    pages_count: int = 0
+    pages_bytes: int = 0
+    #: When the last field of a hash expires, or 0. The whole key expires no later than this.
+    ends_at_us: int = 0
+    #: The key's own expiry time. It counts only if `ends_at_us` is set.
+    expires_at_us: int = 0
+
+
+def pack_root(head: Head, body: bytes) -> bytes:
+    """Return the stored form of a root."""
+    return _ROOT_HEAD.pack(ROOT_MARK, ROOT_KINDS.index(head.kind), *head[1:]) + body
+
+
+def head_of(data: bytes | None) -> Head | None:
+    """Return the head of a root, or None if `data` is no root."""
+    if data is None or data[:4] != ROOT_MARK or len(data) < BODY_AT or data[4] >= len(ROOT_KINDS):
+        return None
+    _, code, value_id, *counts = _ROOT_HEAD.unpack_from(data)
+    return Head(ROOT_KINDS[code], value_id if any(value_id) else b"", *counts)
+
+
+def evictable_salt() -> bytes:
+    """Return a random salt that allows gateways to evict its value."""
+    return _EVICTABLE + os.urandom(SALT_BYTES - len(_EVICTABLE))
+
+
+def is_evictable(salted: bytes) -> bool:
+    """Return whether a gateway may evict a value. Exact values that Python programs wrote must stay."""
+    return salted.startswith(_EVICTABLE) or salted.startswith(ROOT_MARK, SALT_BYTES)
+
+
+def page_key(value_id: bytes, number: int) -> bytes:
+    """Return the stored key of a page. Raises Fault for a number that no page can have."""
+    if not 0 <= number < 1 << 8 * NUMBER_BYTES:
+        raise Fault(DAMAGED)
+    return PAGE_PREFIX + value_id + number.to_bytes(NUMBER_BYTES)
+
+
+def kind_in(data: bytes) -> str | None:
+    """Return the type of a stored value, or None for a string."""
+    if data[:1] != b"\xc1":
+        return None
+    head = head_of(data)
+    return whole_values.kind_of(data) if head is None else head.kind
+
+
+def id_in(record: Record) -> bytes:
+    """Return the id of the record's value, or no bytes if it never had pages."""
+    head = head_of(record.data)
+    return b"" if head is None else head.id
+
+
+def size_of(record: Record) -> int:
+    """Return the bytes of a record with its pages."""
+    head = head_of(record.data)
+    return len(record.data or b"") + (0 if head is None else head.pages_bytes)
