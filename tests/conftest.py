@@ -11,12 +11,13 @@ Tests of attacks, of restarts and of the command line use TLS. So does one test 
 
 import gc
 import os
-from collections.abc import Generator
+from collections.abc import Generator, Iterator
 
 import pytest
 import pytest_timeout
 from hypothesis import HealthCheck, settings
 
+from tests.support.forked import Forked
 from tests.support.standstill import Watch, is_excused
 from tests.support.watchdog import Watchdog
 
@@ -28,6 +29,15 @@ settings.register_profile(
     "quorumcache", deadline=None, derandomize=True, print_blob=True, suppress_health_check=[HealthCheck.too_slow]
 )
 settings.load_profile("quorumcache")
+
+
+@pytest.fixture(autouse=True, scope="module")
+def _fork_nodes(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Let `LocalCluster` fork its node processes. tests/testing covers its usual way to start them."""
+    with pytest.MonkeyPatch.context() as patch:
+        if request.path.parent.name != "testing":
+            patch.setattr("quorumcache.testing.local._run_module", Forked.run_module)
+        yield
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

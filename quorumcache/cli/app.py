@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import sys
 from collections.abc import Sequence
+from functools import cache
 from importlib import import_module
 from typing import Annotated, Any, Final
 
@@ -51,6 +52,20 @@ _USAGE_ERROR: Final[Any] = typer.BadParameter.__base__
 _LONG_HEX: Final = re.compile(r"[0-9a-fA-F]{32,}")
 
 
+@cache
+def _command(name: str) -> Any:
+    """Import a command, and return its parser."""
+    panel, module, function = SUBCOMMANDS[name]
+    found = getattr(import_module(module), function)
+    if isinstance(found, typer.Typer):
+        group: Any = typer.main.get_command(found)
+        group.name, group.rich_help_panel, group.context_settings = name, panel, _SETTINGS
+        return group
+    alone = typer.Typer(add_completion=False, rich_markup_mode="rich", context_settings=_SETTINGS)
+    alone.command(name, rich_help_panel=panel)(found)
+    return typer.main.get_command(alone)
+
+
 class _Commands(TyperGroup):
     """Imports a command when it is used. If it raises an error of this project, prints a message and ends."""
 
@@ -58,17 +73,7 @@ class _Commands(TyperGroup):
         return list(SUBCOMMANDS)
 
     def get_command(self, ctx: Any, cmd_name: str) -> Any:
-        if cmd_name not in SUBCOMMANDS:
-            return None
-        panel, module, function = SUBCOMMANDS[cmd_name]
-        found = getattr(import_module(module), function)
-        if isinstance(found, typer.Typer):
-            group: Any = typer.main.get_command(found)
-            group.name, group.rich_help_panel, group.context_settings = cmd_name, panel, _SETTINGS
-            return group
-        alone = typer.Typer(add_completion=False, rich_markup_mode="rich", context_settings=_SETTINGS)
-        alone.command(cmd_name, rich_help_panel=panel)(found)
-        return typer.main.get_command(alone)
+        return _command(cmd_name) if cmd_name in SUBCOMMANDS else None
 
     def invoke(self, ctx: Any) -> Any:
         try:

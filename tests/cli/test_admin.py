@@ -322,7 +322,7 @@ def test_replacing_an_administrators_key_keeps_the_number_of_needed_signatures(t
 @pytest.mark.parametrize(
     ("arguments", "says"),
     [
-        (("--admins", "a,a"), "a name of its own"),
+        (("--admins", "a,a"), "each differently"),
         (("--admins", "a/b"), "a/b"),
         (("--admins", "a,b,c,d", "--admins-needed", "2"), "admins_needed"),
         (("--admins", "a,b", "--admins-needed", "3"), "admins_needed"),

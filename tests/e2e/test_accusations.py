@@ -115,7 +115,7 @@ async def test_load_a_restart_and_an_epoch_make_no_node_look_bad(tmp_path: Path)
         for name, _, _ in kinds:
             await client.within(name).set_many({f"quiet {i}": b"v" for i in range(5)})
         await client.map_("m").set("a", b"v")
-        async with Load(client, client, pause_s=0.02):
+        async with Load(client, client, pause_s=0.01):
             await asyncio.sleep(3)
             node = cluster.members()[0]
             await node.stop()

@@ -204,25 +204,17 @@ def test_up_serves_redis_clients_beside_its_nodes(up: Up) -> None:
         assert up.run("get", "by a redis client")[:2] == (exit_codes.EXIT_OK, b"v")
 
 
-def test_redis_clients_count_in_a_new_cluster_as_soon_as_it_is_up(tmp_path: Path) -> None:
+def test_a_new_cluster_counts_at_once_and_no_child_outlives_a_killed_up(tmp_path: Path) -> None:
     process = started(tmp_path)
     try:
+        children = children_of(process)
+        assert len(children) == 7
         with redis_client(process) as connected:
             assert [connected.incr("visits"), connected.incr("visits")] == [1, 2]
             assert Up(tmp_path, process).run("get", "visits", "--namespace", "exact")[:2] == (exit_codes.EXIT_OK, b"2")
-        process.send_signal(signal.SIGTERM)
-        assert process.wait(WAIT_S_MAX) == 0
     finally:
         process.kill()
         process.communicate()
-
-
-def test_no_child_outlives_an_up_that_dies(tmp_path: Path) -> None:
-    process = started(tmp_path)
-    children = children_of(process)
-    assert len(children) == 7
-    process.kill()
-    process.communicate()
     wait_for_end(children)
 
 

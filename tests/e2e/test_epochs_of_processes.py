@@ -45,7 +45,7 @@ async def test_processes_change_under_load(tmp_path: Path) -> None:
         reader = await Client.connect(first)
         async with writer, bob, reader:
             await bob.set("bobs", b"secret")
-            async with Load(writer, reader, pause_s=0.02) as load:
+            async with Load(writer, reader, pause_s=0.01) as load:
                 await asyncio.sleep(1.0)
                 print(f"undisturbed: the longest wait {load.waited():.3f} s")
                 await change("revoke a writer", "revoke-writer", "bob")

@@ -51,7 +51,7 @@ async def test_keys_written_once_survive_two_changes_of_nodes(tmp_path: Path) ->
                     except (OutcomeUnknown, Unavailable):
                         continue  # The client was told that this write may be lost.
                     written[key] = b"%d" % number
-                    await asyncio.sleep(0.005)
+                    await asyncio.sleep(0.03)
 
             tasks = [asyncio.create_task(write(task)) for task in range(TASKS)]
             await asyncio.sleep(0.3)

@@ -46,7 +46,7 @@ async def test_load_evictions_and_earlier_epochs_make_no_node_look_bad(tmp_path:
         await cluster.change(amend.retire_writer(cluster.configuration, "bob"))
         slots = cluster.members()[0].node.slots
         slots.drop(next(slot for slot in slots.current if b"quiet" in slot))
-        async with Load(client, client, pause_s=0.02):
+        async with Load(client, client, pause_s=0.01):
             found = await spot_check(cluster.configuration, None, timeout_s=10)
         assert found.keys_count >= 4
         assert not found.problems

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import random
 import time
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
@@ -129,13 +128,12 @@ async def live(directory: Path, **options: object) -> AsyncIterator[Live]:
 class Load:
     """Writes rising numbers to each key, and reads the keys at the same time.
 
-    Each key has one task that writes and one that reads. A task waits for up to `pause_s` between two calls.
+    Each key has one task that writes and one that reads. A task waits `pause_s` between two calls.
     """
 
-    def __init__(self, writer: Client, reader: Client, pause_s: float = 0.3) -> None:
+    def __init__(self, writer: Client, reader: Client, pause_s: float = 0.1) -> None:
         self.writer, self.reader = writer, reader
         self._pause_s = pause_s
-        self._random = random.Random(1)
         self.acknowledged = dict.fromkeys(KEYS, 0)
         self.sent = dict.fromkeys(KEYS, 0)
         self.unknown = 0
@@ -168,7 +166,7 @@ class Load:
                 self.acknowledged[key] = number
             self.waited_s_max = max(self.waited_s_max, time.monotonic() - began_s)
             self.count += 1
-            await asyncio.sleep(self._random.random() * self._pause_s)
+            await asyncio.sleep(self._pause_s)
 
     async def _read(self, key: str) -> None:
         while not self._stop:
@@ -182,7 +180,7 @@ class Load:
                 assert known <= int(found or 0) <= self.sent[key], told
             self.waited_s_max = max(self.waited_s_max, time.monotonic() - began_s)
             self.count += 1
-            await asyncio.sleep(self._random.random() * self._pause_s)
+            await asyncio.sleep(self._pause_s)
 
     def waited(self) -> float:
         """Return the longest wait since the last call, in seconds."""

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 #: The start of an envelope. No UTF-8, JSON, msgpack or pickle begins with 0xC1.
 MAGIC: Final = b"\xc1qc\x01"
-#: The start of a Redis collection (client/redis_data/records.py). The next byte is the index of its type in `ROOT_KINDS`.
+#: The start of a Redis collection (client/redis_data/records.py). The next byte is its index in `ROOT_KINDS`.
 ROOT_MARK: Final = b"\xc1qr\x01"
 ROOT_KINDS: Final = ("hash", "set", "list", "zset", "stream")
 

@@ -57,7 +57,7 @@ async def test_incr_and_append_refuse_wrong_types_before_queueing(
     for one in wrong:
         with pytest.raises(InvalidValue, match="has to be bytes, not a"):
             await client.append("k", one)
-        with pytest.raises(InvalidValue, match="is a whole number"):
+        with pytest.raises(InvalidValue, match="has to be a whole number"):
             await client.incr("k", one)
     assert await client.incr("k") == 1
 

@@ -59,7 +59,7 @@ async def test_options_are_inherited_and_can_be_changed(client: Client) -> None:
 
 async def test_a_serializer_that_makes_no_bytes_is_refused_before_anything_is_queued(client: Client) -> None:
     wrong: Any = json  # The module `json` is not a valid serializer, because its `dumps` returns text.
-    with pytest.raises(InvalidValue, match="made a str of the value"):
+    with pytest.raises(InvalidValue, match="returned a str"):
         await client.namespace(serializer=wrong).set("k", 1)
     await client.set("k", b"v")
 

@@ -75,7 +75,7 @@ def begin(
     session.last_command = together[-1][1].command.name
     if way == "jobs":
         return RunningJobs(together, replies, finish)
-    running = RunningSteps(gateway.client, gateway.deadlines, session.memory, together, replies, finish)
+    running = RunningSteps(gateway.operations, gateway.deadlines, session.memory, together, replies, finish)
     running.start()
     return running
 
@@ -151,7 +151,7 @@ async def run_alone(call: Call) -> Any:
 async def _run_together(session: Session, calls: list[Numbered], replies: list[Any]) -> None:
     gateway, before_bytes = session.gateway, session.replies_bytes
     if _way_of_all(calls) != "jobs":
-        await run_calls(gateway.client, gateway.deadlines, session.memory, calls, replies)
+        await run_calls(gateway.operations, gateway.deadlines, session.memory, calls, replies)
         bound(session, replies, calls[0][0])
     else:
         # Readers of large values take turns (`ReplyMemory`), and the executor needs a turn of its own. End this

@@ -47,7 +47,7 @@ class RunningGets:
             self._reads = [ReadSlot(database.string_slot(key)) for _, key in self._requests]
         except Fault:
             return False
-        return begin_pipeline(gateway.client._operations, self._reads, self)
+        return begin_pipeline(gateway.operations, self._reads, self)
 
     def stop(self) -> None:
         """Abandon the commands."""
@@ -75,7 +75,7 @@ class RunningGets:
                 call = Call(COMMANDS[b"get"], self._requests[number], session, self._database, outcome=outcome)
                 rest.append((number, call))
         if rest:
-            self._rest = RunningSteps(gateway.client, gateway.deadlines, memory, rest, self._replies, self._ended)
+            self._rest = RunningSteps(gateway.operations, gateway.deadlines, memory, rest, self._replies, self._ended)
             self._rest.start()
         else:
             self._ended(None)

@@ -149,7 +149,7 @@ async def _run_plain(call: Call) -> Any:
     gateway, replies = call.session.gateway, [None]
     memory = ReplyMemory(gateway.replies)
     try:
-        await run_calls(gateway.client, gateway.deadlines, memory, [(0, call)], replies)
+        await run_calls(gateway.operations, gateway.deadlines, memory, [(0, call)], replies)
     finally:
         memory.end()
     return replies[0]

@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import Callable, Sequence
 from typing import Any, Final, Protocol
 
-from quorumcache.client import Client
+from quorumcache.client.namespace.operations import Operations
 from quorumcache.client.pipeline import Operation, ReadSlot, begin_pipeline, run_pipeline
 from quorumcache.client.redis_data.database import Steps
 from quorumcache.client.redis_data.errors import Fault, fault_of
@@ -26,7 +26,7 @@ _OPERATIONS_MAX: Final = 1024
 
 
 async def run_calls(
-    client: Client, deadlines: Deadlines, memory: ReplyMemory, calls: list[Numbered], replies: list[Any]
+    space: Operations, deadlines: Deadlines, memory: ReplyMemory, calls: list[Numbered], replies: list[Any]
 ) -> None:
     """Run commands that are generators, and put each reply or Fault into `replies` at the command's number."""
     future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -39,7 +39,7 @@ async def run_calls(
         else:
             future.set_exception(bug)
 
-    running = RunningSteps(client, deadlines, memory, calls, replies, ended)
+    running = RunningSteps(space, deadlines, memory, calls, replies, ended)
     running.start()
     try:
         await future
@@ -63,7 +63,6 @@ class RunningSteps:
     __slots__ = (
         "_asked",
         "_at",
-        "_client",
         "_deadlines",
         "_ended",
         "_followers",
@@ -73,20 +72,21 @@ class RunningSteps:
         "_parts",
         "_replies",
         "_running",
+        "_space",
         "_task",
         "_turns",
     )
 
     def __init__(
         self,
-        client: Client,
+        space: Operations,
         deadlines: Deadlines,
         memory: ReplyMemory,
         calls: list[Numbered],
         replies: list[Any],
         ended: Callable[[Exception | None], None],
     ) -> None:
-        self._client = client
+        self._space = space
         self._deadlines = deadlines
         self._memory = memory
         self._replies = replies
@@ -199,7 +199,7 @@ class RunningSteps:
         self._asked = asked = _StepReceiver(self)
         self._deadlines.begin(self)
         try:
-            if not begin_pipeline(self._client._operations, parts, asked):
+            if not begin_pipeline(self._space, parts, asked):
                 self._task = asyncio.get_running_loop().create_task(self._ask_later(parts, asked))
         except QuorumCacheError as error:
             self._fail(error)
@@ -220,7 +220,7 @@ class RunningSteps:
     async def _ask_later(self, parts: Sequence[Operation], asked: _StepReceiver) -> None:
         """Do the same as `begin_pipeline`, but wait until the client accepts the operations."""
         try:
-            outcomes = await run_pipeline(self._client._operations, parts)
+            outcomes = await run_pipeline(self._space, parts)
         except QuorumCacheError as error:
             if not asked.done():
                 self._task = None

@@ -28,17 +28,18 @@ class SharedState:
 
     def __init__(self, client: Client, settings: Settings, replies: ReplyBudget, worker: Worker | None) -> None:
         self.client = client
+        self.operations = client._operations
         self.settings = settings
         #: None if the gateway has only one process.
         self.worker = worker
-        self.databases = databases_of(client._operations, settings.databases, settings.prefixes)
+        self.databases = databases_of(self.operations, settings.databases, settings.prefixes)
         self.deadlines = Deadlines(asyncio.get_running_loop(), settings.timeout_s)
         self.channels = Channels()
         parts = [part for database in self.databases.values() for _, part in database.parts]
         self.notifications = Notifications(client, self.channels, parts)
         committed, will_change = self.notifications.committed, self.notifications.tracking.invalidate_later
         self.executor = Executor(
-            client._operations,
+            self.operations,
             parts,
             lambda: ReplyMemory(replies),
             committed,

@@ -16,10 +16,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorumcache.client import Client
 from quorumcache.client.pipeline import ReadSlot
 from quorumcache.client.redis_data.database import Database, Steps, check_written
 from quorumcache.client.redis_data.errors import Fault
+from quorumcache.client.redis_data.executor import memory
 from quorumcache.client.redis_data.executor.memory import ReplyBudget, ReplyMemory
 from quorumcache.client.runtime.bulk import Receiver
 from quorumcache.client.runtime.outcomes import error_of
@@ -40,7 +40,6 @@ from quorumcache.gateway.redis.execution import steps
 from quorumcache.gateway.redis.execution.ordering import turns_of
 from quorumcache.gateway.redis.execution.steps import RunningSteps
 from quorumcache.gateway.redis.execution.table import COMMANDS, Call, find
-from quorumcache.gateway.redis.state import memory
 from quorumcache.gateway.redis.state.deadlines import Deadlines
 
 
@@ -142,7 +141,7 @@ class _Nodes:
         monkeypatch.setattr(steps, "begin_pipeline", self._begin)
         monkeypatch.setattr(steps, "run_pipeline", self._run)
 
-    def _begin(self, client: Client, parts: Sequence[ReadSlot], receiver: Receiver) -> bool:
+    def _begin(self, space: object, parts: Sequence[ReadSlot], receiver: Receiver) -> bool:
         if self.fault is not None:
             raise self.fault
         if self.is_full:
@@ -151,7 +150,7 @@ class _Nodes:
         self.receivers.append(receiver)
         return True
 
-    async def _run(self, client: Client, parts: Sequence[ReadSlot]) -> list[Any]:
+    async def _run(self, space: object, parts: Sequence[ReadSlot]) -> list[Any]:
         await self.place.wait()
         if self.fault is not None:
             raise self.fault
@@ -173,7 +172,7 @@ class _Commands:
         for number, run in enumerate(runs):
             command = replace(COMMANDS[b"get"], run=run)
             calls.append((number, Call(command, [b"GET", b"k%d" % number], cast(Any, None), cast(Any, _Place(0)))))
-        self.running = RunningSteps(cast(Client, None), deadlines, self.memory, calls, self.replies, self.ends.append)
+        self.running = RunningSteps(cast(Any, None), deadlines, self.memory, calls, self.replies, self.ends.append)
         self.running.start()
 
 
@@ -332,7 +331,7 @@ async def test_later_commands_run_after_an_earlier_one_times_out(monkeypatch: py
     for number, name in enumerate((b"set", b"get")):
         command = replace(COMMANDS[name], run=_reading(b"%d" % number))
         calls.append((number, Call(command, [name, b"k", b"v"], cast(Any, None), cast(Any, _Place(0)))))
-    RunningSteps(cast(Client, None), deadlines, ReplyMemory(ReplyBudget()), calls, replies, ends.append).start()
+    RunningSteps(cast(Any, None), deadlines, ReplyMemory(ReplyBudget()), calls, replies, ends.append).start()
     assert nodes.asked == [[b"0"]]
     clock.go_on(1.01)
     assert nodes.asked == [[b"0"], [b"1"]]
@@ -353,7 +352,7 @@ async def test_a_closed_client_fails_all_waiting_commands(monkeypatch: pytest.Mo
     for number in range(count):
         command = replace(COMMANDS[b"append"], run=_reading(b"a"))
         calls.append((number, Call(command, [b"APPEND", b"k", b"v"], cast(Any, None), cast(Any, _Place(0)))))
-    RunningSteps(cast(Client, None), deadlines, ReplyMemory(ReplyBudget()), calls, replies, ends.append).start()
+    RunningSteps(cast(Any, None), deadlines, ReplyMemory(ReplyBudget()), calls, replies, ends.append).start()
     assert ends == [None]
     assert all("the client is closed" in str(reply) for reply in replies)
     assert len(deadlines) == 0
@@ -449,7 +448,7 @@ class _Database:
 
     number = 0
     collections: ClassVar[dict[str, None]] = {"hash": None}
-    strings = SimpleNamespace(_operations=SimpleNamespace(encode=lambda value: value, check_miss=_check_miss))
+    strings = SimpleNamespace(encode=lambda value: value, check_miss=_check_miss)
     is_exact = True
     is_there = Database.is_there
     _check_miss = Database._check_miss
