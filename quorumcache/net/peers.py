@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 from collections.abc import Callable, Iterable, Sequence
 from types import TracebackType
 from typing import Self
@@ -22,15 +23,31 @@ Http = aiohttp.ClientSession
 
 def open_http() -> Http:
     """Return an aiohttp session for links: without proxy, cookies, redirects or an overall time limit."""
+    is_standard = isinstance(asyncio.get_running_loop(), asyncio.BaseEventLoop)
     trace = aiohttp.TraceConfig()
     trace.on_request_redirect.append(_refuse_redirect)  # `ws_connect` has no option to forbid redirects.
     return aiohttp.ClientSession(
         timeout=aiohttp.ClientTimeout(total=None, connect=5.0),
         cookie_jar=aiohttp.DummyCookieJar(),
-        connector=aiohttp.TCPConnector(limit=0),
+        connector=aiohttp.TCPConnector(limit=0, socket_factory=None if is_standard else _HandedOver.open),
         trust_env=False,
         trace_configs=[trace],
     )
+
+
+class _HandedOver(socket.socket):
+    """A socket whose descriptor uvloop closes. The garbage collector must not close that descriptor again.
+
+    uvloop 0.23 forgets to detach the socket if the peer resets the connection at once. A second close would then hit
+    whichever file or connection has received the descriptor's number since.
+    """
+
+    @classmethod
+    def open(cls, address: aiohttp.AddrInfoType) -> socket.socket:
+        return cls(*address[:3])
+
+    def __del__(self) -> None:
+        self.detach()
 
 
 async def _refuse_redirect(_session: Http, _context: object, redirect: aiohttp.TraceRequestRedirectParams) -> None:
