@@ -57,13 +57,13 @@ class Connection(web.RequestHandler):
     they are many. aiohttp keeps the parts of a message in memory until its end, however long that takes.
     """
 
-    __slots__ = ("_slow", "_wire", "client", "is_unwanted", "on_large", "unread_bytes")
+    __slots__ = ("_slow", "_wire", "client", "is_unwanted", "on_large", "received_bytes", "unread_bytes")
 
     def __init__(self, server: web.Server, slow: SlowPeers[Connection], **options: Any) -> None:
         super().__init__(server, loop=asyncio.get_running_loop(), **options)
         self._slow = slow
         self._wire: asyncio.Transport | None = None
-        self.unread_bytes = 0
+        self.received_bytes = self.unread_bytes = 0
         #: Set to close a connection that is still in its TLS handshake, and so has no transport yet.
         self.is_unwanted = False
         #: The key that the session's client has proven; empty until then, and for clients without a key.
@@ -84,6 +84,7 @@ class Connection(web.RequestHandler):
         super().connection_lost(exc)
 
     def data_received(self, data: bytes) -> None:
+        self.received_bytes += len(data)
         self.unread_bytes += len(data)
         if self.unread_bytes > LARGE_BYTES and self.on_large is not None:
             self.on_large(self)

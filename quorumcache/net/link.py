@@ -24,7 +24,7 @@ import aiohttp
 
 from quorumcache.core.config import Configuration, NodeInfo
 from quorumcache.core.messages import AnyReply
-from quorumcache.net.pings import Pings
+from quorumcache.net.pings import Pings, cut_when_silent
 from quorumcache.net.tls import NodePin, WrongNodeKey, binding_to
 from quorumcache.wire import codec
 from quorumcache.wire.codec import Unreadable
@@ -43,7 +43,6 @@ AWAY_RATIO: Final = 5000
 #: If a session ends sooner than this, the pause before the next one doubles.
 SESSION_S_MIN: Final = 1.0
 BACKLOG_BYTES_MAX: Final = 32 << 20
-HEARTBEAT_S: Final = 15.0
 #: How long a closing session waits for the node's answer. A node that hangs must not delay the client's end.
 CLOSE_S_MAX: Final = 1.0
 #: The target size of a frame. Small requests must not wait long for large ones.
@@ -246,7 +245,6 @@ class Link:
             f"{'https' if self._pin is not None else 'http'}://{self.node.address}/v1/session",
             ssl=self._pin if self._pin is not None else True,
             max_msg_size=FRAME_BYTES_MAX,
-            heartbeat=HEARTBEAT_S,
             timeout=aiohttp.ClientWSTimeout(ws_close=CLOSE_S_MAX),
             compress=0,
             autoping=False,
@@ -313,22 +311,29 @@ class Link:
         self._waiting.update(request_id for request_id, _ in again)
         self._backlog_bytes += sum(len(encoded) for _, encoded in again)
         self._on_change(self.node.index, True, answer.clock_us)
-        writer = asyncio.get_running_loop().create_task(
-            self._write(websocket, channel), name=f"writer to {self.node.name}"
+        pings = Pings()
+        writer = asyncio.create_task(self._write(websocket, channel), name=f"writer to {self.node.name}")
+        pinger = asyncio.create_task(
+            cut_when_silent(websocket, lambda: self.received_bytes + pings.total_count),
+            name=f"pings to {self.node.name}",
         )
         try:
-            await self._read(websocket, channel)
+            await self._read(websocket, channel, pings)
+            if pinger.done():
+                pinger.result()
+                self.problem = "the node did not answer a ping"
         finally:
             writer.cancel()
+            pinger.cancel()
             # Do not `await writer` and suppress its cancellation. If `stop` cancels this task at the same moment, that
             # cancellation would be lost, and the link would live on.
-            await asyncio.wait([writer])
+            await asyncio.wait([writer, pinger])
             fault = None if writer.cancelled() else writer.exception()
             if fault is not None and not isinstance(fault, aiohttp.ClientError | OSError):
                 raise fault
 
-    async def _read(self, websocket: aiohttp.ClientWebSocketResponse, channel: Channel) -> None:
-        opener, under_way, pings = channel.opener, self._under_way, Pings()
+    async def _read(self, websocket: aiohttp.ClientWebSocketResponse, channel: Channel, pings: Pings) -> None:
+        opener, under_way = channel.opener, self._under_way
         receive = websocket.receive
         while True:
             message = await receive()
@@ -357,8 +362,7 @@ class Link:
         loop = asyncio.get_running_loop()
         seal, send_bytes = channel.sealer.seal, websocket.send_bytes
         while True:
-            part = self._next_part()
-            if part:
+            if self._backlog and (part := self._next_part()):
                 await send_bytes(seal(codec.join(part)))
                 self.sent_count += 1
                 continue

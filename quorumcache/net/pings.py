@@ -1,13 +1,16 @@
-"""Answers a peer's WebSocket pings, and limits their number.
+"""WebSocket pings: answers a limited number of a peer's, and sends some to find out whether a silent peer is gone.
 
-aiohttp can answer pings by itself, but a peer that sends many would then keep it from doing anything else.
+aiohttp can do both by itself. But a peer that sends many pings would then keep it from doing anything else. And its
+heartbeat schedules a callback for every message, which adds about a tenth to the cost of a single read.
 """
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import socket
 import time
+from collections.abc import Callable
 from typing import Any, Final
 
 import aiohttp
@@ -16,15 +19,20 @@ from quorumcache.wire.codec import Unreadable
 
 #: The limit of pings and pongs in a second. An honest peer sends one every few seconds.
 PINGS_MAX: Final = 32
+#: A peer gets a ping if it has sent nothing for `IDLE_S` to 2 * `IDLE_S`. It then has `PONG_S_MAX` to send something.
+IDLE_S: Final = 10.0
+PONG_S_MAX: Final = 20.0
 _KINDS: Final = (aiohttp.WSMsgType.PING, aiohttp.WSMsgType.PONG)
 
 
 class Pings:
     """Counts the pings of one session."""
 
-    __slots__ = ("_count", "_since_s")
+    __slots__ = ("_count", "_since_s", "total_count")
 
     def __init__(self) -> None:
+        #: All pings and pongs that the peer has sent.
+        self.total_count = 0
         self._count = 0
         self._since_s = 0.0
 
@@ -39,6 +47,7 @@ class Pings:
         """Return whether the message was a ping or pong. Answers a ping. Raises Unreadable if there are too many."""
         if message.type not in _KINDS:
             return False
+        self.total_count += 1
         self._count += 1
         if self._count > PINGS_MAX:
             now_s = time.monotonic()
@@ -49,6 +58,27 @@ class Pings:
         if message.type is aiohttp.WSMsgType.PING:
             await websocket.pong(message.data)
         return True
+
+
+async def cut_when_silent(websocket: Any, received: Callable[[], int]) -> None:
+    """Ping the peer whenever it is idle. If it stays silent, end the connection and return.
+
+    `received()` returns a count that grows with everything that the peer sends.
+    """
+    while True:
+        before = received()
+        await asyncio.sleep(IDLE_S)
+        if received() != before:
+            continue
+        # The ping cannot leave if the connection is broken, or if the peer reads nothing. Both count as silence.
+        with contextlib.suppress(TimeoutError, OSError):
+            async with asyncio.timeout(PONG_S_MAX):
+                await websocket.ping()
+                while received() == before:  # noqa: ASYNC110 - an event would have to be set for every message
+                    await asyncio.sleep(IDLE_S / 10)
+        if received() == before:
+            _cut(websocket)
+            return
 
 
 def _cut(websocket: Any) -> None:

@@ -27,7 +27,7 @@ from quorumcache.net.answers import Answers, Responder
 from quorumcache.net.fair_turns import Turns
 from quorumcache.net.held_answers import HeldAnswers
 from quorumcache.net.http_server import Connection, Listener, error
-from quorumcache.net.pings import Pings
+from quorumcache.net.pings import Pings, cut_when_silent
 from quorumcache.telemetry.node_metrics import node_metrics
 from quorumcache.telemetry.prometheus import CONTENT_TYPE
 from quorumcache.telemetry.timings import Timings
@@ -44,7 +44,6 @@ CREDIT_BYTES: Final = 16 << 20
 #: The memory for incomplete messages of all sessions with the same key. All clients without a key share one such limit.
 UNREAD_BYTES_MAX: Final = 256 << 20
 HELLO_S_MAX: Final = 5.0
-HEARTBEAT_S: Final = 15.0
 #: The requests in a frame of up to this size never take long, so the server does not split them into pieces.
 SMALL_BYTES_MAX: Final = 2048
 SESSION_PATH: Final = "/v1/session"
@@ -223,14 +222,14 @@ class NodeServer:
 
     async def _session(self, request: web.Request) -> web.StreamResponse:
         websocket = web.WebSocketResponse(
-            max_msg_size=FRAME_BYTES_MAX, heartbeat=HEARTBEAT_S, compress=False, writer_limit=1 << 20, autoping=False
+            max_msg_size=FRAME_BYTES_MAX, compress=False, writer_limit=1 << 20, autoping=False
         )
         try:
             await websocket.prepare(request)
         except ConnectionError:
             # The client has left already, for example because it moved to another epoch. Without this, aiohttp would
             # log a traceback. The empty response is not sent.
-            _free_session(websocket, request)
+            _free_session(websocket)
             return web.Response()
         self.sessions_count += 1
         self._sockets.add(websocket)
@@ -277,7 +276,7 @@ class NodeServer:
             self._sockets.discard(websocket)
             connection.on_large = None
             self._large.discard(connection)
-            _free_session(websocket, request)
+            _free_session(websocket)
         return websocket
 
     def _bound_unread(self, connection: Connection) -> None:
@@ -382,9 +381,11 @@ class NodeServer:
         def may_hold(request: Request, reply: ChangesReply) -> bool:
             return not late.is_busy and handler.hold(request, reply, late, client)
 
+        pinger = asyncio.create_task(cut_when_silent(websocket, lambda: connection.received_bytes), name="pings")
         try:
             await self._answer(websocket, channel, connection, Answers(*sends, may_hold))
         finally:
+            pinger.cancel()
             handler.forget(late)
             late.stop()
 
@@ -431,15 +432,10 @@ class NodeServer:
             await answers.send()
 
 
-def _free_session(websocket: web.WebSocketResponse, request: web.Request) -> None:
+def _free_session(websocket: web.WebSocketResponse) -> None:
     """Free the memory of a session that has ended, about 60 KiB with TLS.
 
-    aiohttp leaves a heartbeat timer and a reference cycle behind. Only the garbage collector would free them, and it
-    runs seldom here (node/garbage_collection.py). There is no public way to do this. If a later version of aiohttp has
-    other names for these attributes, the collector frees the memory later.
+    aiohttp keeps the exception that ended the session, which forms a reference cycle. Only the garbage collector would
+    free it, and that runs seldom here (node/garbage_collection.py). There is no public way to do this.
     """
-    with contextlib.suppress(AttributeError):
-        websocket._heartbeat = None
-        websocket._cancel_heartbeat()
-        websocket._exception = None
-        request.protocol._data_received_cb = None
+    websocket._exception = None
