@@ -442,10 +442,10 @@ class Client:
         """
         if not items:
             return
-        expires_at_us = await self._operations.expiry(ttl)
-        writes = [(self._operations.slot(key), self._operations.encode(value)) for key, value in items.items()]
-        outcomes = await self._operations.write_many(writes, PUT, expires_at_us)
-        check_all_written(list(items), outcomes)
+        operations = self._operations
+        expires_at_us = await operations.expiry(ttl)
+        writes = [(operations.slot(key), operations.encode(value)) for key, value in items.items()]
+        check_all_written(list(items), await operations.write_many(writes, PUT, expires_at_us))
 
     async def delete_many(self, keys: Iterable[Key]) -> None:
         """Delete many keys at once. Raises as `set_many` does."""

@@ -57,9 +57,8 @@ class RoundTrips:
         else:
             smoothed[size] = took
             self._deviations[node][size] = took / 2
-        least = self._least[node]
         # The minimum rises by a 64th with each answer, so that it follows a route that became slower.
-        least += least / 64
+        least = self._least[node] * (65 / 64)
         self._least[node] = least if 0 < least < took else took
 
     def late_us(self, nodes: Collection[int], cost: int) -> int:

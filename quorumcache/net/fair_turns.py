@@ -59,8 +59,9 @@ class Shares:
         if len(self._debts) >= COUNTED_KEYS_MAX:
             self._debts.clear()
             self._light_until_ns.clear()
-        self._debts[key] = (min(self._debt_ns(key, now_ns) + time_ns, DEBT_NS_MAX), now_ns)
-        if self.is_heavy(key, now_ns):
+        debt_ns = min(self._debt_ns(key, now_ns) + time_ns, DEBT_NS_MAX)
+        self._debts[key] = (debt_ns, now_ns)
+        if debt_ns > BURST_NS:
             self._light_until_ns.pop(key, None)
             self._rest_until_ns = now_ns + min(REST_FACTOR * time_ns, REST_NS_MAX)
 
@@ -129,10 +130,12 @@ class Turns:
 
     def used(self, key: bytes, time_ns: int) -> None:
         """Count time that a session of the key has used."""
-        self._used_ns[key] = self._used_ns.get(key, 0) + time_ns
+        used_ns = self._used_ns[key] = self._used_ns.get(key, 0) + time_ns
         if not self._is_exempt(key):
             self._shares.used(key, time_ns, self._clock_ns())
-        self._schedule()
+        # A new turn costs a pass of the event loop. So the counts run on until a key reaches its limit or has to wait.
+        if used_ns >= self._quantum_ns or self._waiting:
+            self._schedule()
 
     def _schedule(self) -> None:
         if not self._scheduled:

@@ -76,6 +76,7 @@ class Operations:
         self._encryption = encryption_for(self.configuration, info.name, keyring)
         self._seal = self._encryption.seal if self._encryption is not None else None
         self.hides_keys = self._encryption is not None and self._encryption.hides_keys
+        self._read_limits()
         if settings.ttl is not None:
             self.lifetime_us(settings.ttl)
 
@@ -120,7 +121,10 @@ class Operations:
 
     async def read_many(self, slots: Sequence[bytes]) -> list[Outcome]:
         """Read slots, and return their outcomes in order."""
-        return await self._run_many(len(slots), lambda token, i: self.engine.core.read(slots[i], token), is_write=False)
+        connection = self.connection
+        return await self._run_many(
+            len(slots), lambda token, i: connection.engine.core.read(slots[i], token), is_write=False
+        )
 
     def check_miss(self, outcome: Outcome, strict: bool | None = None) -> None:
         """Raise the error of a read that found no value, unless the read counts as a miss.
@@ -233,7 +237,8 @@ class Operations:
 
     def decode(self, read: tuple[bytes, Found]) -> Any | Stale:
         """Return the value for a pair of slot and outcome, or STALE_VALUE if the value has expired."""
-        return self.value_of(self.decrypt(read[0], read[1].header, read[1].salted))
+        slot, found = read
+        return self.value_of(found.salted[SALT_BYTES:] if self._encryption is None else self.bytes_of(slot, found))
 
     def value_of(self, data: bytes) -> Any | Stale:
         """Do the same as `decode` for stored bytes that are not encrypted."""
@@ -279,11 +284,17 @@ class Operations:
     @property
     def value_bytes_max(self) -> int:
         """The size limit of a serialized value in the current epoch."""
-        info = self.connection.engine.configuration.namespace(self._prefix[1:])
-        # 0 means that the namespace has no limit of its own.
-        limit = info.value_bytes_max if info is not None else 0
+        if self._limited_by is not self.connection.engine.configuration:
+            self._read_limits()
+        return self._value_bytes_max
+
+    def _read_limits(self) -> None:
+        """Take the namespace's limits from the configuration of the current epoch. There, 0 means no limit."""
+        self._limited_by = self.configuration
+        info = self._limited_by.namespace(self._prefix[1:])
+        size_max, self._ttl_s_max = (0, 0) if info is None else (info.value_bytes_max, info.ttl_s_max)
         more = Encryption.bytes_more if self._encryption is not None else 0
-        return min(limit or VALUE_BYTES_MAX, VALUE_BYTES_MAX) - more
+        self._value_bytes_max = min(size_max or VALUE_BYTES_MAX, VALUE_BYTES_MAX) - more
 
     # --- times ---
 
@@ -305,6 +316,8 @@ class Operations:
         if ttl is None:
             ttl = self.settings.ttl
         ttl_s = math.inf if ttl is None else seconds_of(ttl, "ttl")
+        if self._limited_by is not self.connection.engine.configuration:
+            self._read_limits()
         limit = self._ttl_s_max
         if limit and ttl_s > limit:
             given = "no ttl" if ttl_s == math.inf else f"a ttl of {ttl_s:g} s"
@@ -316,11 +329,6 @@ class Operations:
         if ttl_s * 1e6 > _LIFETIME_US_MAX:
             raise InvalidValue(f"a ttl of {ttl_s:g} s is too long; use None for a value that never expires")
         return math.ceil(ttl_s * 1e6)
-
-    @property
-    def _ttl_s_max(self) -> int:
-        info = self.connection.engine.configuration.namespace(self._prefix[1:])
-        return info.ttl_s_max if info is not None else 0
 
     def left_s(self, expires_at_us: int) -> float | None:
         """Return the seconds until `expires_at_us`: `math.inf` for never, and None if that time has passed."""

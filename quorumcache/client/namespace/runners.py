@@ -6,7 +6,7 @@ A client uses only the runners that its settings need, so a client without setti
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final, Protocol
 
 from quorumcache.client.namespace.tracing import Trace
@@ -38,8 +38,8 @@ CALL_ATTEMPTS_MAX: Final = 100
 class Runner(Protocol):
     """Runs operations to their end. `begin` hands an operation to the core, once for each attempt."""
 
-    async def one(self, begin: Callable[[Token], None], *, is_write: bool) -> Outcome:
-        """Run one operation, and return its outcome."""
+    def one(self, begin: Callable[[Token], None], *, is_write: bool) -> Awaitable[Outcome]:
+        """Run one operation, and return its outcome. It may begin before the result is awaited."""
 
     async def many(self, count: int, begin: Begin, *, is_write: bool) -> list[Outcome]:
         """Run `count` operations, at least one, and return their outcomes in order."""
@@ -67,17 +67,18 @@ class DirectRunner:
                 f"the client could not connect within {self._timeout_s:g} s: nothing was sent"
             ) from None
 
-    async def one(self, begin: Callable[[Token], None], *, is_write: bool) -> Outcome:
-        # The hot path: unless it has to wait, it creates no other coroutine.
+    def one(self, begin: Callable[[Token], None], *, is_write: bool) -> Awaitable[Outcome]:
+        # The hot path: unless it has to wait, it creates no coroutine.
         engine = self._connection.engine
-        if not engine.is_ready:
-            engine = await self.open()
+        if engine.is_ready and engine.window.take():
+            return engine.start(begin)
+        return self._one_after_waiting(begin, is_write)
+
+    async def _one_after_waiting(self, begin: Callable[[Token], None], is_write: bool) -> Outcome:
+        engine = await self.open()
         if not engine.window.take() and (is_write or not engine.window.take_all(1, 0)):
             await engine.window.wait()
-        future: asyncio.Future[Outcome] = engine.loop.create_future()
-        begin(future)
-        engine.kick()
-        return await future
+        return await engine.start(begin)
 
     async def many(self, count: int, begin: Begin, *, is_write: bool) -> list[Outcome]:
         return await run_many(await self.open(), begin, range(count), [None] * count)

@@ -10,6 +10,7 @@ import asyncio
 import os
 import threading
 import time
+from collections.abc import Callable
 from pathlib import Path
 from typing import Final, Protocol
 
@@ -281,6 +282,14 @@ class Engine:
             self._flushing = True
             self.loop.call_soon(self._flush)
 
+    def start(self, begin: Callable[[Token], None]) -> asyncio.Future[Outcome]:
+        """Start an operation that has a place in the window. `begin(token)` gives it to `core`."""
+        future: asyncio.Future[Outcome] = self.loop.create_future()
+        begin(future)
+        if not self._flushing:
+            self.kick()
+        return future
+
     async def place(self) -> asyncio.Future[Outcome]:
         """Take a place in the window, and return a future as the token.
 
@@ -292,8 +301,8 @@ class Engine:
 
     def _flush(self) -> None:
         self._flushing = False
-        core = self.core
-        core.flush_transactions(now_us())
+        core, at_us = self.core, now_us()
+        core.flush_transactions(at_us)
         reads, writes, exact = core.ready_counts()
         if reads and not self._reads.holds(reads):
             core.flush_reads(self.statistics.sending("read", reads, core.ready_read))
@@ -304,7 +313,7 @@ class Engine:
         if exact and not self._exact.holds(exact):
             core.flush_exact(self.statistics.sending("compare_and_set", exact, core.ready_exact))
             self._exact.sent(core.latest_exact)
-        core.flush_scans(now_us())
+        core.flush_scans(at_us)
         self._after_step()
 
     def _after_step(self) -> None:

@@ -34,9 +34,9 @@ class Pace:
     `hold_s` is the longest wait while nodes are idle.
     """
 
-    __slots__ = ("_delay_s", "_fastest_s", "_hold_s", "_latest", "_loop", "_sent_s", "_timed", "_timer", "_wake")
-
     def __init__(self, loop: asyncio.AbstractEventLoop, hold_s: float, wake: Callable[[], None]) -> None:
+        #: Whether operations are waiting for `wake`.
+        self.is_holding = False
         self._loop = loop
         self._hold_s = hold_s
         self._wake = wake
@@ -60,12 +60,8 @@ class Pace:
             if left_s <= 0:
                 return False
             self._timer = self._loop.call_later(left_s, self._expire)
+            self.is_holding = True
         return True
-
-    @property
-    def is_holding(self) -> bool:
-        """Whether operations are waiting for `wake`."""
-        return self._timer is not None
 
     def sent(self, latest: Batch | None) -> None:
         """Record that the queued operations were sent. `latest` is the last of their batches."""
@@ -94,9 +90,9 @@ class Pace:
         """Cancel the timer."""
         if self._timer is not None:
             self._timer.cancel()
-            self._timer = None
+            self._timer, self.is_holding = None, False
 
     def _expire(self) -> None:
-        self._timer = None
+        self.stop()
         self._latest = None
         self._wake()

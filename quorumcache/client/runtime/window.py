@@ -7,6 +7,7 @@ for 100,000 keys, and other clients hardly notice it.
 from __future__ import annotations
 
 import asyncio
+import math
 import time
 from collections import deque
 from collections.abc import Collection
@@ -39,6 +40,7 @@ class Window:
         #: The fraction of both limits that applies. It is adjusted after each turn, while operations wait. A turn ends
         #: when as many operations have ended as were in flight at its start.
         self._share = 1.0
+        self._count_max, self._cost_bytes_max = COUNT_MAX, COST_BYTES_MAX
         self._turn_left = 0
         self._turn_began_s = 0.0
 
@@ -52,26 +54,29 @@ class Window:
         """The number of calls that wait for a place."""
         return len(self._waiting)
 
-    @property
     def _is_free(self) -> bool:
-        return self._count < COUNT_MAX * self._share and self._cost_bytes < COST_BYTES_MAX * self._share
+        return self._count < self._count_max and self._cost_bytes < self._cost_bytes_max
+
+    def _resize(self, share: float) -> None:
+        self._share = share
+        self._count_max, self._cost_bytes_max = math.ceil(COUNT_MAX * share), math.ceil(COST_BYTES_MAX * share)
 
     def take(self) -> bool:
         """Take a place. False if none is free, or if others wait for one: then await `wait` instead."""
-        if not self._waiting and self._is_free:
-            self._count += 1
-            return True
-        return False
+        if self._waiting or self._count >= self._count_max or self._cost_bytes >= self._cost_bytes_max:
+            return False
+        self._count += 1
+        return True
 
     def take_all(self, count: int, cost_bytes: int) -> bool:
         """Take `count` places for operations that cost `cost_bytes` together. Return False if there is less room.
 
         Operations without a cost, such as reads, need only free places. They may pass operations that wait in line.
         """
-        if self._count + count > COUNT_MAX * self._share:
+        if self._count + count > self._count_max:
             return False
         if cost_bytes and (
-            (self._cost_bytes + cost_bytes > COST_BYTES_MAX and count > 1) or not self._is_free or self._waiting
+            (self._cost_bytes + cost_bytes > COST_BYTES_MAX and count > 1) or not self._is_free() or self._waiting
         ):
             return False
         self._count += count
@@ -99,7 +104,7 @@ class Window:
     def leave(self, count: int) -> None:
         """Give back places of operations that ended, or that were combined with another."""
         self._count -= count
-        while self._waiting and self._is_free:
+        while self._waiting and self._is_free():
             place = self._waiting.popleft()
             if not place.done():
                 self._count += 1
@@ -125,9 +130,9 @@ class Window:
                 return
             took_s = now_s - self._turn_began_s
             if took_s > TURN_S_MAX:
-                self._share = max(SHARE_MIN, self._share * TURN_S_MAX / took_s)
+                self._resize(max(SHARE_MIN, self._share * TURN_S_MAX / took_s))
             elif took_s < TURN_S_MAX / 4:
-                self._share = min(1.0, 2 * self._share)
+                self._resize(min(1.0, 2 * self._share))
         self._turn_left, self._turn_began_s = self._count - ended, now_s
 
     def close(self) -> None:

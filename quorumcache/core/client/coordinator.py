@@ -29,7 +29,7 @@ from quorumcache.core.client.full_read_fields import FullKeyRead
 from quorumcache.core.client.generations import Generations
 from quorumcache.core.client.listing import ScanPart
 from quorumcache.core.client.operation import Operation
-from quorumcache.core.client.outcome import UNAVAILABLE, Failed, Found, Outcome
+from quorumcache.core.client.outcome import UNAVAILABLE, Failed, Found, Outcome, Written
 from quorumcache.core.client.pending_write import PendingWrite
 from quorumcache.core.client.primary.router import PrimaryRouter
 from quorumcache.core.client.range_read import RangeRead
@@ -126,9 +126,7 @@ class Coordinator(Context):
 
     def has_ready(self, *, writes: bool = True, exact: bool = True) -> bool:
         """Return whether transactions, writes or compare-and-sets wait for a flush. Pass False to leave out a kind."""
-        if self.transactions.has_ready():
-            return True
-        return (writes and super().has_ready()) or (exact and self._exact.has_ready())
+        return (writes and bool(self._ready)) or (exact and self._exact.has_ready()) or self.transactions.has_ready()
 
     def scan(self, namespace: bytes, prefix: bytes, start: m.Position, count: int, token: Token) -> None:
         """Queue a listing of the keys that begin with `prefix`, from `start` on, in the group of that shard.
@@ -168,7 +166,7 @@ class Coordinator(Context):
         self.ranking.fade(now_us)
         if self._reads:
             reads, self._reads = self._reads, {}
-            if self._primary:
+            if self._primary.takes_any(reads):
                 reads = self._primary.reads(reads, False, now_us)
             for group, slots in self._by_group(reads):
                 for at in range(0, len(slots), m.READ_SLOTS_MAX):
@@ -178,7 +176,7 @@ class Coordinator(Context):
                     self.latest_reads = batch
         if self._full_reads:
             full_reads, self._full_reads = self._full_reads, {}
-            if self._primary:
+            if self._primary.takes_any(full_reads):
                 full_reads = self._primary.reads(full_reads, True, now_us)
             for group, slots in self._by_group(full_reads):
                 self.settle(group, slots, [full_reads[slot] for slot in slots], now_us, now_us)
@@ -384,6 +382,9 @@ class Coordinator(Context):
 
         If `outcome` is a transaction's mark, the driver's tokens get the slot's value instead, once that is known.
         """
+        if type(outcome) is Written and len(tokens) == 1 and type(tokens[0]) is not Callback:
+            self.done.append((tokens[0], outcome))  # The most common case needs none of the steps below.
+            return
         outer = []
         for token in tokens:
             if type(token) is Callback:
@@ -409,7 +410,7 @@ class Coordinator(Context):
         now_us: int,
     ) -> None:
         """Read these slots in full, for operations that began at `started_us`."""
-        if self.types and any(map(self.is_keyed, slots)):
+        if self.has_keyed(slots):
             slots, tokens = self._settle_keys(slots, tokens, started_us, now_us)
         for at in range(0, len(slots), m.READ_FULL_SLOTS_MAX):
             end = at + m.READ_FULL_SLOTS_MAX
@@ -462,6 +463,9 @@ class Coordinator(Context):
 
     def _propose_units(self, units: list[list[PendingWrite]], now_us: int) -> None:
         """Propose writes in batches. The writes of one unit stay in the same batch."""
+        if units and len(self.configuration.groups) == 1:
+            self._propose(self.configuration.group_of(units[0][0].slot), units, now_us)
+            return
         groups: dict[bytes, tuple[Group, list[list[PendingWrite]]]] = {}
         for unit in units:
             group = self.configuration.group_of(unit[0].slot)
@@ -497,9 +501,9 @@ class Coordinator(Context):
         return list(groups.values())
 
     def _route(self, writes: dict[bytes, PendingWrite], now_us: int) -> None:
-        if self._primary:
+        if self._primary.takes_any(writes):
             writes = self._primary.writes(writes, now_us)
-        if self.types:
+        if self.has_keyed(writes):
             self._propose_units(self.generations.route(list(writes.values()), now_us), now_us)
             return
         for group, slots in self._by_group(writes):
@@ -509,7 +513,7 @@ class Coordinator(Context):
         batch: list[PendingWrite] = []
         size = 0
         for unit in units:
-            cost = sum(map(PendingWrite.size, unit))
+            cost = unit[0].size() if len(unit) == 1 else sum(map(PendingWrite.size, unit))
             if batch and (len(batch) + len(unit) > BATCH_COUNT_MAX or size + cost > m.BATCH_BYTES_MAX):
                 self._schedule_write(group, batch, now_us)
                 batch, size = [], 0

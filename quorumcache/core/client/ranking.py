@@ -1,4 +1,4 @@
-"""Ranks the nodes of a group, to choose which ones a client asks for values first (protocol 8).
+"""Ranks the nodes of a group, to choose which ones a client asks, and which ones for values (protocol 8).
 
 A rank changes how fast an operation is, but never how it ends.
 """
@@ -24,14 +24,18 @@ TRUSTED: Final = 1.0
 NEAR_US: Final = 1_000
 #: The nodes are ranked again after at most this many calls of `Ranking.first`.
 TURNS_MAX: Final = 64
+#: After this many smooth reads in a row, reads ask only q nodes. So at most 1 read in 17 has asked too few.
+SMOOTH_COUNT_MIN: Final = 16
 
 
 class Ranking:
     """Ranks nodes by reachability, suspicion and distance."""
 
-    __slots__ = ("_faded_us", "_first", "_ranked_until", "_suspicion", "_trips", "_turn", "_unreachable")
-
     def __init__(self, count: int, trips: RoundTrips) -> None:
+        #: Whether the last `smooth_count_min` reads were smooth. The simulator lowers that number.
+        self.is_smooth = False
+        self.smooth_count_min = SMOOTH_COUNT_MIN
+        self._smooth_count = 0
         self._trips = trips
         self._suspicion = [0.0] * count
         self._unreachable: set[int] = set()
@@ -70,7 +74,10 @@ class Ranking:
         return node not in self._unreachable
 
     def first(self, group: Group) -> tuple[int, ...]:
-        """Return the nodes to ask for values: the nearest trusted ones. Each call begins with another of them."""
+        """Return the nodes to ask for values: the nearest trusted ones. They take turns at the front.
+
+        While reads are smooth, a turn lasts `TURNS_MAX` calls, because a node that has just answered answers faster.
+        """
         self._turn += 1
         if self._turn >= self._ranked_until:
             # Rank more often at the beginning, when few round trips are measured.
@@ -79,8 +86,13 @@ class Ranking:
         nodes = self._first.get(group.id)
         if nodes is None:
             nodes = self._first[group.id] = self._nearest(group)
-        turn = self._turn % len(nodes)
+        turn = (self._turn // TURNS_MAX if self.is_smooth else self._turn) % len(nodes)
         return nodes[turn:] + nodes[:turn]
+
+    def note_read(self, *, is_smooth: bool) -> None:
+        """Count a read. It is smooth if its first q answers were equal and in time."""
+        self._smooth_count = self._smooth_count + 1 if is_smooth else 0
+        self.is_smooth = self._smooth_count >= self.smooth_count_min
 
     def every(self, group: Group) -> list[int]:
         """Return all members of the group, those to ask first at the front."""

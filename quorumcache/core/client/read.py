@@ -2,6 +2,8 @@
 
 Each node gets one request for a whole batch of slots. The client compares whole answers first, and single slots only if
 the answers differ. Slots without q equal digests get a full read (full_read.py).
+
+While all goes well, only q nodes are asked. The others are the *reserve*, which is asked at the first sign of trouble.
 """
 
 from __future__ import annotations
@@ -73,11 +75,13 @@ class ReadBatch(Operation):
         "_digests",
         "_fetches",
         "_group",
+        "_has_asked_all",
         "_id",
         "_keyed",
         "_late_us_min",
         "_left",
         "_ranges",
+        "_reserve",
         "_settle",
         "_slots",
         "_states",
@@ -104,12 +108,13 @@ class ReadBatch(Operation):
         self._slots = slots
         self._tokens = tokens
         #: For each slot, whether its key has fields. Empty if no key has.
-        self._keyed = list(map(context.is_keyed, slots)) if context.types else []
-        if True not in self._keyed:
-            self._keyed = []
-        # Sending a whole key of several megabytes takes a while. Ask another node only after the grace time.
-        whole = any(keyed and is_base_slot(slot) for keyed, slot in zip(self._keyed, slots, strict=False))
-        self._late_us_min = max(LATE_US_MIN, context.configuration.grace_us) if whole else LATE_US_MIN
+        self._keyed: list[bool] = []
+        self._late_us_min = LATE_US_MIN
+        if context.has_keyed(slots):
+            self._keyed = list(map(context.is_keyed, slots))
+            if any(keyed and is_base_slot(slot) for keyed, slot in zip(self._keyed, slots, strict=True)):
+                # Sending a whole key of several megabytes takes a while. Ask another node only after the grace time.
+                self._late_us_min = max(LATE_US_MIN, context.configuration.grace_us)
         self._values_asked_us = now_us
         self._tally: Tally[bytes] = Tally(group.members, context.configuration.q)  # node -> its digests, joined
         self._digests: list[bytes] = []  # the agreed digest of each slot; empty before the first comparison
@@ -121,15 +126,20 @@ class ReadBatch(Operation):
         self._fetches: dict[int, tuple[int, list[int], int]] = {}  # request id -> node asked, positions, when
         self._tried: dict[int, list[int]] = {}  # position -> the nodes that were asked for it later
         self._id = context.new_id(self)
-        count = len(slots)
+        count, q = len(slots), context.configuration.q
         preferred = context.ranking.first(group)
-        parts = min(len(preferred), context.configuration.q) if count >= SPLIT_MIN else 1
+        parts = min(len(preferred), q) if count >= SPLIT_MIN else 1
         digest = context.configuration.digest
         for part in range(parts):
             low, high = count * part // parts, count * (part + 1) // parts
             self._asked[preferred[part]] = (low, high)
             context.send((preferred[part],), m.Read(self._id, digest, slots, low, high))
-        others = tuple([node for node in group.members if node not in self._asked])
+        self._has_asked_all = not context.ranking.is_smooth or len(preferred) < len(group.members)
+        if self._has_asked_all:
+            others, self._reserve = tuple([node for node in group.members if node not in self._asked]), preferred[:0]
+        else:
+            others, self._reserve = preferred[parts:q], preferred[q:]
+            self.deadline_us = min(now_us + self._late_us_min, self.end_us)
         if others:
             context.send(others, m.Read(self._id, digest, slots))
 
@@ -153,14 +163,18 @@ class ReadBatch(Operation):
                 tally.reject(node, reply)
                 if tally.result() == LOST:
                     self._fail(rejection(tally))
+                else:
+                    self._ask_reserve(now_us)
             return
         if node in tally.answers:
             return
         digests = reply.digests
         low, high = self._asked.get(node, (0, 0))
-        self._context.trips.heard(node, now_us - self.began_us, len(self._slots) + VALUE_COST * (high - low))
+        if node not in self._reserve:
+            self._context.trips.heard(node, now_us - self.began_us, len(self._slots) + VALUE_COST * (high - low))
         if len(digests) != 32 * len(self._slots) or len(reply.values) != 2 * (high - low):
             self._context.note_lie(node)
+            self._ask_reserve(now_us)
             return
         if high:
             self._ranges[node] = reply
@@ -172,12 +186,29 @@ class ReadBatch(Operation):
             if tally.result_for(list(tally.answers.values()).count(digests)) == WON:
                 self._digests = [digests[at : at + 32] for at in range(0, len(digests), 32)]
                 self._states = bytearray([_AGREED] * len(self._slots))
+                self._context.ranking.note_read(is_smooth=True)
             else:
                 self._compare(now_us)
+                self._ask_reserve(now_us)
         elif _OPEN in self._states:
             self._compare(now_us)
         if self._left:
             self._deliver(now_us)
+
+    def _ask_reserve(self, now_us: int) -> None:
+        """Note that the read has met trouble, and ask the reserve if a slot still needs digests (protocol 4, read 1f).
+
+        The reserve also takes over the values of nodes that have not answered.
+        """
+        context = self._context
+        context.ranking.note_read(is_smooth=False)
+        if self._has_asked_all or _OPEN not in self._states:
+            return
+        self._has_asked_all = True
+        self._values_asked_us = now_us
+        missing = [part for node, part in self._asked.items() if node not in self._ranges]
+        self._asked.update(zip(self._reserve, missing, strict=False))
+        self._send(self._reserve)
 
     def _compare(self, now_us: int) -> None:
         """Mark the slots with q equal digests as agreed. Start a full read of slots that can no longer get q."""
@@ -407,6 +438,14 @@ class ReadBatch(Operation):
         if self._tally.result() == WON:
             self._hedge(now_us)
             return
+        if not self._has_asked_all:
+            if now_us < self.began_us + self.late_us:
+                self.deadline_us = min(self.began_us + self.late_us, self.end_us)
+                return
+            late = [node for node in self._tally.silent() if node not in self._reserve]
+            for node in late if len(late) <= len(self._reserve) else ():  # If more are late, all are busy.
+                context.ranking.note_late(node)
+            self._ask_reserve(now_us)
         if self.take_resend(now_us):
             self._resend()
         self.sleep()
@@ -432,9 +471,13 @@ class ReadBatch(Operation):
 
     def _resend(self) -> None:
         """Send the unanswered requests again."""
-        configuration = self._context.configuration
-        for node in self._tally.to_ask_again():
-            low, high = self._asked.get(node, (0, 0))
-            self._context.send((node,), m.Read(self._id, configuration.digest, self._slots, low, high))
+        self._has_asked_all = True
+        self._send(self._tally.to_ask_again())
         for request_id in self._fetches:
             self._send_fetch(request_id)
+
+    def _send(self, nodes: tuple[int, ...]) -> None:
+        """Ask `nodes` for all digests, and each for its part of the values."""
+        for node in nodes:
+            low, high = self._asked.get(node, (0, 0))
+            self._context.send((node,), m.Read(self._id, self._context.configuration.digest, self._slots, low, high))

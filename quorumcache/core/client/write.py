@@ -544,13 +544,16 @@ class WriteBatch(Operation):
                     context.send((node,), commit_of(context.unrouted_id(), context.configuration.digest, entry))
 
     def _complete(self, request_id: int, part: CommitPart, places: Iterable[int]) -> None:
-        finish_write = self._context.finish_write
+        finish_write, states, stamps = self._context.finish_write, self._states, self._draft.stamps
         for at in places:
             i = part.positions[at]
-            if self._states[i] == CERTIFIED:
+            if states[i] == CERTIFIED:
                 self._leave(i)
                 write = self._writes[i]
-                finish_write(write, Written(self._draft.stamps[i], generation=generation_of_write(write)))
+                if type(write) is PendingWrite:
+                    finish_write(write, Written(stamps[i]))
+                else:
+                    finish_write(write, Written(stamps[i], generation=generation_of_write(write)))
         if not self._left or all(self._states[i] == LEFT for i in part.positions):
             self._drop_part(request_id)
 

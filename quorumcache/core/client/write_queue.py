@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import heapq
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from itertools import repeat
 from typing import Any
 
 from quorumcache.core.client.failures import (
@@ -35,6 +36,7 @@ class WriteQueue:
         self.counts: dict[str, int] = {}
         #: The slot prefix of a namespace -> its type, if its keys have fields.
         self.types = types_by_prefix(configuration.namespaces)
+        self._keyed_prefixes = tuple(self.types)
         #: The operations that have ended. The driver empties the list.
         self.done: list[tuple[Token, Outcome]] = []
         #: The ranges that were read for a `RangeRead`. The coordinator empties the list.
@@ -72,7 +74,7 @@ class WriteQueue:
             raise ValueError("a delete cannot have a value or an expiry time")
         if len(value) > VALUE_BYTES_MAX:
             raise ValueError(f"a value has at most {VALUE_BYTES_MAX} bytes, not {len(value)}")
-        keyed = bool(self.types) and self.is_keyed(slot)
+        keyed = slot.startswith(self._keyed_prefixes)
         metadata_bytes_max = METADATA_BYTES_MAX - (GENERATION_BYTES if keyed else 0)
         if not callable(metadata) and len(metadata) > metadata_bytes_max:
             raise ValueError(f"metadata has at most {metadata_bytes_max} bytes here, not {len(metadata)}")
@@ -89,10 +91,6 @@ class WriteQueue:
             write = PendingWrite(slot, kind, value, expires_at_us, metadata, [token])
         write.seal = seal if kind != DELETE else None
         self.enqueue(write)
-
-    def has_ready(self) -> bool:
-        """Return whether any write waits for a flush."""
-        return bool(self._ready)
 
     def finish(self, tokens: list[Token], outcome: Outcome) -> None:
         """Give `outcome` to all `tokens`. A failure for the driver gets a sentence on what to do next."""
@@ -173,7 +171,11 @@ class WriteQueue:
 
     def is_keyed(self, slot: bytes) -> bool:
         """Return whether `slot` belongs to a key with fields."""
-        return slot[: 1 + slot[0]] in self.types
+        return slot.startswith(self._keyed_prefixes)
+
+    def has_keyed(self, slots: Iterable[bytes]) -> bool:
+        """Return whether any of `slots` belongs to a key with fields."""
+        return any(map(bytes.startswith, slots, repeat(self._keyed_prefixes)))
 
     def type_of(self, slot: bytes) -> FieldType:
         """Return the type of the key with fields that `slot` belongs to."""

@@ -17,6 +17,7 @@ from quorumcache.core.model import (
     BATCH_COUNT_MAX,
     DELETE,
     PUT,
+    STAMP_AT,
     STAMP_CLIENT_AT,
     Entry,
     Header,
@@ -222,7 +223,7 @@ def promise(
             fast.clear()
         if (
             slot in open_
-            or (held is not None and header.stamp <= held.stamp)
+            or (held is not None and header.stamp <= held.header[STAMP_AT])
             or not (is_fast or admission.admits(node, header, held, now_us))
             # Check the floor last, because making room may have raised floors.
             or not slots.floor_max_us < header.time_us <= ahead_us

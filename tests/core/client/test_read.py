@@ -6,11 +6,13 @@ import pytest
 
 from quorumcache.core import messages as m
 from quorumcache.core.client.outcome import MISMATCH, UNAVAILABLE, Failed, Missed
+from quorumcache.core.client.ranking import SMOOTH_COUNT_MIN, TURNS_MAX
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.core.model import ABSENT_DIGEST
+from quorumcache.core.round_trips import LATE_US_MIN
 from tests.support import craft
-from tests.support.cluster import START_US, Cluster, configuration_of, slot
-from tests.support.reads import FS, S, current, kinds, on, plant, read, say_absent, value, withhold
+from tests.support.cluster import START_US, Client, Cluster, configuration_of, slot
+from tests.support.reads import FS, Lie, S, current, kinds, on, plant, read, say_absent, value, withhold
 from tests.support.steps import finish
 
 # --- the fast path ---
@@ -170,6 +172,84 @@ def test_two_reads_of_a_key_share_a_request_only_if_it_was_not_sent_yet() -> Non
     assert third not in client.outcomes
 
 
+# --- the reserve ---
+
+
+def _smooth_read(cluster: Cluster) -> tuple[Client, object, list[tuple[int, m.Request]]]:
+    """Begin a read after enough smooth ones. Return its client, its token and its requests."""
+    client = cluster.client()
+    client.set("a", b"v")
+    for turn in range(SMOOTH_COUNT_MIN):
+        client.read("a")
+        sent = client.take()
+        assert len(sent) == cluster.configuration.n
+        # Only the first q answers are measured, and a node without a measurement counts as far away.
+        for node, request in sorted(sent, key=lambda each: (each[0] + turn) % len(sent)):
+            client.deliver(node, request)
+    return client, client.read("a"), client.take()
+
+
+@FS
+def test_read_1f_after_smooth_reads_only_q_nodes_are_asked_and_all_take_turns(f: int) -> None:
+    cluster = Cluster(f)
+    client, token, sent = _smooth_read(cluster)
+    asked = set[int]()
+    for _ in range(2 * TURNS_MAX * cluster.configuration.n):
+        asked.update(node for node, _ in sent)
+        for node, request in sent:
+            client.deliver(node, request)
+        assert value(client.outcomes[token]) == b"v"
+        token, sent = client.read("a"), client.take()
+    assert len(sent) == 2 * f + 1
+    assert asked == set(range(3 * f + 1))
+
+
+def _reject(request: m.Request, reply: m.Reply) -> m.Reply:
+    return m.Reject(request.id, reply.clock_us, m.OVERLOADED, "")
+
+
+def _garble(request: m.Request, reply: m.Reply) -> m.Reply:
+    return m.ReadReply(request.id, reply.clock_us, b"short", [])
+
+
+@pytest.mark.parametrize("lie", [say_absent, _reject, _garble])
+@pytest.mark.parametrize("place", range(3))
+def test_read_1f_the_reserve_replaces_a_bad_answer_without_a_wait(lie: Lie, place: int) -> None:
+    cluster = Cluster()
+    client, token, sent = _smooth_read(cluster)
+    assert len(sent) == 3
+    cluster.lies[sent[place][0]] = lie
+    for node, request in sent:
+        client.deliver(node, request)
+    client.run()
+    assert value(client.outcomes[token]) == b"v"
+    assert client.core.counts["reads_settled"] == 0
+    client.read("a")
+    assert len(client.take()) == 4
+
+
+@pytest.mark.parametrize("place", range(3))
+def test_read_1f_the_reserve_replaces_a_late_node_and_brings_its_value(place: int) -> None:
+    cluster = Cluster()
+    client, token, sent = _smooth_read(cluster)
+    assert len(sent) == 3
+    cluster.down = {sent[place][0]}
+    for node, request in sent:
+        client.deliver(node, request)
+    cluster.advance(LATE_US_MIN - 1)
+    assert token not in client.outcomes
+    cluster.advance(1)
+    assert value(client.outcomes[token]) == b"v"
+    assert client.core.counts["lies_rejected"] == 0
+
+
+def test_read_1f_all_nodes_are_asked_while_one_is_unreachable() -> None:
+    client, _, sent = _smooth_read(Cluster())
+    client.core.reachable(sent[0][0], False)
+    client.read("a")
+    assert len(client.take()) == 4
+
+
 # --- time ---
 
 
@@ -185,7 +265,9 @@ def test_read_2_a_full_read_begins_after_the_hedge_if_the_last_equal_answer_is_l
     assert client.core.counts["reads_settled"] == 0, "the silent node could still give the third equal answer"
     cluster.advance(20_000)
     assert client.core.counts["reads_settled"] == 1
-    assert read(client, "a") is not None
+    cluster.down = set()
+    cluster.advance(S)
+    assert value(client.outcomes[token]) == b"v"
 
 
 def test_read_2_a_full_read_begins_at_once_if_q_equal_answers_are_impossible() -> None:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+from itertools import repeat
 from typing import Any
 
 from quorumcache.core import messages as m
@@ -24,9 +26,11 @@ class PrimaryRouter:
             if info.mode == PRIMARY:
                 name = info.name.encode("ascii")
                 self._acks[bytes((len(name),)) + name] = info.ack
+        self._prefixes = tuple(self._acks)
 
-    def __bool__(self) -> bool:
-        return bool(self._acks)
+    def takes_any(self, slots: Iterable[bytes]) -> bool:
+        """Return whether any of `slots` is in a namespace of mode primary."""
+        return bool(self._prefixes) and any(map(bytes.startswith, slots, repeat(self._prefixes)))
 
     def reads(self, reads: dict[bytes, list[Any]], full: bool, now_us: int) -> dict[bytes, list[Any]]:
         """Start the reads of mode primary, and return the others."""

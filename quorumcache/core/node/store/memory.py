@@ -15,6 +15,7 @@ bench/memory.py.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
+from itertools import groupby
 from typing import Any, Final
 
 from quorumcache.core import merkle
@@ -225,18 +226,10 @@ class Memory:
 
     def unpromised_all(self, promises: Sequence[Promise]) -> None:
         """Do the same as `unpromised` for all these promises, which have the same writer."""
-        cost = 0
-        of_batches: dict[bytes, list[int]] = {}
-        for promise in promises:
-            sums = of_batches.get(promise.leaves)
-            if sums is None:
-                sums = of_batches[promise.leaves] = [0, 0]
-            sums[0] += 1
-            sums[1] += len(promise.header.raw)
-        for leaves, (count, size) in of_batches.items():
-            cost += count * PROMISE_OVERHEAD_BYTES + 3 * size
+        cost = len(promises) * PROMISE_OVERHEAD_BYTES + 3 * sum([len(promise.header.raw) for promise in promises])
+        for leaves, of_batch in groupby([promise.leaves for promise in promises]):
             shared = self._promised[leaves]
-            shared[1] -= count
+            shared[1] -= len(list(of_batch))
             if shared[1] == 0:
                 del self._promised[leaves]
                 cost += PROMISED_BATCH_OVERHEAD_BYTES + len(leaves)
