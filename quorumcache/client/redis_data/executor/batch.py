@@ -143,14 +143,21 @@ class Batch:
     def _try_alone(self, record: Record, now_us: int) -> View | None:
         """Run the jobs on the record of the only key. Return their view, unless they need more than that record."""
         ((slot, name),) = self._names.items()
+        # The client's read often confirms its guess of the record (core/client/exact/last_entries.py).
+        is_repeated = self._has_changed_pages() and self._snapshot.roots[slot] == record
         self._snapshot.roots[slot] = record
         try:
-            view = self._run_jobs(now_us)
+            view = self._view if is_repeated else self._run_jobs(now_us)
         except Exception:  # noqa: BLE001 - the client's core calls this; `_run` meets the bug again and reports it
             self._attempt = None
             return None
         may_be_outside = record.data is None and name.database.collections and slot in view.read
         return view if view.is_complete and not view.pages and not may_be_outside else None
+
+    def _has_changed_pages(self) -> bool:
+        """Return whether the last attempt changed pages of an existing key. Such an attempt is too costly to repeat."""
+        is_existing = all(record.data is not None for record in self._snapshot.roots.values())
+        return self._attempt is not None and is_existing and bool(self._view.pages)
 
     def done(self) -> bool:
         """Return False: the batch always waits for its outcomes (`Receiver` in client/runtime/bulk.py)."""
@@ -227,17 +234,14 @@ class Batch:
         """Run the jobs until one attempt is committed. Return the versions of the written keys."""
         if len(self._names) > (BULK_KEYS_MAX if self._jobs[0].fallback and self._jobs[0].is_write else KEYS_MAX):
             raise TooLarge(f"ERR one atomic step may use {KEYS_MAX} keys, not {len(self._names)}: split it")
+        earlier = self._view if outcomes and self._has_changed_pages() else None
         if outcomes and (versions := await self._resume(loader, outcomes)):
             return versions
         is_rename = len(self._jobs) == 1 and self._jobs[0].is_rename
         names, pause_s, began_s = self._names, _CONFLICT_PAUSE_S, time.monotonic()
         while True:
             await loader.load_roots(names)
-            while not (view := self._run_jobs(self._services.space.cluster_us())).is_complete:
-                self._check_time("its keys could not be loaded")
-                await loader.load_missing(view)
-                for slot in view.missing_pages:
-                    self._services.pages.put(slot, self._snapshot.pages[slot])
+            view = await self._complete_view(loader, earlier)
             has_turn = self._services.priority.yielded.isdisjoint(view.roots)
             if (
                 has_turn
@@ -247,8 +251,19 @@ class Batch:
                 return versions
             self._check_time("other clients changed its keys again and again")
             await self._pause(view, pause_s, is_losing=time.monotonic() > began_s + _LOSING_S)
-            names, pause_s = view.names, min(2 * pause_s, _CONFLICT_PAUSE_S_MAX)
+            names, pause_s, earlier = view.names, min(2 * pause_s, _CONFLICT_PAUSE_S_MAX), None
             loader.forget_roots()
+
+    async def _complete_view(self, loader: Loader, earlier: View | None) -> View:
+        """Run the jobs until nothing is missing. `earlier` is a run on the present snapshot, if there is one."""
+        view = earlier or self._run_jobs(self._services.space.cluster_us())
+        while not view.is_complete:
+            self._check_time("its keys could not be loaded")
+            await loader.load_missing(view)
+            for slot in view.missing_pages:
+                self._services.pages.put(slot, self._snapshot.pages[slot])
+            view = self._run_jobs(self._services.space.cluster_us())
+        return view
 
     async def _pause(self, view: View, pause_s: float, *, is_losing: bool) -> None:
         priority = self._services.priority

@@ -81,6 +81,29 @@ async def test_readers_see_all_of_a_transfer_or_nothing(two: Two) -> None:
     assert await two.b.get("to") == b"8"
 
 
+async def test_a_command_that_writes_pages_runs_once(two: Two, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Such a run is costly. It is needed for the client's guess, for its read, and for the commit."""
+    runs, run_jobs = [], batch.Batch._run_jobs
+
+    def counted(self: batch.Batch, now_us: int) -> Any:
+        runs.append(now_us)
+        return run_jobs(self, now_us)
+
+    await two.a.hset("paged", "first", 1)
+    monkeypatch.setattr(batch.Batch, "_run_jobs", counted)
+    assert await two.a.hset("paged", mapping=LARGE) == len(LARGE)
+    assert len(runs) == 1
+    assert await two.b.hgetall("paged") == {b"first": b"1", **LARGE}
+
+
+async def test_a_run_that_writes_pages_is_repeated_if_the_key_has_changed(two: Two) -> None:
+    """The first gateway guesses that the key is still as it wrote it."""
+    for number in range(3):
+        await two.a.rpush("guessed", b"a%d" % number)
+        await two.b.rpush("guessed", b"b%d" % number)
+        assert await two.a.rpush("guessed", *LARGE.values()) == (number + 1) * (2 + len(LARGE))
+
+
 async def test_watch_notices_a_change_of_any_key(two: Two) -> None:
     async with two.a.pipeline() as pipe:
         await pipe.watch("w1", "w2")
