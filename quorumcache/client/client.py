@@ -21,7 +21,7 @@ from quorumcache.client.collections.siblings import SiblingsHandle
 from quorumcache.client.exact import compare_and_set
 from quorumcache.client.exact.locks import Lock
 from quorumcache.client.exact.transaction import WAIT_S, Transaction, transact
-from quorumcache.client.listing import LIMIT, Page, Pages, delete_listed, open_listing
+from quorumcache.client.listing import LIMIT, Page, Pages, delete_listed, scan
 from quorumcache.client.loaders.cached import CachedFunction, CachedOptions, Decorator
 from quorumcache.client.loaders.function_keys import KeyMaker, Known
 from quorumcache.client.loaders.get_or_set import CACHE_TIMEOUT_S, Loader, Policy, get_or_set, policy_of
@@ -487,7 +487,7 @@ class Client:
         Raises Misuse for a cursor of another listing or configuration, and if clients hide the keys from the nodes;
         Unavailable.
         """
-        return await (await open_listing(self._operations)).page(prefix, limit, cursor)
+        return await scan(self._operations, prefix, limit, cursor)
 
     async def keys(self, prefix: Key = "") -> AsyncIterator[Key]:
         """Iterate over all keys that begin with `prefix`, in the order of `scan`.

@@ -114,13 +114,18 @@ class Pages:
         if self._has_ended:
             return None
         if self._listing is None:
-            self._listing = await open_listing(self._operations)
+            self._listing = await _open_listing(self._operations)
         page = await self._listing.page(self._prefix, LIMIT, self._cursor)
         self._cursor, self._has_ended = page.cursor, page.cursor is None
         return page.keys
 
 
-async def open_listing(operations: Operations) -> Listing:
+async def scan(operations: Operations, prefix: Key, limit: int, cursor: str | None) -> Page:
+    """Return one page of keys, as `Client.scan` describes."""
+    return await (await _open_listing(operations)).page(prefix, limit, cursor)
+
+
+async def _open_listing(operations: Operations) -> Listing:
     """Return the listing of the namespace in the current epoch. Raises Misuse if its keys are hidden."""
     if operations.hides_keys:
         raise Misuse(f"clients hide the keys of the namespace {operations.namespace!r}: nodes cannot list them")

@@ -73,7 +73,7 @@ class SiblingsHandle(Handle):
             lock = operations.connection.sibling_locks[self._base] = asyncio.Lock()
         # One write at a time. Otherwise a reader could see this client's later write without the earlier one.
         async with lock:
-            own = (operations.engine.core.writer or bytes(32)) + os.urandom(SIBLING_FIELD_BYTES - 32)
+            own = (operations.writer or bytes(32)) + os.urandom(SIBLING_FIELD_BYTES - 32)
             slot = field_slot(self._base, own)
             await self._change([(slot, PUT, data, details)], [own])
 

@@ -67,7 +67,7 @@ class Policy(NamedTuple):
         operations.lifetime_us(None if ttl is None else ttl + self.stale)
         if self.lock is not None:
             check_lock(operations, self.lock, self.lock_ttl)
-        if operations.engine.core.writer is None:
+        if operations.writer is None:
             raise Misuse("this client has no writer's key, so it cannot store loaded values: give it key=...")
         return self._replace(ttl=ttl)
 

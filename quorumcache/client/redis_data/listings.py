@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator
 from typing import Final, NamedTuple, cast
 
 from quorumcache.client.cursor import make_cursor, read_cursor
-from quorumcache.client.listing import open_listing
+from quorumcache.client.listing import scan
 from quorumcache.client.namespace.operations import Operations
 from quorumcache.client.redis_data.database import STRING, Database, run_steps
 from quorumcache.client.redis_data.errors import Fault
@@ -62,7 +62,7 @@ async def stored_keys(space: Operations, prefix: bytes) -> AsyncIterator[list[by
     """Yield all keys of a namespace that begin with `prefix`, page by page."""
     cursor = None
     while True:
-        page = await (await open_listing(space)).page(prefix, _PAGE_KEYS, cursor)
+        page = await scan(space, prefix, _PAGE_KEYS, cursor)
         yield cast("list[bytes]", page.keys)
         if (cursor := page.cursor) is None:
             return
@@ -94,7 +94,7 @@ async def keys_of_shards(space: Operations, prefix: bytes, shard: int, count: in
     cursor = make_cursor(configuration, namespace, prefix, Position(shard))
     keys: list[bytes] = []
     while True:
-        page = await (await open_listing(space)).page(prefix, max(count + 1, min(len(keys), _PAGE_KEYS)), cursor)
+        page = await scan(space, prefix, max(count + 1, min(len(keys), _PAGE_KEYS)), cursor)
         keys += cast("list[bytes]", page.keys)
         if page.cursor is None:
             return keys, None

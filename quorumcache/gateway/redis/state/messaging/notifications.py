@@ -95,9 +95,9 @@ class Notifications:
             places: dict[str, tuple[Client, str, list[Database]]] = {}
             for database in self._databases:
                 for kind, space in ((STRING, database.strings), *database.collections.items()):
-                    places.setdefault(space.namespace, (self._client.within(space.namespace), kind, []))[2].append(
-                        database
-                    )
+                    if space.namespace not in places:
+                        places[space.namespace] = (self._client.within(space.namespace), kind, [])
+                    places[space.namespace][2].append(database)
             followers = [Follower(*place, self._observed, self._gap) for place in places.values()]
             for follower in followers:
                 await follower.watch.__aenter__()
