@@ -85,6 +85,18 @@ def begin_pipeline(space: Operations, parts: Sequence[Operation], receiver: Rece
     return True
 
 
+def begin_reads(space: Operations, slots: Sequence[bytes], receiver: Receiver) -> bool:
+    """Do the same as `begin_pipeline` with a `ReadSlot` for each of `slots`, but faster."""
+    engine = space.connection.engine
+    if not engine.is_ready or not engine.window.take_all(len(slots), 0):
+        return False
+    many, read = Many(receiver, len(slots), [None] * len(slots)), engine.core.read
+    for index, slot in enumerate(slots):
+        read(slot, Part(many, index))
+    engine.kick()
+    return True
+
+
 def _cost_of(part: Operation) -> int:
     """Return the bytes that an operation takes of the client's window."""
     if isinstance(part, WriteSlot):

@@ -13,7 +13,7 @@ from __future__ import annotations
 import heapq
 from collections.abc import Callable, Sequence
 from itertools import islice
-from typing import Any
+from typing import Any, Final
 
 from quorumcache.core import messages as m
 from quorumcache.core.client.context import Context
@@ -29,10 +29,10 @@ from quorumcache.core.client.full_read_fields import FullKeyRead
 from quorumcache.core.client.generations import Generations
 from quorumcache.core.client.listing import ScanPart
 from quorumcache.core.client.operation import Operation
-from quorumcache.core.client.outcome import UNAVAILABLE, Failed, Found, Outcome, Written
+from quorumcache.core.client.outcome import UNAVAILABLE, Failed, Found, Outcome
 from quorumcache.core.client.pending_write import PendingWrite
 from quorumcache.core.client.primary.router import PrimaryRouter
-from quorumcache.core.client.range_read import RangeRead
+from quorumcache.core.client.range_read import RangeRead, RangeToken
 from quorumcache.core.client.read import ReadBatch
 from quorumcache.core.client.tally import Unreachable
 from quorumcache.core.client.transaction.runner import Callback, Transactions
@@ -48,6 +48,9 @@ from quorumcache.core.model import BATCH_COUNT_MAX, Sign, header_is_mark, header
 from quorumcache.core.proofs.certificate import Verifier
 from quorumcache.core.types.base import base_slot_of, is_base_slot
 from quorumcache.core.types.ranges import WHOLE, range_of
+
+#: The tokens of operations that the core has started for itself. Their outcomes do not go to the driver.
+_OWN_TOKENS: Final = (Callback, RangeToken)
 
 
 class Coordinator(Context):
@@ -382,7 +385,8 @@ class Coordinator(Context):
 
         If `outcome` is a transaction's mark, the driver's tokens get the slot's value instead, once that is known.
         """
-        if type(outcome) is Written and len(tokens) == 1 and type(tokens[0]) is not Callback:
+        mark = outcome if type(outcome) is Found and header_is_mark(outcome.header) else None
+        if mark is None and type(outcome) is not Failed and len(tokens) == 1 and type(tokens[0]) not in _OWN_TOKENS:
             self.done.append((tokens[0], outcome))  # The most common case needs none of the steps below.
             return
         outer = []
@@ -391,10 +395,10 @@ class Coordinator(Context):
                 token.take(outcome)
             else:
                 outer.append(token)
-        if outer and type(outcome) is Found and header_is_mark(outcome.header):
-            slot = header_slot(outcome.header)
+        if outer and mark is not None:
+            slot = header_slot(mark.header)
             if self.configuration.is_exact(slot):
-                self.transactions.read_marked(slot, outer, full=outcome.entry is not None)
+                self.transactions.read_marked(slot, outer, full=mark.entry is not None)
                 return
         super().finish(outer, outcome)
 

@@ -154,7 +154,7 @@ class Connection(asyncio.Protocol):
         """Run buffered requests without the task. Wake the task for the first one that needs it."""
         while self._waiter is not None and self._output.drained is None and not self._wants_end:
             try:
-                batch = self._take()
+                batch = [] if self._requests.is_empty else self._take()
             except ProtocolFault as fault:
                 self._fault = fault
                 break

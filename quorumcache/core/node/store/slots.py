@@ -87,7 +87,7 @@ class Slots(Promises):
     def digest_at(self, slot: bytes) -> bytes:
         """Return the digest that a read of this slot reports: of its entry, of a whole key, or of one field and its
         base. It is all zeros if the slot is empty."""
-        if self.types and (key := self.keys.get(base_slot_of(slot))) is not None:
+        if self.keys and (key := self.keys.get(base_slot_of(slot))) is not None:
             if is_base_slot(slot):
                 return key.digest()
             here = range_of(slot)

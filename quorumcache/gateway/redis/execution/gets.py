@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
-from quorumcache.client.pipeline import ReadSlot, begin_pipeline
+from quorumcache.client.pipeline import begin_reads
 from quorumcache.client.redis_data.errors import Fault
 from quorumcache.core.client.outcome import Found, Outcome
 from quorumcache.core.model import SALT_BYTES
@@ -28,7 +28,7 @@ def are_gets(requests: list[list[bytes]]) -> bool:
 class RunningGets:
     """Reads the keys of GET `requests`. Any outcome other than a string goes to the normal GET (steps.py)."""
 
-    __slots__ = ("_database", "_ended", "_reads", "_replies", "_requests", "_rest", "_session")
+    __slots__ = ("_database", "_ended", "_replies", "_requests", "_rest", "_session", "_slots")
 
     def __init__(self, session: Session, requests: list[list[bytes]], replies: list[Any], ended: Ended) -> None:
         self._session = session
@@ -44,10 +44,10 @@ class RunningGets:
         if not database.is_exact or database.routes or gateway.loop.time() < gateway.replies.careful_until_s:
             return False
         try:
-            self._reads = [ReadSlot(database.string_slot(key)) for _, key in self._requests]
+            self._slots = [database.string_slot(key) for _, key in self._requests]
         except Fault:
             return False
-        return begin_pipeline(gateway.operations, self._reads, self)
+        return begin_reads(gateway.operations, self._slots, self)
 
     def stop(self) -> None:
         """Abandon the commands."""
@@ -70,7 +70,7 @@ class RunningGets:
             # A value that begins with 0xC1 may be a root or have an envelope, so the normal GET has to decode it.
             if type(outcome) is Found and not outcome.salted.startswith(b"\xc1", SALT_BYTES):
                 self._replies[number] = outcome.salted[SALT_BYTES:]
-                gateway.executor.eviction.use(self._reads[number].slot)
+                gateway.executor.eviction.use(self._slots[number])
             else:
                 call = Call(COMMANDS[b"get"], self._requests[number], session, self._database, outcome=outcome)
                 rest.append((number, call))

@@ -55,9 +55,12 @@ class Requests:
         "_size",
         "_skipping",
         "_waiting",
+        "is_empty",
     )
 
     def __init__(self) -> None:
+        #: True if `next` has used up all bytes, and ended between two requests.
+        self.is_empty = True
         self._data = b""
         self._at = 0
         #: Later bytes. They are joined only when there are enough of them to parse something.
@@ -81,6 +84,7 @@ class Requests:
         """Add bytes that were received."""
         self._chunks.append(data)
         self._waiting += len(data)
+        self.is_empty = False
 
     def next(self) -> list[bytes] | None:
         """Return the next request's arguments, at least one, or None if more bytes are needed. Raises ProtocolFault."""
@@ -93,6 +97,7 @@ class Requests:
             if not self._left:
                 if self._at >= len(self._data):
                     self._data, self._at, self._needed = b"", 0, 1
+                    self.is_empty = not self._chunks
                     return None
                 if small := self._small():
                     return small
