@@ -184,8 +184,9 @@ class Verifier:
                 raise Malformed("a certificate with a ballot must have one header, and the ballot must be a stamp")
             self.check_ballot(configuration, exact_grant_string(*head, certificate.ballot), grants)
             return configuration, group, b""
+        for_all = grant_string(*head, full)
         for grant in grants:
-            message = grant_string(*head, grant.bitmap)
+            message = for_all if grant.bitmap == full else grant_string(*head, grant.bitmap)
             if not self.is_signed(configuration.nodes[grant.node].key, message, grant.signature):
                 raise Malformed("the certificate has a grant that its node did not sign")
         counts = b""

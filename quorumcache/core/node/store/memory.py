@@ -15,7 +15,6 @@ bench/memory.py.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import groupby
 from typing import Any, Final
 
 from quorumcache.core import merkle
@@ -226,10 +225,12 @@ class Memory:
 
     def unpromised_all(self, promises: Sequence[Promise]) -> None:
         """Do the same as `unpromised` for all these promises, which have the same writer."""
-        cost = len(promises) * PROMISE_OVERHEAD_BYTES + 3 * sum([len(promise.header.raw) for promise in promises])
-        for leaves, of_batch in groupby([promise.leaves for promise in promises]):
+        cost = len(promises) * PROMISE_OVERHEAD_BYTES
+        for promise in promises:
+            cost += 3 * len(promise.header.raw)
+            leaves = promise.leaves
             shared = self._promised[leaves]
-            shared[1] -= len(list(of_batch))
+            shared[1] -= 1
             if shared[1] == 0:
                 del self._promised[leaves]
                 cost += PROMISED_BATCH_OVERHEAD_BYTES + len(leaves)
@@ -345,7 +346,7 @@ def batch_cost(batch: Batch) -> int:
     cost = BATCH_OVERHEAD_BYTES + len(batch.counts) + len(grants) * each
     if leaves:
         # Count the inner hashes even if they are not computed yet. A batch's cost must not change while it is held.
-        cost += len(leaves) + merkle.upper_bytes(len(leaves) >> 5)
+        cost += len(leaves) + (merkle.upper_bytes(len(leaves) >> 5) if certificate.count > 1 else 0)
     if certificate.ballot:
         # In exact namespaces a signature may come with a path, the writer's too.
         cost += len(certificate.signature) - SIGNATURE_BYTES
