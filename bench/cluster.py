@@ -7,7 +7,6 @@ import asyncio
 import json
 import multiprocessing
 import os
-import sys
 import tempfile
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -15,6 +14,7 @@ from multiprocessing.synchronize import Event
 from pathlib import Path
 from typing import Any
 
+from quorumcache.cli.event_loops import run_loop as run_loop
 from quorumcache.core.config import (
     Configuration,
     NamespaceInfo,
@@ -86,16 +86,6 @@ def processor_s(processes: list[int]) -> float:
         fields = Path(f"/proc/{process}/stat").read_text(encoding="ascii").rpartition(")")[2].split()
         ticks += int(fields[11]) + int(fields[12])
     return ticks / os.sysconf("SC_CLK_TCK")
-
-
-def run_loop(main: Any) -> Any:
-    """Run a coroutine, on uvloop if the platform has it."""
-    if sys.platform == "win32":
-        return asyncio.run(main)
-    import uvloop
-
-    with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        return runner.run(main)
 
 
 def _node_process(

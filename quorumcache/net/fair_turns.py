@@ -133,7 +133,7 @@ class Turns:
         used_ns = self._used_ns[key] = self._used_ns.get(key, 0) + time_ns
         if not self._is_exempt(key):
             self._shares.used(key, time_ns, self._clock_ns())
-        # A new turn costs a pass of the event loop. So the counts run on until a key reaches its limit or has to wait.
+        # Starting a turn takes a pass of the event loop. So start one only if a key has reached its limit, or waits.
         if used_ns >= self._quantum_ns or self._waiting:
             self._schedule()
 

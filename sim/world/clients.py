@@ -94,7 +94,7 @@ class ClientProcess:
         )
         if self.core.nonce % 2:
             # Real clients ask only q nodes after many smooth reads, which short runs seldom reach.
-            self.core.ranking.smooth_count_min = 0
+            self.core.ranking.smooth_count_min = 1
         if isinstance(self.network, Port) and self.core.epoch_watcher.lacks_history:
             self.core.epoch_watcher.ask_for_next_epoch(self.stopwatch.read_us())
             self._flush_soon()

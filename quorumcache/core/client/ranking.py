@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Final
 
 from quorumcache.core.config import Group
-from quorumcache.core.round_trips import RoundTrips
+from quorumcache.core.round_trips import LATE_US_MIN, RoundTrips
 
 #: The suspicion for a lie, for a withheld value, and for a digest that differs from the quorum's.
 LIE_WEIGHT: Final = 4.0
@@ -24,7 +24,7 @@ TRUSTED: Final = 1.0
 NEAR_US: Final = 1_000
 #: The nodes are ranked again after at most this many calls of `Ranking.first`.
 TURNS_MAX: Final = 64
-#: After this many smooth reads in a row, reads ask only q nodes. So at most 1 read in 17 has asked too few.
+#: After this many smooth reads in a row, reads ask only q nodes (protocol 4, read 1f).
 SMOOTH_COUNT_MIN: Final = 16
 
 
@@ -76,7 +76,7 @@ class Ranking:
     def first(self, group: Group) -> tuple[int, ...]:
         """Return the nodes to ask for values: the nearest trusted ones. They take turns at the front.
 
-        While reads are smooth, a turn lasts `TURNS_MAX` calls, because a node that has just answered answers faster.
+        While reads are smooth, a turn lasts `TURNS_MAX` calls. Reads are faster if the same nodes stay awake.
         """
         self._turn += 1
         if self._turn >= self._ranked_until:
@@ -89,10 +89,21 @@ class Ranking:
         turn = (self._turn // TURNS_MAX if self.is_smooth else self._turn) % len(nodes)
         return nodes[turn:] + nodes[:turn]
 
-    def note_read(self, *, is_smooth: bool) -> None:
-        """Count a read. It is smooth if its first q answers were equal and in time."""
-        self._smooth_count = self._smooth_count + 1 if is_smooth else 0
+    def note_agreement(self, first_us: int, quorum_us: int) -> None:
+        """Count a read whose first q answers were equal. The arguments say how long the first and the q-th took.
+
+        The read is smooth if the q-th came soon after the first, so that more nodes could have gained little time. It
+        also has to be fast, so that a second round trip would fit easily into op_time.
+        """
+        if quorum_us > 2 * first_us + NEAR_US or quorum_us >= LATE_US_MIN:
+            self.note_trouble()
+            return
+        self._smooth_count += 1
         self.is_smooth = self._smooth_count >= self.smooth_count_min
+
+    def note_trouble(self) -> None:
+        """Count a read that was not smooth."""
+        self._smooth_count, self.is_smooth = 0, False
 
     def every(self, group: Group) -> list[int]:
         """Return all members of the group, those to ask first at the front."""

@@ -74,9 +74,11 @@ class ReadBatch(Operation):
         "_context",
         "_digests",
         "_fetches",
+        "_first_us",
         "_group",
         "_has_asked_all",
         "_id",
+        "_is_overdue",
         "_keyed",
         "_late_us_min",
         "_left",
@@ -116,6 +118,8 @@ class ReadBatch(Operation):
                 # Sending a whole key of several megabytes takes a while. Ask another node only after the grace time.
                 self._late_us_min = max(LATE_US_MIN, context.configuration.grace_us)
         self._values_asked_us = now_us
+        self._first_us = 0  # when the first answer arrived
+        self._is_overdue = False  # whether the reserve was asked because a node is late
         self._tally: Tally[bytes] = Tally(group.members, context.configuration.q)  # node -> its digests, joined
         self._digests: list[bytes] = []  # the agreed digest of each slot; empty before the first comparison
         self._states = bytearray(len(slots))
@@ -164,7 +168,7 @@ class ReadBatch(Operation):
                 if tally.result() == LOST:
                     self._fail(rejection(tally))
                 else:
-                    self._ask_reserve(now_us)
+                    self._meet_trouble([node], now_us)
             return
         if node in tally.answers:
             return
@@ -174,40 +178,41 @@ class ReadBatch(Operation):
             self._context.trips.heard(node, now_us - self.began_us, len(self._slots) + VALUE_COST * (high - low))
         if len(digests) != 32 * len(self._slots) or len(reply.values) != 2 * (high - low):
             self._context.note_lie(node)
-            self._ask_reserve(now_us)
+            self._meet_trouble([node], now_us)
             return
         if high:
             self._ranges[node] = reply
+        self._first_us = self._first_us or now_us
         if tally.answer(node, digests, now_us):
-            self.deadline_us = min(now_us + self._late_us_min, self.end_us)
+            self.deadline_us = now_us if self._is_overdue else min(now_us + self._late_us_min, self.end_us)
         elif tally.quorum_us == NEVER_US:
             return
         if not self._digests:
             if tally.result_for(list(tally.answers.values()).count(digests)) == WON:
                 self._digests = [digests[at : at + 32] for at in range(0, len(digests), 32)]
                 self._states = bytearray([_AGREED] * len(self._slots))
-                self._context.ranking.note_read(is_smooth=True)
+                self._context.ranking.note_agreement(self._first_us - self.began_us, now_us - self.began_us)
             else:
                 self._compare(now_us)
-                self._ask_reserve(now_us)
+                self._meet_trouble([], now_us)
         elif _OPEN in self._states:
             self._compare(now_us)
         if self._left:
             self._deliver(now_us)
 
-    def _ask_reserve(self, now_us: int) -> None:
-        """Note that the read has met trouble, and ask the reserve if a slot still needs digests (protocol 4, read 1f).
+    def _meet_trouble(self, failed: list[int], now_us: int) -> None:
+        """End the client's series of smooth reads, and ask the reserve if a slot still needs digests (read 1g).
 
-        The reserve also takes over the values of nodes that have not answered.
+        The reserve is also asked for the values that the `failed` nodes should have sent.
         """
-        context = self._context
-        context.ranking.note_read(is_smooth=False)
+        self._context.ranking.note_trouble()
         if self._has_asked_all or _OPEN not in self._states:
             return
         self._has_asked_all = True
-        self._values_asked_us = now_us
-        missing = [part for node, part in self._asked.items() if node not in self._ranges]
-        self._asked.update(zip(self._reserve, missing, strict=False))
+        if not self._is_overdue:
+            self._values_asked_us = now_us
+        parts = [self._asked[node] for node in failed if node in self._asked]
+        self._asked.update(zip(self._reserve, parts, strict=False))
         self._send(self._reserve)
 
     def _compare(self, now_us: int) -> None:
@@ -438,21 +443,26 @@ class ReadBatch(Operation):
         if self._tally.result() == WON:
             self._hedge(now_us)
             return
-        if not self._has_asked_all:
-            if now_us < self.began_us + self.late_us:
-                self.deadline_us = min(self.began_us + self.late_us, self.end_us)
-                return
-            late = [node for node in self._tally.silent() if node not in self._reserve]
-            for node in late if len(late) <= len(self._reserve) else ():  # If more are late, all are busy.
-                context.ranking.note_late(node)
-            self._ask_reserve(now_us)
+        look_us = self.began_us + self.late_us
+        if not self._has_asked_all and now_us >= look_us:
+            look_us = now_us + LATE_US_MIN
+            self._replace_late(now_us)
         if self.take_resend(now_us):
             self._resend()
-        self.sleep()
+        self.sleep(NEVER_US if self._has_asked_all else look_us)
+
+    def _replace_late(self, now_us: int) -> None:
+        """Ask the reserve in place of the late nodes. If it cannot replace them all, a request would only add load."""
+        late = [node for node in self._tally.silent() if node not in self._reserve]
+        if len(late) <= len(self._reserve):
+            for node in late:
+                self._context.ranking.note_late(node)
+            self._is_overdue = True
+            self._meet_trouble(late, now_us)
 
     def _hedge(self, now_us: int) -> None:
         """Once the remaining answers are late, read open slots in full, and ask other nodes for missing values."""
-        wait_us = self.patience_us(self._tally.quorum_us)
+        wait_us = self.late_us if self._is_overdue else self.patience_us(self._tally.quorum_us)
         if now_us < self._values_asked_us + wait_us:
             self.deadline_us = min(self._values_asked_us + wait_us, self.end_us)
             return

@@ -214,7 +214,7 @@ def _garble(request: m.Request, reply: m.Reply) -> m.Reply:
 
 @pytest.mark.parametrize("lie", [say_absent, _reject, _garble])
 @pytest.mark.parametrize("place", range(3))
-def test_read_1f_the_reserve_replaces_a_bad_answer_without_a_wait(lie: Lie, place: int) -> None:
+def test_read_1g_the_reserve_replaces_a_bad_answer_without_a_wait(lie: Lie, place: int) -> None:
     cluster = Cluster()
     client, token, sent = _smooth_read(cluster)
     assert len(sent) == 3
@@ -229,7 +229,7 @@ def test_read_1f_the_reserve_replaces_a_bad_answer_without_a_wait(lie: Lie, plac
 
 
 @pytest.mark.parametrize("place", range(3))
-def test_read_1f_the_reserve_replaces_a_late_node_and_brings_its_value(place: int) -> None:
+def test_read_1g_the_reserve_replaces_a_late_node_and_brings_its_value(place: int) -> None:
     cluster = Cluster()
     client, token, sent = _smooth_read(cluster)
     assert len(sent) == 3
@@ -241,6 +241,43 @@ def test_read_1f_the_reserve_replaces_a_late_node_and_brings_its_value(place: in
     cluster.advance(1)
     assert value(client.outcomes[token]) == b"v"
     assert client.core.counts["lies_rejected"] == 0
+
+
+def test_read_1g_a_late_node_is_not_waited_for_twice() -> None:
+    """The reserve disagrees too, so the full read has to begin at once."""
+    cluster = Cluster()
+    client, _, sent = _smooth_read(cluster)
+    (reserve,) = set(range(4)) - {node for node, _ in sent}
+    cluster.down, cluster.lies[reserve] = {sent[0][0]}, say_absent
+    for node, request in sent:
+        client.deliver(node, request)
+    cluster.advance(LATE_US_MIN + 1000)
+    assert client.core.counts["reads_settled"] == 1
+
+
+def test_read_1g_the_reserve_is_not_asked_while_it_cannot_complete_the_quorum() -> None:
+    cluster = Cluster()
+    client, token, sent = _smooth_read(cluster)
+    cluster.now_us += LATE_US_MIN
+    client.core.wake(cluster.now_us)
+    assert client.take() == []
+    for node, request in sent[:2]:
+        client.deliver(node, request)
+    cluster.advance(LATE_US_MIN)
+    assert value(client.outcomes[token]) == b"v"
+
+
+@pytest.mark.parametrize(("first_us", "last_us"), [(100, 2000), (LATE_US_MIN, LATE_US_MIN)], ids=["one", "all"])
+def test_read_1f_all_nodes_are_asked_after_a_slow_answer(first_us: int, last_us: int) -> None:
+    """Otherwise a liar could delay most reads, by answering just before it counts as late."""
+    cluster = Cluster()
+    client, _, sent = _smooth_read(cluster)
+    began_us = cluster.now_us
+    for (node, request), took_us in zip(sent, (first_us, first_us, last_us), strict=True):
+        cluster.now_us = began_us + took_us
+        client.deliver(node, request)
+    client.read("a")
+    assert len(client.take()) == 4
 
 
 def test_read_1f_all_nodes_are_asked_while_one_is_unreachable() -> None:

@@ -144,7 +144,7 @@ class Batch:
         """Run the jobs on the record of the only key. Return their view, unless they need more than that record."""
         ((slot, name),) = self._names.items()
         # The client's read often confirms its guess of the record (core/client/exact/last_entries.py).
-        is_repeated = self._has_changed_pages() and self._snapshot.roots[slot] == record
+        is_repeated = self._may_keep_attempt() and self._snapshot.roots[slot] == record
         self._snapshot.roots[slot] = record
         try:
             view = self._view if is_repeated else self._run_jobs(now_us)
@@ -154,10 +154,16 @@ class Batch:
         may_be_outside = record.data is None and name.database.collections and slot in view.read
         return view if view.is_complete and not view.pages and not may_be_outside else None
 
-    def _has_changed_pages(self) -> bool:
-        """Return whether the last attempt changed pages of an existing key. Such an attempt is too costly to repeat."""
+    def _may_keep_attempt(self) -> bool:
+        """Return whether the last attempt should be used again for the same record, to save the work on its pages.
+
+        Two things could change its result meanwhile. A waiting client may leave. And a key that seems absent may turn
+        out to be in a namespace of type map or set.
+        """
+        if self._attempt is None or not self._view.pages or self._claimed or self._attempt.blocked:
+            return False
         is_existing = all(record.data is not None for record in self._snapshot.roots.values())
-        return self._attempt is not None and is_existing and bool(self._view.pages)
+        return is_existing and not any(job.is_abandoned for job in self._jobs)
 
     def done(self) -> bool:
         """Return False: the batch always waits for its outcomes (`Receiver` in client/runtime/bulk.py)."""
@@ -234,7 +240,7 @@ class Batch:
         """Run the jobs until one attempt is committed. Return the versions of the written keys."""
         if len(self._names) > (BULK_KEYS_MAX if self._jobs[0].fallback and self._jobs[0].is_write else KEYS_MAX):
             raise TooLarge(f"ERR one atomic step may use {KEYS_MAX} keys, not {len(self._names)}: split it")
-        earlier = self._view if outcomes and self._has_changed_pages() else None
+        earlier = self._view if outcomes and self._may_keep_attempt() else None
         if outcomes and (versions := await self._resume(loader, outcomes)):
             return versions
         is_rename = len(self._jobs) == 1 and self._jobs[0].is_rename
@@ -255,7 +261,7 @@ class Batch:
             loader.forget_roots()
 
     async def _complete_view(self, loader: Loader, earlier: View | None) -> View:
-        """Run the jobs until nothing is missing. `earlier` is a run on the present snapshot, if there is one."""
+        """Run the jobs until nothing is missing. If the first run has been made already, pass it as `earlier`."""
         view = earlier or self._run_jobs(self._services.space.cluster_us())
         while not view.is_complete:
             self._check_time("its keys could not be loaded")
