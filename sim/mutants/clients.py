@@ -206,7 +206,7 @@ def _believe_claims(patches: Patches) -> None:
         def mutant(verifier: Any, slot: bytes, stamp: bytes, refusals: dict[int, m.Refusal], granted: int) -> Any:
             judgement = judge(verifier, slot, stamp, refusals, granted)
             claimed = [r.proof.header[STAMP_AT] for r in refusals.values() if r.code == m.STALE and r.proof is not None]
-            return msgspec.structs.replace(judgement, proved=claimed)
+            return msgspec.structs.replace(judgement, proved=claimed, generations=claimed)
 
         return mutant
 
