@@ -46,20 +46,20 @@ class RoundTrips:
     def heard(self, node: int, took_us: int, cost: int) -> None:
         """Take the time from a request's first sending to this node's first answer."""
         size = size_of(cost)
-        took = took_us or 1
+        took = float(took_us or 1)  # Python computes faster if both operands are floats.
         smoothed = self._smoothed[node]
         before = smoothed[size]
         if before:
             off = took - before
-            smoothed[size] = before + off / 8
+            smoothed[size] = before + off * 0.125
             deviations = self._deviations[node]
-            deviations[size] += (abs(off) - deviations[size]) / 4
+            deviations[size] += (abs(off) - deviations[size]) * 0.25
         else:
             smoothed[size] = took
             self._deviations[node][size] = took / 2
         # The minimum rises by a 64th with each answer, so that it follows a route that became slower.
         least = self._least[node] * (65 / 64)
-        self._least[node] = least if 0 < least < took else took
+        self._least[node] = least if 0.0 < least < took else took
 
     def late_us(self, nodes: Collection[int], cost: int) -> int:
         """Return how long to wait for `nodes` before an answer to a request of this `cost` counts as late.

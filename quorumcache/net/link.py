@@ -377,17 +377,18 @@ class Link:
         size = 0
         while backlog and len(part) < codec.MESSAGES_PER_FRAME_MAX and size < FRAME_BYTES_GOAL:
             request_id, encoded = backlog[0]
+            length = len(encoded)
             # A request that is larger than the whole credit may be sent if no other is unanswered.
-            if self._under_way_bytes + len(encoded) > self._credit_bytes and under_way:
+            if self._under_way_bytes + length > self._credit_bytes and under_way:
                 break
             backlog.popleft()
             self._waiting.discard(request_id)
-            self._backlog_bytes -= len(encoded)
+            self._backlog_bytes -= length
             if request_id not in under_way:
                 under_way[request_id] = encoded
-                self._under_way_bytes += len(encoded)
+                self._under_way_bytes += length
                 part.append(encoded)
-                size += len(encoded)
+                size += length
         return part
 
     def _go_down(self) -> None:

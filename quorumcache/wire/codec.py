@@ -40,6 +40,8 @@ def encode(message: m.Request | m.Reply) -> bytes:
 def join(encoded: Sequence[bytes]) -> bytes:
     """Return the payload with 1 to 256 messages that `encode` has encoded."""
     count = len(encoded)
+    if count == 1:
+        return b"\x91" + encoded[0]
     if not 1 <= count <= MESSAGES_PER_FRAME_MAX:
         raise ValueError(f"a frame carries 1 to {MESSAGES_PER_FRAME_MAX} messages, not {count}")
     head = bytes((0x90 | count,)) if count < 16 else b"\xdc" + count.to_bytes(2, "big")

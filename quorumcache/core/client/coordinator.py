@@ -228,12 +228,10 @@ class Coordinator(Context):
     def receive(self, node: int, reply: m.Reply, now_us: int) -> None:
         """Note the clock in a node's reply, and pass the reply to the operation that waits for it, if any."""
         clock = self.clock
-        if clock.is_known:
-            clock.report(node, reply.clock_us, now_us)
-        else:
-            clock.report(node, reply.clock_us, now_us)
-            if clock.restart(now_us, 3 * self.configuration.max_skew_us):
-                self._renew_nonce()
+        was_guessed = not clock.is_known
+        clock.report(node, reply.clock_us, now_us)
+        if was_guessed and clock.restart(now_us, 3 * self.configuration.max_skew_us):
+            self._renew_nonce()
         operation = self._routes.get(reply.id)
         if operation is None:
             if self.epoch_watcher.is_question(reply.id):

@@ -138,12 +138,14 @@ class ReadBatch(Operation):
             low, high = count * part // parts, count * (part + 1) // parts
             self._asked[preferred[part]] = (low, high)
             context.send((preferred[part],), m.Read(self._id, digest, slots, low, high))
-        self._has_asked_all = not context.ranking.is_smooth or len(preferred) < len(group.members)
-        if self._has_asked_all:
-            others, self._reserve = tuple([node for node in group.members if node not in self._asked]), preferred[:0]
-        else:
+        others, self._reserve = preferred[parts:], preferred[:0]
+        if len(preferred) < len(group.members):
+            # Ask these nodes early. A node that is always asked last answers last, and so is never measured as near.
+            others = (*[node for node in group.members if node not in preferred], *others)
+        elif context.ranking.is_smooth and q < len(preferred):
             others, self._reserve = preferred[parts:q], preferred[q:]
             self.deadline_us = min(now_us + self._late_us_min, self.end_us)
+        self._has_asked_all = not self._reserve
         if others:
             context.send(others, m.Read(self._id, digest, slots))
 
@@ -190,7 +192,7 @@ class ReadBatch(Operation):
         if not self._digests:
             if tally.result_for(list(tally.answers.values()).count(digests)) == WON:
                 self._digests = [digests[at : at + 32] for at in range(0, len(digests), 32)]
-                self._states = bytearray([_AGREED] * len(self._slots))
+                self._states = bytearray((_AGREED,)) * len(self._slots)
                 self._context.ranking.note_agreement(self._first_us - self.began_us, now_us - self.began_us)
             else:
                 self._compare(now_us)

@@ -143,10 +143,12 @@ class WriteBatch(Operation):
         if self._prepared_us:
             context.trips.heard(node, now_us - self._prepared_us, VALUE_COST * count)
         bitmap = reply.bitmap
-        refusals = {refusal.position: refusal for refusal in reply.refusals}
-        lie = not is_bitmap(bitmap, count) or any(
-            position >= count or bitmap[position >> 3] >> (position & 7) & 1 for position in refusals
-        )
+        refusals: dict[int, m.Refusal] = {}
+        lie = not is_bitmap(bitmap, count)
+        for refusal in reply.refusals:
+            position = refusal.position
+            refusals[position] = refusal
+            lie = lie or position >= count or bool(bitmap[position >> 3] >> (position & 7) & 1)
         if not lie and any(bitmap):
             message = grant_string(context.configuration.digest, self._group.id, self._draft.root, bitmap)
             key = context.configuration.nodes[node].key

@@ -179,12 +179,11 @@ def _smooth_read(cluster: Cluster) -> tuple[Client, object, list[tuple[int, m.Re
     """Begin a read after enough smooth ones. Return its client, its token and its requests."""
     client = cluster.client()
     client.set("a", b"v")
-    for turn in range(SMOOTH_COUNT_MIN):
+    for _ in range(SMOOTH_COUNT_MIN):
         client.read("a")
         sent = client.take()
         assert len(sent) == cluster.configuration.n
-        # Only the first q answers are measured, and a node without a measurement counts as far away.
-        for node, request in sorted(sent, key=lambda each: (each[0] + turn) % len(sent)):
+        for node, request in sent:
             client.deliver(node, request)
     return client, client.read("a"), client.take()
 

@@ -48,13 +48,14 @@ def store_all(slots: Slots, entries: Mapping[bytes, tuple[Held, Promise]]) -> bo
     only open promise. Return False, and change nothing, if the node might have to evict.
     """
     memory = slots.memory
-    batch = next(iter(entries.values()))[0].batch
+    first = next(iter(entries))
+    batch = entries[first][0].batch
     costs = [slots.cost_of(held) for held, _ in entries.values()]
     if memory.bytes_used + sum(costs) + batch_cost(batch) > memory.bytes_max:
         return False
     current, shards, shard_of, places = slots.current, slots.shards, slots.configuration.shard_of, memory.places
     journal, open_, table = slots.journal, slots.open, slots.promises
-    memory.hold(batch, next(iter(entries)), len(entries))
+    memory.hold(batch, first, len(entries))
     settled: list[Promise] = []
     raws: list[bytes] = []
     for cost, (slot, (held, promise)) in zip(costs, entries.items(), strict=True):
