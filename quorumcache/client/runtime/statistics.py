@@ -1,4 +1,4 @@
-"""Counts a client's operations, for its metrics and the dashboard.
+"""Counts a client's operations. Its metrics and the dashboard show the counts.
 
 Every outcome is counted. Timing every operation would cost too much. So durations and counts by namespace are
 estimates. One random operation of a batch stands for all operations that were sent since the previous sample.

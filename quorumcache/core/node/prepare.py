@@ -197,7 +197,7 @@ def promise(
     ahead_us = now_us + configuration.max_skew_us
     has_room, fast = admission.has_room_for_all(slots, headers), list[Promise]()
     namespace, size_max, key_at = b"", -1, 0
-    # (slot, stamp) -> the reason, for the denied headers of this batch.
+    # The slot and stamp of each denied header of this batch -> why it was denied.
     denied: dict[tuple[bytes, bytes], str] = {}
     for each in refusals:
         if each.code == m.DENIED:
