@@ -47,7 +47,7 @@ class Promises:
         self.dropped_promises_count = 0
         #: Slot -> its current entry. Only `Slots` changes it.
         self.current: dict[bytes, Held] = {}
-        #: Base slot -> key, for the namespaces whose keys have fields; `current` has their bases and fields too.
+        #: The keys with fields, by their base slots. `current` has their bases and fields too.
         self.keys: dict[bytes, Key] = {}
         #: The first bytes of a slot, which name its namespace -> the type, if its keys have fields.
         self.types = types_by_prefix(configuration.namespaces)
