@@ -384,6 +384,8 @@ class NodeServer:
         pinger = asyncio.create_task(cut_when_silent(websocket, lambda: connection.received_bytes), name="pings")
         try:
             await self._answer(websocket, channel, connection, Answers(*sends, may_hold))
+            if pinger.done():
+                pinger.result()  # `cancel` would hide its exception.
         finally:
             pinger.cancel()
             handler.forget(late)
