@@ -286,8 +286,7 @@ class Engine:
         """Start an operation that has a place in the window. `begin(token)` gives it to `core`."""
         future: asyncio.Future[Outcome] = self.loop.create_future()
         begin(future)
-        if not self._flushing:
-            self.kick()
+        self.kick()
         return future
 
     async def place(self) -> asyncio.Future[Outcome]:

@@ -465,9 +465,6 @@ class Coordinator(Context):
 
     def _propose_units(self, units: list[list[PendingWrite]], now_us: int) -> None:
         """Propose writes in batches. The writes of one unit stay in the same batch."""
-        if units and len(self.configuration.groups) == 1:
-            self._propose(self.configuration.group_of(units[0][0].slot), units, now_us)
-            return
         groups: dict[bytes, tuple[Group, list[list[PendingWrite]]]] = {}
         for unit in units:
             group = self.configuration.group_of(unit[0].slot)

@@ -26,6 +26,8 @@ NEAR_US: Final = 1_000
 TURNS_MAX: Final = 64
 #: After this many smooth reads in a row, reads ask only q nodes (protocol 4, read 1f).
 SMOOTH_COUNT_MIN: Final = 16
+#: While reads are smooth, the nodes keep their order for this many calls of `Ranking.first`.
+SMOOTH_TURN_CALLS: Final = 64
 
 
 class Ranking:
@@ -76,7 +78,7 @@ class Ranking:
     def first(self, group: Group) -> tuple[int, ...]:
         """Return the nodes to ask for values: the nearest trusted ones. They take turns at the front.
 
-        While reads are smooth, a turn lasts `TURNS_MAX` calls. Reads are faster if the same nodes stay awake.
+        While reads are smooth, the order changes seldom, because reads are faster if the same nodes stay awake.
         """
         self._turn += 1
         if self._turn >= self._ranked_until:
@@ -86,7 +88,7 @@ class Ranking:
         nodes = self._first.get(group.id)
         if nodes is None:
             nodes = self._first[group.id] = self._nearest(group)
-        turn = (self._turn // TURNS_MAX if self.is_smooth else self._turn) % len(nodes)
+        turn = (self._turn // SMOOTH_TURN_CALLS if self.is_smooth else self._turn) % len(nodes)
         return nodes[turn:] + nodes[:turn]
 
     def note_agreement(self, first_us: int, quorum_us: int) -> None:

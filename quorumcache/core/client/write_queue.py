@@ -74,7 +74,7 @@ class WriteQueue:
             raise ValueError("a delete cannot have a value or an expiry time")
         if len(value) > VALUE_BYTES_MAX:
             raise ValueError(f"a value has at most {VALUE_BYTES_MAX} bytes, not {len(value)}")
-        keyed = slot.startswith(self._keyed_prefixes)
+        keyed = self.is_keyed(slot)
         metadata_bytes_max = METADATA_BYTES_MAX - (GENERATION_BYTES if keyed else 0)
         if not callable(metadata) and len(metadata) > metadata_bytes_max:
             raise ValueError(f"metadata has at most {metadata_bytes_max} bytes here, not {len(metadata)}")

@@ -6,7 +6,7 @@ import pytest
 
 from quorumcache.core import messages as m
 from quorumcache.core.client.outcome import MISMATCH, UNAVAILABLE, Failed, Missed
-from quorumcache.core.client.ranking import SMOOTH_COUNT_MIN, TURNS_MAX
+from quorumcache.core.client.ranking import SMOOTH_COUNT_MIN, SMOOTH_TURN_CALLS
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.core.model import ABSENT_DIGEST
 from quorumcache.core.round_trips import LATE_US_MIN
@@ -193,7 +193,7 @@ def test_read_1f_after_smooth_reads_only_q_nodes_are_asked_and_all_take_turns(f:
     cluster = Cluster(f)
     client, token, sent = _smooth_read(cluster)
     asked = set[int]()
-    for _ in range(2 * TURNS_MAX * cluster.configuration.n):
+    for _ in range(2 * SMOOTH_TURN_CALLS * cluster.configuration.n):
         asked.update(node for node, _ in sent)
         for node, request in sent:
             client.deliver(node, request)

@@ -132,7 +132,7 @@ class Instances:
     def put_back(self, slot: bytes, instance: Instance | None) -> None:
         """Set or remove the slot's instance without a note in the journal."""
         before = self._table.pop(slot, None)
-        if change := _cost_change(slot, before, instance):
+        if change := _cost(slot, instance) - _cost(slot, before):
             self._slots.memory.charge_promises(BALLOTS, change)
         if instance is not None:
             self._table[slot] = instance
@@ -210,11 +210,8 @@ def _lock_cost(locked: Locked) -> int:
     return cost
 
 
-def _cost_change(slot: bytes, before: Instance | None, after: Instance | None) -> int:
-    """Return by how many bytes the memory grows if the slot's instance `before` is replaced by `after`."""
-    change = ((after is not None) - (before is not None)) * (_INSTANCE_BYTES + 2 * len(slot))
-    if after is not None and after.locked is not None:
-        change += _lock_cost(after.locked)
-    if before is not None and before.locked is not None:
-        change -= _lock_cost(before.locked)
-    return change
+def _cost(slot: bytes, instance: Instance | None) -> int:
+    if instance is None:
+        return 0
+    cost = _INSTANCE_BYTES + 2 * len(slot)
+    return cost if instance.locked is None else cost + _lock_cost(instance.locked)
