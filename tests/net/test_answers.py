@@ -117,7 +117,7 @@ class Session:
             client=self._client,
         )
         websocket: Any = SimpleNamespace(receive=self._receive, send_bytes=self._send)
-        connection: Any = SimpleNamespace()
+        connection: Any = SimpleNamespace(received_bytes=0)
         await self._server._serve(websocket, channel, connection)
 
     async def _receive(self) -> Any:

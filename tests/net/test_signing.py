@@ -110,7 +110,7 @@ def ask(handler: Handler, *frames: list[m.Request]) -> list[list[m.BallotReply]]
         channel: Any = SimpleNamespace(
             opener=SimpleNamespace(open=lambda data: data), sealer=SimpleNamespace(seal=lambda data: data), client=b""
         )
-        connection: Any = SimpleNamespace()
+        connection: Any = SimpleNamespace(received_bytes=0)
         await server._serve(websocket, channel, connection)
 
     asyncio.run(serve())
