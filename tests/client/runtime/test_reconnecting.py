@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 
 import pytest
 
@@ -52,12 +53,14 @@ async def test_a_forwarded_port_that_hangs_up_does_not_delay_reconnecting(
         writer.close()
         attempts.release()
 
-    async with LocalCluster(tls=tls) as cluster:
+    # The port closes last. asyncio leaks a connection that arrives just then, and the other nodes keep connecting.
+    async with contextlib.AsyncExitStack() as forwarder, LocalCluster(tls=tls) as cluster:
         await cluster.kill(0)
         host, _, port = cluster.configuration.nodes[0].address.partition(":")
         monkeypatch.setattr("quorumcache.net.link.RETRY_S_MIN", 3600)  # Only other failures cause this pause.
         monkeypatch.setattr("quorumcache.net.link.ABSENT_S", 0.01)
-        async with await asyncio.start_server(hang_up, host, int(port)), await cluster.client() as client:
+        await forwarder.enter_async_context(await asyncio.start_server(hang_up, host, int(port)))
+        async with await cluster.client() as client:
             async with asyncio.timeout(60):
                 for _ in range(20):
                     await attempts.acquire()
