@@ -1,4 +1,4 @@
-"""Golden scenarios (protocol 11): each counterexample behind a marked rule, played against the real core.
+"""Golden scenarios (protocol 11): the counterexamples of the protocol, played against the real core.
 
 tests/scenarios/NAME.txt has the transcript, which is compared as text. `pytest tests/core/test_scenarios.py
 --update-scenarios` rewrites the files. Review them as diffs. The docstring of a scenario is the header of its file: it

@@ -204,7 +204,7 @@ def test_up_serves_redis_clients_beside_its_nodes(up: Up) -> None:
         assert up.run("get", "by a redis client")[:2] == (exit_codes.EXIT_OK, b"v")
 
 
-def test_a_new_cluster_counts_at_once_and_no_child_outlives_a_killed_up(tmp_path: Path) -> None:
+def test_incr_works_at_once_on_a_new_cluster_and_killing_the_up_command_ends_its_children(tmp_path: Path) -> None:
     process = started(tmp_path)
     try:
         children = children_of(process)

@@ -97,7 +97,8 @@ async def _go_over(cluster: Live, client: Client, after: Configuration) -> None:
 async def test_the_other_nodes_stay_reachable_for_a_client_when_one_leaves(tmp_path: Path) -> None:
     """If a node leaves, the client still counts all other nodes as reachable.
 
-    Nodes that count as unreachable are asked last, even in mode primary, where the next node may have older values.
+    Otherwise the client would ask a healthy node last. In mode primary, a read could then skip the primary, and the
+    next node may have older values.
     """
     async with (
         live(tmp_path, nodes=5, op_time_us=1_000_000, is_new=True) as cluster,

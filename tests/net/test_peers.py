@@ -20,7 +20,10 @@ from quorumcache.net.peers import open_http
 def test_a_connection_that_is_reset_at_once_closes_no_other_file(
     new_loop: Callable[[], asyncio.AbstractEventLoop], scheme: str
 ) -> None:
-    """A node that is killed or lies resets a new connection. The next file gets the same descriptor."""
+    """If a node resets a new connection, the garbage collector must not close the socket's descriptor a second time.
+
+    By then another file may have the same descriptor number.
+    """
 
     async def connect_and_open_a_file(server: socket.socket) -> None:
         loop: Any = asyncio.get_running_loop()

@@ -1,4 +1,4 @@
-"""Long runs check and forget old operations, and draw their steps in parts."""
+"""A long run saves memory: it checks and forgets old operations, and makes its random plan one part at a time."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def test_long_runs_catch_mutants(mutant: str) -> None:
 
 
 def test_a_long_run_draws_its_steps_in_parts(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A long run draws its steps in parts. It still plays all operations, and can be repeated."""
+    """A long run plans `STRETCH` operations at a time. It still plays all operations, and can be repeated."""
     monkeypatch.setattr(plan, "STRETCH", 60)
     found = run(SimConfig(), 3)
     assert not found.violations

@@ -323,7 +323,7 @@ def test_a_failed_write_is_undone_and_stored_state_stays(tmp_path: Path) -> None
 class Disk:
     """A disk that only keeps synced parts of the log for certain.
 
-    A power cut keeps or loses each other sector at random.
+    A power cut keeps or loses each unsynced sector at random.
     """
 
     def __init__(self, log: Path) -> None:
@@ -433,8 +433,8 @@ def test_the_log_stays_short_and_checkpoints_lose_nothing(
     moving = kept.storage._moving
     assert moving is not None
     moving.result()
-    # Storage checks the length every 64 transactions, so the log may exceed its limit by one step and those
-    # transactions.
+    # Storage checks the length every 64 transactions, so the log may exceed LOG_BYTES_MAX by LOG_BYTES_STEP plus the
+    # size of 64 transactions.
     assert longest < (2 << 20) + (64 << 10) + 64 * (16 << 10)
     assert (tmp_path / "a" / FILES[0]).stat().st_size > 4096, "something was moved"
     left = killed(tmp_path / "a", tmp_path / "b")

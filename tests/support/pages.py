@@ -6,7 +6,7 @@ import itertools
 
 
 class MemoryPages:
-    """Counts its use. With `moving`, each written page gets another number."""
+    """Keeps pages, and counts round trips and writes. With `moving`, a page gets another number at each write."""
 
     def __init__(self, *, moving: bool = False) -> None:
         self.stored: dict[int, bytes] = {}

@@ -56,7 +56,10 @@ def test_a_refused_signature_leaves_nothing_in_the_record(tmp_path: Path) -> Non
 
 
 def test_signatures_that_do_not_count_are_left_out_of_the_file(tmp_path: Path) -> None:
-    """Otherwise somebody who passes on the draft could fill it up to the limit of 64 signatures with invalid ones."""
+    """Signing a draft removes its invalid signatures.
+
+    Otherwise somebody who passes on the draft could use up its 64 places for signatures with invalid ones.
+    """
     stranger = SigningKey.generate()
     junk = ((stranger.public, bytes(64)), (FOUNDED.admin.public, bytes(64)))
     signed = sign_successor(SignedConfiguration(DRAFT.configuration, junk), FIRST, FOUNDED.admin, tmp_path / "r")

@@ -401,8 +401,9 @@ def test_a_writer_signs_one_header_for_each_stamp_whatever_nodes_answer(seed: in
 def test_no_stamp_is_used_twice_if_a_client_forgets_a_slots_stamp_time_within_a_batch() -> None:
     """Protocol 4: A client never uses a stamp twice, even if it forgets the stamp time of a slot within a batch.
 
-    The client remembers the highest stamp time of a limited number of slots. To make room for slot a, it forgets the
-    time of slot x, which cluster time has just reached. Slot x is in the same batch, and must not get that time again.
+    The client remembers the last stamp time of only a few slots. Here it has used time T for slot x, and cluster time
+    is now T too. The next batch writes slots a and x. To make room for a, the client forgets that x has used T. It must
+    still give x a time later than T.
     """
     cluster, intents = Cluster(), Intents()
     client = cluster.client("w1")

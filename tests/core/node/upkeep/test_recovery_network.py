@@ -37,7 +37,7 @@ class Restarted:
                     self.recovery.receive(node, reply, self.cluster.now_us)
 
     def run(self, for_us: int = 30 * S) -> None:
-        """Let time pass until the recovery is over. It is woken when it wants to be."""
+        """Let time pass until the recovery is over. Each step jumps to the recovery's next deadline."""
         end_us = self.cluster.now_us + for_us
         while not self.recovery.finished and self.cluster.now_us < end_us:
             self.step(max(self.recovery.deadline_us - self.cluster.now_us, 1))
