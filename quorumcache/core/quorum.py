@@ -1,4 +1,4 @@
-"""Quorum arithmetic: sizes, bitmaps of grants, and ranks of values that f liars cannot distort."""
+"""Quorum arithmetic: sizes, bitmaps of grants, and choosing one of the nodes' numbers despite f liars."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def median_of(values: Collection[int]) -> int:
 def nth_highest(values: Iterable[int], n: int) -> int | None:
     """Return the n-th highest value, counted from 1, or None if there are fewer.
 
-    With n = f+1, a correct node claims at least as much.
+    With one value from each node and n = f+1, liars cannot inflate the result: some correct node's value is as high.
     """
     ordered = sorted(values, reverse=True)
     return ordered[n - 1] if len(ordered) >= n else None

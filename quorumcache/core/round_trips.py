@@ -64,7 +64,7 @@ class RoundTrips:
     def late_us(self, nodes: Collection[int], cost: int) -> int:
         """Return how long to wait for `nodes` before an answer to a request of this `cost` counts as late.
 
-        A large request takes no less time than a small one. The f slowest nodes do not count: they may be slow on
+        The result is never below the result for a smaller `cost`. The f slowest nodes do not count: they may be slow on
         purpose.
         """
         end = size_of(cost) + 1

@@ -65,7 +65,8 @@ class Testimony(msgspec.Struct, frozen=True, array_like=True):
     process: _Number
     time_us: _Number
     accusations: Annotated[list[Accusation], Meta(max_length=ACCUSATIONS_MAX)]
-    #: A client's operations of the last minute: by outcome or kind, by namespace, and by the bound of their latency.
+    #: The next three fields count a client's operations of the last minute: by outcome or kind, by namespace, and by
+    #: latency. Each key of `latencies_us` is the upper limit of a histogram's bucket.
     counts: Annotated[dict[_Word, _Number], Meta(max_length=FIGURES_MAX)] = {}
     namespaces: Annotated[dict[_Word, _Number], Meta(max_length=FIGURES_MAX)] = {}
     latencies_us: Annotated[dict[_Number, _Number], Meta(max_length=FIGURES_MAX)] = {}

@@ -106,7 +106,8 @@ class Turns:
     def is_over(self, ballot: bytes, now_us: int) -> bool:
         """Return whether the client whose turn it is may outbid `ballot` at once.
 
-        It may if `ballot` has a ticket. The proposer of such a ballot takes turns too, so it is waiting or gone.
+        It may if `ballot` has a ticket, because the proposer of `ballot` then takes turns too. As another client has
+        the turn, that proposer is waiting or gone, and is no longer working on `ballot`.
         """
         return len(ballot) > 8 and self._arrived(ballot, now_us) is not None
 

@@ -117,7 +117,10 @@ def is_higher(node: NodeState, header: Header) -> bool:
 
 
 def _accept(node: NodeState, header: Header, held: Held, now_us: int) -> tuple[int, int, str]:
-    """Store an entry if the rules allow it. Return 0 or one of `REFUSALS`, the time for that code, and a reason."""
+    """Store an entry if the rules allow it. Return a code (`OK` or one of `REFUSALS`), a time, and a reason.
+
+    The time is the node's clock for `AHEAD`, and the current entry's time if `header` is not higher. Otherwise it is 0.
+    """
     slots = node.slots
     denial = admission.denial(node, header, now_us, PRIMARY)
     if denial:

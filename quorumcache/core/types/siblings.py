@@ -29,8 +29,8 @@ from quorumcache.core.types.base import GENERATION_BYTES, FieldEntry, FieldType,
 SIBLING_FIELD_BYTES: Final = 40
 #: This is small, because each write is compared with all siblings.
 SIBLINGS_MAX: Final = 256
-#: One writer must not fill a key, because it can make siblings that nobody can replace. If a sibling's vector has
-#: `SEEN_MAX` items, no other vector has room for all of them and the sibling itself.
+#: This limit keeps a hostile writer from filling a key with siblings that nobody can replace. Such a sibling has
+#: `SEEN_MAX` items in its vector. A write that replaces it would need all these items, and one more for the sibling.
 SIBLINGS_OF_WRITER_MAX: Final = 64
 _ITEM: Final = struct.Struct(">40sQ")
 #: As many client objects as the metadata has room for.

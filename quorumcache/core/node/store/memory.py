@@ -35,8 +35,9 @@ REAP_OVERHEAD_BYTES: Final = 240
 BATCH_OVERHEAD_BYTES: Final = 640
 #: Cost of one grant beside its bitmap.
 GRANT_OVERHEAD_BYTES: Final = 208
-#: Cost of a promise beside three copies of its header (parsed), and of each batch that has promises.
+#: Cost of one promise beside its parsed header, which counts as three times the header's bytes.
 PROMISE_OVERHEAD_BYTES: Final = 720
+#: Cost of a batch that has promises, beside its leaves.
 PROMISED_BATCH_OVERHEAD_BYTES: Final = 320
 #: The most that one promise can cost.
 PROMISE_BYTES_MAX: Final = (

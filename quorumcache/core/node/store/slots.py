@@ -274,7 +274,8 @@ class Slots(Promises):
         """Take back the changes in `journal`, which storage could not write.
 
         Only this method may lower a floor. No peer has heard of the higher floor, and a restart would forget it.
-        Recovered shards stay active and stay in the journal, because recovering again after a restart does no harm.
+        The end of a shard's recovery is not taken back. It stays in the journal, so that storage writes it later. If
+        the node restarts before that, it recovers the shard again, which does no harm.
         """
         for slot in sorted(journal.entries):  # A key's base comes before its fields.
             self.put_back(slot, journal.entries[slot])

@@ -283,7 +283,7 @@ class AntiEntropy:
         for item in reply.items:
             slot_parts(item.slot)
             if item.slot <= after or configuration.shard_of(item.slot) != request.shard:
-                raise Malformed("names out of order, or of another shard")
+                raise Malformed("listed keys that are out of order, or of another shard")
             after = item.slot
             self._budget -= _NAME_COST
             if slots.type_of(item.slot) is not None and not is_base_slot(item.slot):

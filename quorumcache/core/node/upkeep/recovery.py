@@ -65,8 +65,9 @@ class Recovery(ReportCollector[_PeerReport, m.ReportReply]):
     - It starts at once, because clients never count answers of two epochs together.
     - It asks that epoch's group, so `outbox` and `receive` number the nodes as `before` does.
     - It asks until q members have reported. With fewer, the node could vouch for an entry that was replaced.
-    - After `settling_us` it asks once more, for recent entries. Writes below the node's floor reach it in no other way.
-      Without them, its floor would make the next node that recovers doubt these entries.
+    - After `settling_us` it asks once more, for recent entries. The node refuses writes below its floor, so only a
+      report can bring them. If the node lacked such an entry, its own reports would suggest that it has forgotten a
+      newer one. The next node that recovers might then not take the entry (`_is_doubtful`).
     """
 
     _page_type = m.ReportReply
@@ -143,8 +144,8 @@ class Recovery(ReportCollector[_PeerReport, m.ReportReply]):
     def _since_us(self, shard: Shard) -> int:
         """Return the time of the oldest entries to ask for.
 
-        The node must not take entries older than that time. Correct peers leave them out. A liar could therefore
-        report an entry that was replaced long ago, and no report would show its replacement.
+        The node must not take older entries from the answers. A liar could report an entry that was replaced long ago.
+        Correct peers would not contradict the liar, because they leave out the replacement if it is older too.
         """
         return self._recent_us if shard.number in self._reported else 0
 

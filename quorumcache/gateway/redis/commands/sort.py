@@ -61,7 +61,7 @@ def _keys_of(words: list[bytes]) -> list[bytes]:
 
 
 def _is_valid(keys: Keys, key: bytes) -> bool:
-    """Return whether `key` can exist. For example, an item may be longer than any key."""
+    """Return whether `key` is a valid key. It is made from a pattern and an item, so it may be too long."""
     try:
         keys.database.part_of(key).string_slot(key)
     except Fault:

@@ -27,7 +27,7 @@ def check(pattern: bytes, text_bytes: int, is_anchored: bool, is_plain: bool) ->
             items.pop()  # Nothing can fail after the last item, so its repetition never backtracks.
         choices = sum(bool(item[1]) or item[2] in (b"*", b"+", b"-") for item in items) + (not is_anchored)
         optional = sum(item[2] == b"?" for item in items)
-        # Each repetition may end at any position of the text from the previous one on. `comb` counts the combinations.
+        # In the worst case, the matcher tries every way to divide the text among the repetitions. `comb` counts these.
         steps = (len(pattern) + 1) * max(text_bytes, math.comb(text_bytes + choices, choices) << optional)
     if steps > _STEPS_MAX:
         raise ScriptError("a pattern with so many repetitions may take too long for a text of this length")

@@ -12,8 +12,8 @@ ARGUMENTS_MAX: Final = 131_072
 #: The size limit of one argument. Values have at most 1 MiB, so a longer argument would be refused anyway.
 ARGUMENT_BYTES_MAX: Final = 2 << 20
 COMMAND_BYTES_MAX: Final = 16 << 20
-#: A larger number in a header ends the connection, as in Redis. A request that only exceeds the other limits gets an
-#: error reply.
+#: If a request announces a larger count or length (`*N` or `$N`), the connection ends, as in Redis. A request that only
+#: exceeds the other limits gets an error reply.
 DECLARED_MAX: Final = 512 << 20
 LINE_BYTES_MAX: Final = 64 << 10
 _HEADER_BYTES_MAX: Final = 32
@@ -226,7 +226,10 @@ class Requests:
 
 
 def split_line(line: bytes) -> list[bytes]:
-    """Return the words of a line. Words in "..." may have escapes, words in '...' may not. Raises ProtocolFault."""
+    """Return the words of a line. Raises ProtocolFault.
+
+    A backslash starts an escape in "...". In '...', it escapes only a single quote.
+    """
     words: list[bytes] = []
     at, end = 0, len(line)
     while True:
