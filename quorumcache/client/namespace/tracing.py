@@ -20,7 +20,7 @@ class Trace(Protocol):
     """Receives a report of each operation."""
 
     def operation(self, name: str, namespace: str, keys: int) -> AbstractContextManager[Callable[[str], None]]:
-        """Return a context manager that the client enters for the duration of one operation on so many `keys`.
+        """Return a context manager that the client enters during one operation. `keys` is the number of its keys.
 
         `name` is "read", "write", "read_many", "write_many" or "load". The manager yields a function, which the client
         calls with the outcome: "found", "missed", "written", "unchanged", "loaded", "unavailable", "unknown", "denied",

@@ -206,9 +206,9 @@ class FullKeyRead(Operation):
     def _ban(self, digest: bytes, node: int) -> None:
         """Count that `node` calls the entry's writer revoked. After f+1 such nodes, drop all views with the entry.
 
-        Otherwise a liar that kept the entry would make every read of the key miss. It is safe to continue with any q
-        other views. If a correct node once held a complete entry and no longer shows it, the node shows a newer entry,
-        or a floor at least as high.
+        Otherwise a liar that kept the entry would make every read of the key miss. Dropping views is safe, because
+        any q other views include a correct node that stored the latest complete write. That node shows the write, a
+        newer entry, or a floor at least as high.
         """
         revokers = self._revokers.setdefault(digest, Tally(self._group.members, self._tally.needed))
         revokers.refuse(node)

@@ -449,8 +449,12 @@ class Generations:
     def _may_wipe(self, write: FieldWrite, slot: bytes, now_us: int) -> bool:
         """Return whether `write` may wipe the generation that blocks its new one.
 
-        The write must have failed under that generation, or a read must have missed it although it was old. Also, the
-        write's patience has to be over, and no write of this client to the base may be in flight.
+        All of these have to hold:
+
+        - The write has failed under that generation. Or a read found no base, although the generation had had three
+          grace times to reach a quorum.
+        - The write's patience is over.
+        - This client has no write of the base in flight.
         """
         missed_us = write.missed_us - 3 * self._context.configuration.grace_us
         is_in_vain = write.blocked == write.tried or stamp_time(write.blocked) < missed_us

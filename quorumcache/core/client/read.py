@@ -58,7 +58,8 @@ def is_value_of(digest: bytes, header: bytes, salted: bytes) -> bool:
 def may_fill_a_reply(value_bytes: int) -> bool:
     """Return whether a node that sent `value_bytes` of valid values may have left out others for lack of room.
 
-    Half the limit is enough, because the reply may also have had values that differ from the quorum's.
+    A reply counts as full from half of its size limit on. Values that differ from the quorum's may have taken the rest,
+    and `value_bytes` does not include them.
     """
     return 2 * value_bytes > m.REPLY_VALUES_BYTES_MAX
 
@@ -417,7 +418,7 @@ class ReadBatch(Operation):
     def _read_again(self, positions: list[int], now_us: int) -> None:
         """Hand over agreed slots whose values did not come (protocol 4, read 1c and 1e)."""
         if may_fill_a_reply(self._verified_bytes):
-            # The new batch has its own op_time. It has fewer slots than this one, so the series ends.
+            # The new batch gets a fresh op_time. This cannot repeat for ever, because each batch has fewer slots.
             slots, tokens = self._take_out(positions)
             self._context.schedule(ReadBatch(self._context, self._settle, self._group, slots, tokens, now_us))
         else:

@@ -33,7 +33,8 @@ class Judgement(msgspec.Struct, frozen=True):
     - `denials`: the details of all DENIED refusals.
     - `proved`: the stamps of certified entries at or above the header. `generations` has their generations.
     - `floors`: the times of all BELOW_FLOOR refusals. They are only claims.
-    - `bounds`: for each grant, proven STALE and BELOW_FLOOR, a time that the slot does not exceed at that node.
+    - `bounds`: one time for each node whose answer gives one. It is the stamp time of the proof for STALE, the floor
+      for BELOW_FLOOR, and 0 for a grant. `bound_us` takes the write's bound from these.
     - `liars`: the nodes that sent an invalid proof.
     """
 

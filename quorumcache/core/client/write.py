@@ -517,9 +517,9 @@ class WriteBatch(Operation):
         return max(part.gone_us, part.sent_us + self.late_us if is_late else 0)
 
     def _given_up_us(self, part: CommitPart, write: FieldWrite) -> int:
-        """Return when `write` gives up a generation that at most f nodes have dropped, but no quorum confirms.
+        """Return when `write` stops waiting for q confirmations, and gives up its generation.
 
-        A write does this only once.
+        This applies if at most f nodes have dropped the generation. A write gives up a generation only once.
         """
         if write.given_up:
             return write.deadline_us
@@ -650,8 +650,8 @@ class WriteBatch(Operation):
         if ASKED in self._states:
             silent = self._tally.to_ask_again()
             if silent:
-                # `_refused` believes AHEAD if the stamp was ahead at `_asked_us`. If that time stayed at the first
-                # send, a liar could answer AHEAD for ever.
+                # `_refused` believes the answer AHEAD only if the stamp was in the future at `_asked_us`. So update
+                # that time with each send. Otherwise a liar could answer AHEAD for ever.
                 self._asked_us = now_us
                 context.send(silent, self._prepare)
                 for node in silent:

@@ -46,8 +46,8 @@ class Rights:
         self._active = frozenset(active.values())
         #: (role, namespace) -> keys that have the role in the whole namespace.
         self._whole: dict[tuple[str, bytes], frozenset[bytes]] = {}
-        #: (role, namespace) -> key -> prefixes below which that key has the role. The empty key stands for every active
-        #: writer. A question therefore costs as much as one writer's rights, not as much as all rights.
+        #: (role, namespace) -> a writer's public key -> the prefixes for which it has the role. b"" stands for every
+        #: active writer. A check thus looks only at the rights that apply to one writer.
         self._parts: dict[tuple[str, bytes], dict[bytes, tuple[bytes, ...]]] = {}
         parts: dict[tuple[str, bytes], dict[bytes, list[bytes]]] = {}
 
@@ -81,7 +81,10 @@ class Rights:
         self.reading_is_open = len(self._open_to_read) == len(all_names)
 
     def may(self, key: bytes, role: str, namespace: bytes, name: bytes) -> bool:
-        """Return whether the owner of this public key may do this to the key `name`. A client without a key has b""."""
+        """Return whether a client has `role` for the cache key `name`.
+
+        `key` is the client's public key, or b"" if it has none.
+        """
         if key in self._whole.get((role, namespace), _NO_KEYS):
             return True
         if role == READ and namespace in self._open_to_read:

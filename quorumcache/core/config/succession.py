@@ -195,7 +195,10 @@ def valid_configurations(after: Configuration, before: Sequence[Configuration]) 
 
 
 def lacks_history(configuration: Configuration, known: Sequence[Configuration]) -> bool:
-    """Return whether certificates of an earlier epoch count whose configuration is not in `known`, the oldest first."""
+    """Return whether `known` lacks the configuration of an earlier epoch whose certificates still count.
+
+    `known` has the earlier configurations, the oldest first.
+    """
     first = known[0] if known else configuration
     return first.epoch > configuration.oldest_epoch
 

@@ -143,7 +143,8 @@ class Batch:
     def _try_alone(self, record: Record, now_us: int) -> View | None:
         """Run the jobs on the record of the only key. Return their view, unless they need more than that record."""
         ((slot, name),) = self._names.items()
-        # The client's read often confirms its guess of the record (core/client/exact/last_entries.py).
+        # A compare-and-set may call this twice with the same record: first with the one that the client remembers
+        # (core/client/exact/last_entries.py), then with the one that it has read.
         is_repeated = self._may_keep_attempt() and self._snapshot.roots[slot] == record
         self._snapshot.roots[slot] = record
         try:

@@ -65,7 +65,7 @@ class _Candidate(NamedTuple):
 
 
 class Eviction:
-    """Evicts keys of `databases`. `policy` is one of `POLICIES` in settings.py, and may be changed."""
+    """Evicts keys of `databases`. `policy` is one of `POLICIES`, and may be changed."""
 
     def __init__(
         self,

@@ -24,9 +24,11 @@ from quorumcache.core.model import (
 )
 from quorumcache.core.proofs.lineage import successor_of
 
-#: `first_ballot_us` dates a ballot back by at most op_time / `_EARLY_PART`, because nodes refuse old ballots. Its
-#: margin shrinks by 1 microsecond every `_EARLY_STEP` microseconds (protocol 17, client rule 1).
+#: A first ballot's time may be in the past (see `first_ballot_us`), but by at most op_time / `_EARLY_PART`, because
+#: nodes refuse old ballots (protocol 17, client rule 1).
 _EARLY_PART: Final = 8
+#: A first ballot is a little above the ballot of the entry that it replaces. That distance shrinks by 1 microsecond
+#: for every `_EARLY_STEP` microseconds of the entry's age.
 _EARLY_STEP: Final = 256
 #: The bitmap of a vote or grant. A proposal is a batch of one header.
 _ONE_HEADER: Final = b"\x01"

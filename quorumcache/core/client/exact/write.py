@@ -194,8 +194,8 @@ class ExactWrite(Operation):
         elif is_certain or self._change(b"", b"", self._context.clock.time_us(now_us)) is not None:
             self._begin(entry, now_us)
         else:
-            # The miss is uncertain, and the change would propose nothing. Nodes would refuse a proposal that is based
-            # on a wrong miss, but nobody would check `Unchanged`. So read again.
+            # The key may exist although the read missed it. Nodes would notice that when they vote on a proposal. But
+            # this change proposes nothing, so the caller could get a wrong `Unchanged`. Read again instead.
             self._reason, self._reads_first = "the nodes did not agree in time whether the key exists", True
             self._pause(now_us)
         self._context.schedule(self)
@@ -530,10 +530,11 @@ class ExactWrite(Operation):
             self._next(now_us)
 
     def _is_nothing_signed(self) -> bool:
-        """Return whether the proposal cannot have votes from an earlier round.
+        """Return True if no node can have voted for the proposal in an earlier round.
 
-        Only then do q refusals prove that the write has no effect. A refusal can depend on a node's current use of
-        a quota, so nodes may have voted for the header and locked it earlier. The next client would then finish it.
+        In that case, q refusals prove that the write has no effect. In a later round they do not. For example, nodes
+        may lock the header, and refuse it afterwards because a quota is used up. The next client would still finish
+        the locked header.
         """
         if not self._is_sent:
             return True

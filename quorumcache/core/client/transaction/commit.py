@@ -24,7 +24,8 @@ from quorumcache.core.client.transaction.resolve import abort, marks_of, read_re
 from quorumcache.core.client.transaction.steps import Actor, Program, Stop, Swaps
 from quorumcache.core.model import DELETE, SALT_BYTES, VALUE_BYTES_MAX, digest_of, slot_parts
 
-#: A transaction is decided within this many op_times, or never. Nodes remember a tombstone for longer.
+#: A transaction is decided within this many op_times, or never. The limit has to be shorter than the time for which
+#: nodes keep a tombstone, because rules 3 and 10 rely on tombstones.
 OP_TIMES_MAX: Final = 2
 _UNCONFIRMED: Final = Failed(UNKNOWN, "the transaction was sent but not confirmed; all its writes count, or none")
 

@@ -88,7 +88,8 @@ class Transactions:
         self._paused: list[tuple[int, int, _Job]] = []
         self._pause_count = 0
         self._streaks = Streaks()
-        #: Jobs that end the same transaction share their equal swaps.
+        #: A swap in flight, with its slot -> the jobs that wait for it. Jobs that remove the same mark make the same
+        #: swap, which is sent only once.
         self._swapping: dict[tuple[bytes, Swap], list[_Job]] = {}
 
     def __bool__(self) -> bool:
