@@ -90,7 +90,7 @@ class Engine(Cluster):
         if load is not None and not self.world.stopped:
             load.audit()
         if self.world.stuck:
-            self.fail("progress", "time stands still: something wakes at one instant for ever")
+            self.fail("progress", "virtual time stands still: events keep being scheduled for the same time")
         if not self.world.stopped:
             for checker in self.checkers:
                 checker.finished()

@@ -72,7 +72,9 @@ def shrink(
                 fails(msgspec.structs.replace(best.plan, **{name: tuple(groups)}))
     for feature in best.plan.features:
         if feature == "types":
-            continue  # The plan's steps would still use keys with fields, and the distant client would get slower.
+            # Dropping this feature removes no steps. It would also double the extra latency of the feature "far",
+            # which sim/engine/layout.py halves in runs with "types".
+            continue
         rest = tuple(other for other in best.plan.features if other != feature)
         fails(msgspec.structs.replace(best.plan, features=rest))
     reduce("steps")

@@ -47,7 +47,8 @@ def edge_of_the_clock(director: Director) -> Iterator[int]:
 def overtaken_twice(director: Director) -> Iterator[int]:
     """Each attempt of a write meets a later stamp, in an entry that only f correct nodes have.
 
-    The writer has to complete that entry before it reports success. Otherwise a reader still gets the first entry.
+    The writer has to bring that entry to q nodes before it reports success. Otherwise a later read could still return
+    the value that this write replaced.
     """
     writer, keepers, others = director.writer, director.keepers, [director.forgetful, *director.behind]
     yield from director.write_first_entry()

@@ -34,10 +34,12 @@ def part_of_a_key(director: Director) -> Iterator[int]:
 
 
 def totals_to_come(director: Director) -> Iterator[int]:
-    """A field of a counter is promised for a future generation, and then written in the current one with a later stamp.
+    """A Byzantine writer tries to make the total in its field of a counter fall.
 
-    If a node wrongly drops the promise because of this write, it next promises lower totals for the future generation.
-    The Byzantine writer then commits the high totals and the low ones.
+    1. It gets a high total promised for a future generation of the key.
+    2. It writes the field in the current generation, with a later stamp. Nodes have to keep the promise of step 1.
+    3. It asks for promises for a low total in the future generation. A node that dropped the first promise gives one.
+    4. It begins that generation, and commits the high total and then the low one.
     """
     attacker, draw = director.attacker, director.draw
     _, base = director.key

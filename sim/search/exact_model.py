@@ -447,7 +447,7 @@ MODEL_MUTANTS: Final = {
     "no justification": Rules(TWO, (1, 2)),
     "any certificate unlocks": Rules(LINE, (1, 2, 3)),
     "decision by 2f": Rules(TWO, (1, 2)),
-    "kept after current changed": Rules(TWO, (1, 2)),
+    "kept after current changed": Rules(TWO, (1, 2)),  # accepts headers that do not replace the current entry
     "votes while it recovers": RESTART,
     "recovers without waiting": RESTART,
     "recovers without locks": RESTART,
@@ -456,7 +456,7 @@ MODEL_MUTANTS: Final = {
     "headers below the floor": AGAIN,
     "reaps what is young": REAP,
     "forgets votes": VOTED,
-    "reaps to the stamp": AGAIN,
+    "reaps to the stamp": AGAIN,  # raises the floor only to the reaped entry's time, not to now - `life`
 }
 
 if __name__ == "__main__":

@@ -36,9 +36,9 @@ _STALL_US: Final = 10**9
 class World(NamedTuple):
     """One search: the keys that have a value at first, each client's operations, and faults that happen at most once.
 
-    Each key is a letter. A transaction is written "reads>writes". An upper-case letter expects a missing key among the
-    reads, and deletes the key among the writes. So "aB>cD" commits if a still has its initial value and b is missing.
-    It then writes c and deletes d.
+    Each key is a letter. A transaction is written "reads>writes". For example, "aB>cD" commits if a still has its
+    initial value and b is missing. It then writes c and deletes d. So upper case means "missing" before the ">", and
+    "delete" after it.
 
     "get a" is a plain read, and "peek a" one by a client that may not write. "put a" and "put A" write and delete by
     compare-and-set.

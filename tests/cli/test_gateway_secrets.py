@@ -1,4 +1,4 @@
-"""The gateway reads its password and TLS key from the same places as key files, and keeps them as secret."""
+"""The gateway treats its password and TLS key like signing keys: they have the same sources, and are never shown."""
 
 from __future__ import annotations
 

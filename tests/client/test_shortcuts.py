@@ -24,7 +24,7 @@ async def test_begin_reads_gives_the_outcomes_of_a_pipeline() -> None:
             assert space.engine.window.count == 0
 
 
-def test_one_token_is_finished_like_each_of_two() -> None:
+def test_the_shortcut_for_one_token_gives_the_same_outcome_as_the_general_code() -> None:
     """`Coordinator.finish` has a shortcut for a single token, which two tokens never take."""
     draw, core = random.Random(2), Cluster().client().core
     taken: list[object] = []

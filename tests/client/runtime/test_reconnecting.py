@@ -53,7 +53,8 @@ async def test_a_forwarded_port_that_hangs_up_does_not_delay_reconnecting(
         writer.close()
         attempts.release()
 
-    # The port closes last. asyncio leaks a connection that arrives just then, and the other nodes keep connecting.
+    # Close the port only after the cluster has stopped. Running nodes keep connecting to it, and asyncio leaks a
+    # connection that arrives while a server closes.
     async with contextlib.AsyncExitStack() as forwarder, LocalCluster(tls=tls) as cluster:
         await cluster.kill(0)
         host, _, port = cluster.configuration.nodes[0].address.partition(":")

@@ -55,7 +55,7 @@ def test_a_replaced_promise_is_not_granted_again_and_the_shards_floor_does_not_r
 def test_other_clients_of_the_key_keep_their_promises() -> None:
     """A node drops a client's promise to make room only for later writes of the same client.
 
-    The limit counts all clients of a writer.
+    Here five clients share a writer's key, and so its limit of four open promises in the slot.
     """
     cluster = Cluster()
     clients = [cluster.client() for _ in range(5)]

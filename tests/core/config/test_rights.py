@@ -238,9 +238,11 @@ def test_every_message_that_tells_of_entries_is_checked() -> None:
         m.LockAll: m.LockAll(1, digest, group, [header], [b""], bytes(64), ()),
         m.ExactReport: m.ExactReport(1, digest, 0, b""),
     }
-    # These need no check of the right to read. Signatures and certificates prove themselves. Hashes and clocks tell
-    # about no entry. Proofs are checked one by one. Configurations are no secret, and a client has to be able to ask
-    # for them.
+    # These need no check of the right to read:
+    # - For writes, nodes check the signatures and certificates instead of the sender.
+    # - `Ping` and `ShardSums` return only clocks and hashes.
+    # - The reply to `Evidence` leaves out each proof about a slot that the client may not read.
+    # - `Follow` and `SealEpoch` are about configurations. These are no secret, and every client needs them.
     harmless = {
         m.Prepare,
         m.Commit,

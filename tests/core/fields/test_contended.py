@@ -102,7 +102,8 @@ def test_a_field_adopts_the_generation_that_refusals_show() -> None:
 def test_a_generation_that_only_one_node_shows_is_not_adopted() -> None:
     """Protocol 6, writer: A generation that only one node shows is not used, even if its base is certified.
 
-    The node may be a liar and the only one that has this base. To write under it could end the key.
+    The node may be a liar and the only one that has this base. Writing a field in that generation could replace the
+    key's current generation, with all its fields.
     """
     cluster = cluster_of()
     client = cluster.client("w1")

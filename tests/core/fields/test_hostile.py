@@ -74,7 +74,7 @@ def test_a_field_never_takes_a_stamp_twice() -> None:
 
 
 def test_a_generation_ahead_of_a_writers_clock_does_not_spoil_its_batch() -> None:
-    """If a generation is ahead of a writer's clock, that writer's fields still get stamps that name it.
+    """The stamp of a field names the field's writer, even if the key's generation is ahead of that writer's clock.
 
     A field's stamp must not be below its generation. The writer cannot reuse the generation's stamp, because that stamp
     names another writer.
@@ -404,7 +404,8 @@ def test_a_writer_cannot_overwrite_another_writers_sibling() -> None:
 def test_one_writer_does_not_fill_a_key_with_siblings() -> None:
     """Protocol 6, siblings: One writer gets only a part of a key's siblings, so that other writers have room.
 
-    A sibling whose version vector has the largest allowed size can never be replaced.
+    Otherwise a Byzantine writer could fill the key with siblings whose version vectors have the largest size.
+    Nobody can replace those, because the replacement would need an even larger vector.
     """
     cluster = cluster_of()
     client = cluster.client("w1")

@@ -174,7 +174,8 @@ def test_order_rule_1_before_2() -> None:
 def test_order_rule_2_before_3() -> None:
     """Protocol 3: Commit rule 2 comes before rule 3.
 
-    Otherwise OK would vouch for a hidden entry of a revoked writer.
+    A liar may keep a revoked writer's entry and show it to a reader, which writes it back. If a node with a newer entry
+    answered OK (rule 3), the reader could return the revoked entry.
     """
     alone, draft = revoking()
     assert alone.commit(alone.draft("w2").put(at_us=START_US + 5)) == ["OK"]

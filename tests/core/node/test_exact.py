@@ -438,8 +438,8 @@ def test_reports_that_lie_do_not_count() -> None:
 def test_a_peer_with_many_unconfirmed_reports_is_cut_off() -> None:
     """Recovery stops asking a peer that reports too many locks which no other peer confirms.
 
-    Unconfirmed reports wait in memory. A liar can collect many lock certificates, because nodes do not keep the values
-    that they vote for.
+    The recovering node keeps such locks in memory, with their values. A liar can collect valid locks for many large
+    values: nodes do not keep the values that they vote for, so their own memory sets no limit.
     """
     cluster = cluster_of()
     pages = 0

@@ -82,7 +82,11 @@ async def test_readers_see_all_of_a_transfer_or_nothing(two: Two) -> None:
 
 
 async def test_a_command_that_writes_pages_runs_once(two: Two, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Such a run is costly. It is needed for the client's guess, for its read, and for the commit."""
+    """Building pages is costly, so the gateway reuses the result of the command's first run.
+
+    Otherwise it would run the command three times: on the value that it last wrote, on the value that it then reads,
+    and for the commit.
+    """
     runs, run_jobs = [], batch.Batch._run_jobs
 
     def counted(self: batch.Batch, now_us: int) -> Any:
@@ -262,7 +266,7 @@ async def test_a_full_window_causes_no_second_read_of_the_key(
 ) -> None:
     await two.a.set("crowded", 1)
     monkeypatch.setattr(client._operations.engine.window, "take_all", lambda count, cost_bytes: False)
-    monkeypatch.delattr(batch.Batch, "_commit")  # It reads the key again, so a call must fail.
+    monkeypatch.delattr(batch.Batch, "_commit")  # `_commit` would read the key again, so it must not be called.
     assert await two.a.incr("crowded") == 2
 
 
