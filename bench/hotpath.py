@@ -138,8 +138,9 @@ def floor(figures: Figures) -> None:
     # their grants. Four nodes verify the intent, and the client verifies three grants. At commit, four nodes verify
     # three grants, but three of the nodes do not verify their own.
     signs, verifies = 5, 4 + 3 + 9
-    # For each header, the writer computes the digest and the value's hash. Four nodes compute the digest to prepare,
-    # and both to commit. For the tree, the writer computes one hash, and each of four nodes computes two.
+    # For each header, the writer computes the digest and the value's hash. Four nodes compute the digest at prepare.
+    # At commit, they compute the digest and the value's hash. For the tree, the writer computes one hash, and each of
+    # four nodes computes two.
     hashes = 2 + 4 + 8 + 9
     for batch in (1, 64, 256):
         each = (signs * sign_us + verifies * verify_us) / batch + hashes * hash_us

@@ -1,8 +1,9 @@
 """Measures whether an operation costs more in a larger cluster: gets and sets of single keys with 4, 7 and 10 nodes.
 
 A key is on four nodes, however many there are. So the processor time for an operation should stay the same if
-operations come one at a time. With 64 tasks it grows. Operations for the same group share a batch, and more nodes form
-more groups: about one for each team. Without teams, they form up to one for each shard.
+operations come one at a time. With 64 tasks it grows, because only operations for the same group share a batch. A
+larger cluster has more groups, so its batches are smaller. It has about one group for each team, or without teams up to
+one group for each shard.
 
 The nodes and the client are processes on this machine, with f = 1 and values of 128 bytes. The operating system
 measures their processor time.

@@ -1,6 +1,6 @@
 """Execute the notebooks and save them with their outputs: `make notebooks-save`.
 
-Outputs hold no times or paths, so a notebook whose story is unchanged stays as it is.
+Outputs hold no times or paths, so a notebook's file changes only if its cells or their results change.
 """
 
 from __future__ import annotations

@@ -69,8 +69,8 @@ def end_of_service(*, with_stdin: bool = False) -> asyncio.Event:
 def _raise_open_files_limit() -> None:
     """Raise the limit on open files to the highest value that this process may have.
 
-    The usual limit is 1,024. A node allows that many connections even to clients that have proven no key
-    (net/admission.py, net/http_server.py).
+    The usual limit is 1,024. That is too low for a node: even clients that have proven no key may open that many
+    connections (net/admission.py, net/http_server.py).
     """
     if sys.platform != "win32":
         import resource

@@ -82,8 +82,8 @@ def gateway(
     password_file: Annotated[
         Path | None,
         typer.Option(
-            help="The password for AUTH: the first line of a file that only you may read, of env:NAME or of fd:NUMBER. "
-            f"Can also be in {PASSWORD_VARIABLE}.",
+            help="A file that only you may read, env:NAME or fd:NUMBER. Its first line is the password for AUTH. "
+            f"The password can also be in {PASSWORD_VARIABLE}.",
             show_default=False,
         ),
     ] = None,

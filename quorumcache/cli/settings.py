@@ -24,7 +24,7 @@ def set_cluster(
         int | None, typer.Option(help="How long clients wait for more answers after a quorum has answered.")
     ] = None,
     oldest_epoch: Annotated[
-        int | None, typer.Option(help="Drop all entries that were written before this epoch.")
+        int | None, typer.Option(help="Drop all entries that were written in epochs below this number.")
     ] = None,
     out: OutOption = None,
     cluster: ClusterOption = None,

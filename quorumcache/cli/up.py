@@ -69,7 +69,7 @@ def up(
     storage: Annotated[
         str,
         typer.Option(
-            metavar="memory|sqlite", help="Where nodes keep entries. sqlite uses the directory data in --directory."
+            metavar="memory|sqlite", help="Where nodes keep entries. With sqlite, they are in data/ under --directory."
         ),
     ] = "memory",
     durability: Annotated[

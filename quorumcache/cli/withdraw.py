@@ -89,7 +89,8 @@ def withdraw(
 
     Use this if administrators signed different drafts, so that none can get enough signatures:
 
-    1. Agree on one draft. Administrators who did not sign the others withdraw them, until these can never be completed.
+    1. Agree on one draft. Each other draft has to be withdrawn by administrators who did not sign it. The command says
+    how many more withdrawals that takes.
 
     2. Each withdrawal is a file beside cluster.toml, withdrawn-....txt. Send it to the administrators who signed that
     draft. They put it beside their cluster.toml.

@@ -142,8 +142,8 @@ class WriteBehind(ReadThrough):
     async def retry_dead(self, limit: int = 100, *, letters: Iterable[DeadLetter] | None = None) -> int:
         """Try the oldest dead letters again, or these `letters`. Return how many.
 
-        A store with versions keeps a newer value of the key. Any other store overwrites it, so first check whether the
-        key has been written since.
+        The key may have been written again after the dead letter. A store with versions keeps that newer value. Any
+        other store replaces it by the dead letter's old value, so check the key first.
         """
         self._check_open()
         old = await self._chosen(limit, letters)

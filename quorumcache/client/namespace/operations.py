@@ -129,7 +129,8 @@ class Operations:
     def check_miss(self, outcome: Outcome, strict: bool | None = None) -> None:
         """Raise the error of a read that found no value, unless the read counts as a miss.
 
-        With `strict`, a miss counts only if f+1 nodes vouch for it. None stands for the client's setting.
+        With `strict`, a miss counts only if f+1 nodes vouch for it. None stands for the client's setting. In mode
+        primary, None stands for False.
         """
         if type(outcome) is not Missed:
             raise error_of(outcome)
