@@ -186,7 +186,7 @@ def _summary(found: Run) -> str:
             f"{', '.join(' '.join(schemes) for schemes in plan.schemes) or 'none'}",
             f"  {', '.join(f'{name}: {count}' for name, count in sorted(outcomes.items()))}",
             f"  {len(found.violations)} violations"
-            + (f", {found.undecided} histories undecided" if found.undecided else ""),
+            + (f", {found.undecided} histories too long to check" if found.undecided else ""),
         )
     )
 
@@ -216,7 +216,8 @@ def _seeds(options: argparse.Namespace) -> int:
     print(
         f"{options.count} seeds from {options.start}: {len(failed)} failed; {ops} operations, {messages} messages, "
         f"{virtual_s:.0f} s of virtual time in {took_s:.1f} s: {options.count / took_s:.1f} seeds/s, "
-        f"{virtual_s / took_s:.0f} times real time" + (f"; {undecided} histories undecided" if undecided else "")
+        f"{virtual_s / took_s:.0f} times real time"
+        + (f"; {undecided} histories too long to check" if undecided else "")
     )
     return 1 if failed else 0
 

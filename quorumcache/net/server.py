@@ -190,7 +190,8 @@ class NodeServer:
             try:
                 return await handler(request)
             except web.HTTPException as refusal:
-                # Requests to this path take no turns. Close the connection, so that it cannot repeat them at will.
+                # Requests to this path do not wait for a turn. Close the connection after a refusal, so that the
+                # client cannot flood the node with more of them.
                 refusal.force_close()
                 raise
         if (turn := self.turns.wait(PLAIN)) is not None:

@@ -85,8 +85,10 @@ class Auditor:
     async def run(self, slots: Sequence[bytes] = (), *, probe: bool = False) -> Findings:
         """Collect the proofs that nodes have, and look for more.
 
-        With `probe`, offer nodes the contradictory headers of convicted writers. Have the nodes sign twice which entry
-        they hold in each of `slots`.
+        With `probe`, offer nodes the contradictory headers of convicted writers.
+
+        For each of `slots`, ask the nodes twice for a signed answer about their entry. A node is convicted if its
+        second answer contradicts the first.
         """
         async with open_sessions(self._configuration, self._key, timeout_s=self._timeout_s) as sessions:
             self._verifier = await sessions.verifier()

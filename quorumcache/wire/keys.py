@@ -1,8 +1,10 @@
 """Ed25519 keys: signs, verifies, and reads and writes the files with secret keys.
 
 Signatures are verified one at a time by libsodium (through PyNaCl), and never in batches. So all parties accept exactly
-the same signatures. Callers put a domain tag at the beginning of each message. No secret ever appears in a text or an
-error.
+the same signatures. No secret ever appears in a text or an error.
+
+Callers begin each message with a *domain tag*: fixed bytes that name the kind of message. So a signature for one kind
+is never valid for another.
 """
 
 import os

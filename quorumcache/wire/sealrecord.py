@@ -144,8 +144,9 @@ class SealRecord:
     def joined(self, before: Configuration) -> None:
         """Note on disk that the node has finished joining the shards that it got in the epoch after `before`.
 
-        It no longer asks the members of `before` for these shards. Either it has recovered them, or it has served them
-        and then lost its state. Such a loss is recovered like any other.
+        From then on, the node no longer asks the members of `before` for these shards. Call this when the node has
+        recovered the shards. Also call it if the node has served them and then lost its state, because the node then
+        recovers from its present group.
         """
         self._write(self._file(before, "joined"), "")
 

@@ -110,7 +110,12 @@ def _borrow(writer: ByzantineWriter) -> None:
     """Get several headers signed together, then misuse the proofs.
 
     The writer asks for votes for several headers at once, so that nodes sign them in one tree. It locks one header
-    properly. Then it shows the votes for another header, for another ballot, as grants, or in a malformed variant.
+    properly. Then it misuses that header's votes in one of four ways:
+
+    - It passes them off as votes for another header.
+    - It passes them off as votes in another ballot.
+    - It passes them off as grants.
+    - It sends them with a false position or number of leaves in their proofs.
     """
     draw = writer.draw
     slots = list(writer.exact_slots)

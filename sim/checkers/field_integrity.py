@@ -18,7 +18,7 @@ from sim.world.record import FAILED, OK, Op
 
 
 class WholeKeys(Checker):
-    """Records who signed which header."""
+    """Compares the entries that reads return with the headers that writers signed."""
 
     name = "integrity of keys"
     about = "keys"

@@ -11,7 +11,7 @@ from sim.world.record import FAILED, OK, Op
 
 
 class Integrity(Checker):
-    """Records every value of correct clients, and every header that the adversary's writers signed."""
+    """Compares the values that reads return with those that correct clients wrote or the adversary signed."""
 
     name = "integrity"
     seen_by_clients = True

@@ -22,7 +22,7 @@ from sim.world.record import FAILED, OK, Op
 
 
 class PrimaryIntegrity(Checker):
-    """Records every value of correct clients, and every header that the adversary's writers signed."""
+    """Compares the values that reads return with those that correct clients wrote or the adversary signed."""
 
     name = "integrity of primary"
     about = "primary"

@@ -31,5 +31,5 @@ class PrimaryLiveness(Checker):
         if op.phase == "final" and "evict" not in self.view.features:
             self.fail(f"{describe(op)} failed although the network had healed")
         elif self.view.reachable and "far" not in self.view.features:
-            # (A distant client may fail here, because each attempt can meet a later write of a closer client.)
+            # Runs with "far" are left out: each attempt of the distant client can lose to a closer client's write.
             self.fail(f"{describe(op)} failed although all correct nodes could be reached")

@@ -24,7 +24,7 @@ class Revocation(Checker):
         self.slots: dict[bytes, None] = {}
 
     def forgetting(self, leaving: list[Op]) -> None:
-        """Keep only the slots of these operations."""
+        """Remember the slots of these operations, so that `finished` still checks them."""
         self.slots.update(dict.fromkeys(op.slot for op in leaving))
 
     def ended(self, op: Op) -> None:

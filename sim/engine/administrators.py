@@ -18,8 +18,9 @@ AGAIN_US: Final = 150_000
 #: After the faults, all nodes have to reach the last epoch within this time. It is long, because a node that was
 #: cut off asks for new epochs less and less often.
 SETTLING_US: Final = 12_000_000
-#: Changes that leave all groups as they are. With compare-and-set, half of the epochs have only such changes. So
-#: some runs test new members, and others test the locks of revoked writers.
+#: Changes that leave all groups as they are. In runs with compare-and-set, half of the epochs draw only from these.
+#: That makes revocations more frequent, to test that nodes drop a revoked writer's locks. The other epochs can also
+#: test nodes that join.
 _WHERE_NODES_STAY: Final = ("revoke", "retire", "grace", "writer")
 
 

@@ -66,7 +66,7 @@ _UPKEEP_CHANCE: Final = {"large": 0.25, "repair": 0.3, "cold": 0.3, "rolling": 0
 _EPOCHS_CHANCE: Final = 0.25
 #: Features that a seed does not combine with "epochs":
 #: - "revoke" orders an epoch by itself.
-#: - With "cold", simulated nodes could not report the values of shards that they left.
+#: - "cold" keeps most values only on disk. Simulated nodes could then not report the values of shards that they left.
 #: - "exact" is combined with "epochs" only if the settings name both.
 _NO_EPOCHS: Final = ("cold", "exact", "revoke")
 #: How many further nodes the epochs of a run can add.

@@ -32,7 +32,7 @@ def _tombstone_ranked_by_stamp(patches: Patches) -> None:
 
 
 @add(
-    "6, overtaken: a write ends with its generation only if that had not ended before the write began",
+    "6, overtaken: the end of a generation overtakes a write only if it came after the write began",
     features_add=(*TYPED, "delete", "contention"),
 )
 def _ends_with_what_was_over(patches: Patches) -> None:
@@ -78,7 +78,7 @@ def _evicted_counts_for_fields(patches: Patches) -> None:
 
 
 @add(
-    "6, read: a read needs q answers of one generation, and asks a node again after it took the base",
+    "6, read: a read needs q answers of one generation, and asks a node again after writing the base back to it",
     scenario="begun_again",
 )
 def _read_takes_any_generation(patches: Patches) -> None:

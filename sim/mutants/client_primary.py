@@ -35,7 +35,7 @@ def _acknowledged_before_copies(patches: Patches) -> None:
 
 
 @add(
-    "10, forward: the first node that the client asks forwards, even if it gets only the repeated request",
+    "10, forward: the client's first node forwards the write, even if only a repeated request reaches that node",
     features_add=("primary", "loss"),
 )
 def _asked_again_does_not_forward(patches: Patches) -> None:

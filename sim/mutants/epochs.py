@@ -192,7 +192,7 @@ def _joins_from_f_plus_1(patches: Patches) -> None:
 
 
 @add(
-    "7: a node that joined, served and lost its state waits, and asks the current members",
+    "7: if a node has served a shard that it joined and then loses its state, it waits and asks the current members",
     fast=True,
     scenario="answer_of_who_joined",
 )
@@ -300,7 +300,7 @@ def _votes_in_old_ballots(patches: Patches) -> None:
 
 
 @add(
-    "17, epochs: a node that joined, voted and lost its state waits, and asks the current members",
+    "17, epochs: if a node has voted after joining and then loses its state, it waits and asks the current members",
     fast=True,
     scenario="votes_of_who_joined",
 )
