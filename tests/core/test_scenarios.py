@@ -339,7 +339,7 @@ def promises_age_out(t: Transcript) -> None:
     w2 crashes again and again between prepare and commit, until it has 4 open promises (open_max) at A and B. If
     promises were kept for ever, w2 could never write this slot again, and enough crashed writers would fill every
     table. A promise older than 2 max_skew + op_time = 7 s is dropped. This raises the floor to the time of its stamp,
-    so a late commit of it is refused. Nothing that was promised since can be contradicted.
+    so a late commit of it is refused. The promise is so old that the raised floor blocks no correct client.
 
     (protocol 3, prepare rule 7; protocol 11, promises age out instead of blocking)
     """
