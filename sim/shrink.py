@@ -72,8 +72,8 @@ def shrink(
                 fails(msgspec.structs.replace(best.plan, **{name: tuple(groups)}))
     for feature in best.plan.features:
         if feature == "types":
-            # Dropping this feature removes no steps. It would also double the extra latency of the feature "far",
-            # which sim/engine/layout.py halves in runs with "types".
+            # Keep "types", because the operations on keys with fields would stay in the plan without it. They take
+            # more round trips, so sim/engine/layout.py halves the latency of the feature "far" in runs with "types".
             continue
         rest = tuple(other for other in best.plan.features if other != feature)
         fails(msgspec.structs.replace(best.plan, features=rest))

@@ -53,7 +53,7 @@ def _decided_by_2f(patches: Patches) -> None:
 
 
 @add(
-    "17, without a read 2: a client reads the slot before it reports that an operation changes nothing",
+    '17, "Without a read", rule 2: a client reads the slot before it reports that an operation changes nothing',
     fast=True,
     features=("exact",),
     op_time_ms=20_000,

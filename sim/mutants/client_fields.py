@@ -82,9 +82,9 @@ def _evicted_counts_for_fields(patches: Patches) -> None:
     scenario="begun_again",
 )
 def _read_takes_any_generation(patches: Patches) -> None:
-    # This mutant counts answers of any generation, and also never asks a node again. The first bug alone gives no
-    # wrong result: a client that asks a node again drops the node's old answer. Too few answers of other generations
-    # then remain, so the read only misses.
+    # This mutant has two bugs: it counts answers of any generation, and it never asks a node again. The first bug
+    # needs the second, because a client drops a node's old answer when it asks that node again. With the first bug
+    # alone, too few old answers would remain for a quorum. The read would miss instead of returning wrong fields.
     def make(evaluate: Any) -> Any:
         def mutant(self: FullKeyRead, now_us: int) -> None:
             target = self._highest_good(self._context.configuration.q)

@@ -27,8 +27,10 @@ from sim.engine.transactions import change_for
 from sim.search.explorer import configuration_of
 from sim.world.record import Access
 
-#: The three faults, in order: a swap with an unknown outcome that may take effect at any later time; a false miss; and
-#: a pause so long that nodes forget all tombstones.
+#: The three faults:
+#: - late swap: a swap has an unknown outcome, and may take effect at any later time.
+#: - false miss: a read finds no value, even if the key has one.
+#: - long stall: a pause is so long that nodes forget all tombstones.
 LATE_SWAP, FALSE_MISS, LONG_STALL = "late swap", "false miss", "long stall"
 _STALL_US: Final = 10**9
 

@@ -370,7 +370,7 @@ async def test_late_nodes_and_clients_accept_entries_of_earlier_epochs(tmp_path:
 
 @pytest.mark.parametrize("storage", ["memory", "sqlite"])
 async def test_locks_and_counts_survive_a_change_of_epoch(tmp_path: Path, storage: str) -> None:
-    """Protocol 17, "Epochs": Results stay unique over a change of epoch, and a lock is still held.
+    """Protocol 17, "Epochs": Over a change of epoch, `incr` never returns a number twice, and a lock stays held.
 
     The lock of a revoked writer is free.
     """

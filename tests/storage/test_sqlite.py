@@ -349,7 +349,7 @@ class Disk:
 
 
 async def _cut(path: Path, some: list[Any], seed: int, *, honest: bool, patch: pytest.MonkeyPatch) -> bool:
-    """Write some frames, cut the power, and return whether every frame that was awaited as synced is still there."""
+    """Write the changes in `some`, and cut the power. Return whether all writes that `synced` confirmed survive."""
     chance = random.Random(seed)
     disk = Disk(path / "a" / FILES[1])
     if honest:

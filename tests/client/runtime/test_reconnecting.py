@@ -58,7 +58,8 @@ async def test_a_forwarded_port_that_hangs_up_does_not_delay_reconnecting(
     async with contextlib.AsyncExitStack() as forwarder, LocalCluster(tls=tls) as cluster:
         await cluster.kill(0)
         host, _, port = cluster.configuration.nodes[0].address.partition(":")
-        monkeypatch.setattr("quorumcache.net.link.RETRY_S_MIN", 3600)  # Only other failures cause this pause.
+        # A port that hangs up must cause the short pause `ABSENT_S`. With `RETRY_S_MIN`, the test would time out.
+        monkeypatch.setattr("quorumcache.net.link.RETRY_S_MIN", 3600)
         monkeypatch.setattr("quorumcache.net.link.ABSENT_S", 0.01)
         await forwarder.enter_async_context(await asyncio.start_server(hang_up, host, int(port)))
         async with await cluster.client() as client:

@@ -8,7 +8,7 @@ from tests.support.cluster import START_US, Client, Cluster
 
 
 def write_in_vain(client: Client, count: int) -> list[tuple[int, m.Request]]:
-    """Let so many writes of one key run out of time. Return their requests, which the network holds back."""
+    """Let `count` writes of one key run out of time. Return their requests, which the network holds back."""
     cluster, held = client.cluster, dict[tuple[int, int], m.Request]()
     for number in range(count):
         token = client.write("k", b"%d" % number)

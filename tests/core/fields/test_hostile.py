@@ -153,7 +153,7 @@ def test_a_committed_write_is_not_proposed_again_in_its_generation() -> None:
 def test_a_queued_delete_is_sent_even_if_a_touch_follows_it() -> None:
     """Protocol 4: If a deletion and a later new time to live queue up for one key, the deletion is sent.
 
-    A key that was deleted before it got a new time to live does not exist.
+    The new time to live must not keep the key alive.
     """
     cluster = cluster_of()
     client = cluster.client()
@@ -317,7 +317,7 @@ def test_a_base_is_not_begun_while_another_write_of_its_slot_is_about_to_be_sent
 def test_no_new_time_to_live_undoes_a_deletion(late: bool) -> None:
     """Protocol 6, rank: A new time to live never undoes a deletion, in whatever order the two arrive.
 
-    A Byzantine writer had it promised by nodes that did not know of the deletion.
+    A Byzantine writer got the new time to live certified by nodes that did not know of the deletion.
     """
     cluster = cluster_of()
     client = cluster.client("w1")

@@ -252,9 +252,8 @@ def test_a_commit_drops_older_locks_and_raises_the_promised_ballot() -> None:
     second = Hand(configuration, START_US + 6, after=first.header)
     assert code_of(cluster, second.vote()) == "OK"
     assert code_of(cluster, first.commit()) == "OK"  # The entry is already stored.
-    assert (
-        code_of(cluster, rival.commit()) == "OK"
-    )  # Correct nodes never certify this entry. If it is certified, it is stored.
+    # The test makes up this certificate: correct nodes would not grant the rival too. The node still accepts it.
+    assert code_of(cluster, rival.commit()) == "OK"
 
 
 def test_a_commit_below_the_floor_is_stored_only_if_the_node_has_locked_its_header() -> None:
