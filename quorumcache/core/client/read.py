@@ -141,7 +141,8 @@ class ReadBatch(Operation):
             context.send((preferred[part],), m.Read(self._id, digest, slots, low, high))
         others, self._reserve = preferred[parts:], preferred[:0]
         if len(preferred) < len(group.members):
-            # Ask these nodes early. A node that is always asked last answers last, and so is never measured as near.
+            # Put the nodes outside `preferred` at the front of `others`. If their requests always left last, they would
+            # always look slow, and could never become preferred.
             others = (*[node for node in group.members if node not in preferred], *others)
         elif context.ranking.is_smooth and q < len(preferred):
             others, self._reserve = preferred[parts:q], preferred[q:]

@@ -23,7 +23,8 @@ BACKOFF_US: Final = 20_000
 BACKOFF_US_MAX: Final = 500_000
 #: The wait before a batch that is ahead of the nodes' clocks is sent again.
 AHEAD_POLL_US: Final = 10_000
-#: How many attempts of a write ignore floors in the future if a rival was in the way too. See `raise_time`.
+#: Up to this attempt, a write that met a rival's entry ignores a floor above cluster time, unless f+1 nodes claim such
+#: a floor. See `raise_time`.
 _RIVAL_ATTEMPTS: Final = 4
 
 
@@ -88,7 +89,7 @@ class GenerationConflict(msgspec.Struct):
     - `newest_us`, `newest`: the latest stamp time and the highest generation among the shown bases.
     - `liars`: the nodes that sent an invalid or irrelevant proof.
     - `shown`, `holders`: the highest base that more than f nodes show, and how many show it.
-    - `bounds`: for each refusal, a time that the key's generation does not exceed at that node.
+    - `bounds`: one time for each refusal. At that node, the key's generation began at this time or earlier.
     """
 
     count: int = 0
@@ -189,13 +190,15 @@ def should_resend_later(refusals: dict[int, m.Refusal], hoped: int, q: int, ahea
 def should_wait_for_base(
     refusals: dict[int, m.Refusal], hoped: int, configuration: Configuration, conflict: GenerationConflict, stamp: bytes
 ) -> bool:
-    """Return whether to send a new base again unchanged, because another client's open base may end soon.
+    """Return whether to wait, and then send the same header for a new base again.
 
-    `hoped` nodes have granted the base or not answered yet. They have to make a quorum together with the nodes whose
+    Nodes say BUSY while they have an open promise for another client's base. That promise may end soon.
+
+    `hoped` nodes have granted the header or not answered yet. They have to make a quorum together with the nodes whose
     refusals are in `NOT_NOW`. If any node shows a live base, return False, so that the client reads the key. But ignore
-    that base if all of these hold:
+    the live base if all of these hold:
 
-    - The base is old.
+    - It is more than three grace times older than `stamp`.
     - At most f nodes show it.
     - More than f nodes said BUSY.
     """
@@ -244,8 +247,8 @@ def raise_time(
         least_us = max(least_us, claimed + 1)
     if write.attempt > 1:
         # The (f+1)-th highest floor was not enough in the last attempt. Go above every claimed floor that could be
-        # honest. But if a rival's entry was in the way too, ignore floors in the future at first: they may belong to a
-        # node that has just joined.
+        # honest. A node that has just joined has a floor above cluster time, and exceeding it can mean a wait. If a
+        # rival's entry was in the way, a stamp above that entry may be enough. So first try without the wait.
         honest_us = cluster_us + (0 if proved and write.attempt <= _RIVAL_ATTEMPTS else 3 * configuration.max_skew_us)
         for floor_us in floors:
             if floor_us <= honest_us:

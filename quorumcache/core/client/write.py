@@ -289,8 +289,9 @@ class WriteBatch(Operation):
                 return
         if write.first_bound_us is None:
             # The bound is the latest time in q answers (protocol 4, write 3a). An entry after the bound is concurrent
-            # with this write, and may overtake it. Without a bound, rivals could keep this write out for ever. A liar's
-            # answer may have no time. Then wait for more answers, or take the bound from a later attempt.
+            # with this write, and may overtake it. Without a bound, rivals could keep this write out for ever.
+            # Some answers, such as a liar's, give no stamp or floor. If fewer than q usable answers remain, wait for
+            # more, or take the bound from a later attempt.
             write.first_bound_us = judgement.bound_us(q)
             if write.first_bound_us is None and may_wait:
                 return

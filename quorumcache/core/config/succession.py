@@ -189,7 +189,8 @@ def all_nodes_rejoin(successor: Configuration, before: Configuration) -> bool:
 def valid_configurations(after: Configuration, before: Sequence[Configuration]) -> list[Configuration]:
     """Return the configurations whose certificates count in the epoch of `after`.
 
-    These are `after` itself, and the earlier ones in `before` from `oldest_epoch` on.
+    Here `after` is the latest configuration, not a predecessor. The result has `after` itself, and the earlier ones in
+    `before` from `oldest_epoch` on.
     """
     return [after, *(x for x in before if after.oldest_epoch <= x.epoch < after.epoch)]
 

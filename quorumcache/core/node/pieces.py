@@ -4,7 +4,8 @@ Each piece follows the usual rules at its own time, as if it were a separate req
 piece. Until then, a promise ages and ends like any other.
 
 The driver may continue a request only in the epoch in which it began. It has to store the changes of each piece before
-it handles another request. If storage cannot write that request's changes, the node undoes all unstored changes.
+it handles another request. Otherwise the piece could be lost: if storage fails to write the other request's changes,
+the node undoes all unstored changes, including those of the piece.
 """
 
 from __future__ import annotations

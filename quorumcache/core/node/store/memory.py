@@ -25,7 +25,8 @@ from quorumcache.core.node.store.held import Promise
 from quorumcache.core.proofs.ballots import SIGNATURE_BYTES
 from quorumcache.core.proofs.certificate import Batch
 
-#: Cost of one entry beside its value, its salt and two copies of its header. The slot is a separate object.
+#: Cost of one entry beside its value, its salt and its header. The header's bytes count twice, because the node keeps
+#: the slot, which is a part of the header, as a separate object too.
 ENTRY_OVERHEAD_BYTES: Final = 470
 #: Cost of an entry's path beside the path's bytes, if the batch came without leaves.
 PATH_OVERHEAD_BYTES: Final = 33

@@ -22,7 +22,8 @@ from quorumcache.core.types.base import is_base_slot
 IN_FLIGHT_MAX: Final = 8
 #: A round ends if the peer is silent for this time.
 PATIENCE_US: Final = 10_000_000
-#: After a round with only invalid answers, the peer is skipped. The pause doubles each time, up to this many rounds.
+#: The peer is skipped after a round that had an invalid answer and brought no entry. The pause doubles each time, up to
+#: this many rounds.
 PAUSE_ROUNDS_MAX: Final = 64
 #: A shard that is being written is skipped in at most WRITTEN_ROUNDS_MAX rounds in a row. After a round that skipped
 #: a shard and took no entry, the next round waits for WRITTEN_INTERVALS intervals.

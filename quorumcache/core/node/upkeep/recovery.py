@@ -29,8 +29,8 @@ ENTRIES_AT_ONCE: Final = 4096
 SHARD_ENTRIES_MAX: Final = 1 << 20
 #: How often slow peers get more time before the node gives up a shard's entries. A liar may never finish its report.
 EXTENSIONS_MAX: Final = 7
-#: Fields that replace each other are compared in pairs. If reports have more than this many times a key's limit of
-#: fields, the key is left for readers to write back.
+#: Siblings replace each other, so recovery has to compare them in pairs. To bound that work, it skips a key for which
+#: the reports have more than `REPLACING_MAX * fields_max` entries. Readers write such a key back later.
 REPLACING_MAX: Final = 4
 
 
@@ -66,8 +66,9 @@ class Recovery(ReportCollector[_PeerReport, m.ReportReply]):
     - It asks that epoch's group, so `outbox` and `receive` number the nodes as `before` does.
     - It asks until q members have reported. With fewer, the node could vouch for an entry that was replaced.
     - After `settling_us` it asks once more, for recent entries. The node refuses writes below its floor, so only a
-      report can bring them. If the node lacked such an entry, its own reports would suggest that it has forgotten a
-      newer one. The next node that recovers might then not take the entry (`_is_doubtful`).
+      report can bring them. Otherwise this node's own reports would show an empty slot, and a floor above the entry's
+      time. That looks as if the node had evicted a newer entry, so the next node that recovers might not take the
+      entry (`_is_doubtful`).
     """
 
     _page_type = m.ReportReply
