@@ -382,7 +382,7 @@ with SyncClient({str(cluster)!r}, key={str(writer)!r}) as client:
         console.print(
             f"\n[dim]Strings of Redis clients are in the namespace {exact}. INCR, SET NX and the like work there.\n"
             "When the nodes are full, the gateway deletes cold keys. For queues, use --maxmemory-policy noeviction.\n"
-            f"For a faster cache without these commands: quorumcache gateway --database 0={plain}"
+            f"For a faster cache without INCR, SET NX and the like: quorumcache gateway --database 0={plain}"
             "[/dim]"
         )
     console.print(f"\n[dim]Logs are in {escape(str(directory / 'logs'))}[/dim]")

@@ -111,9 +111,9 @@ class Watch:
         # Writes that nodes have reported, but whose values no read has found yet. Each has a deadline for its value,
         # `op_time` after the first read. The resume token must not move past them, or a resumed watch would skip them.
         self._early: dict[Told, int] = {}
-        # (deadline, positions in the nodes' feeds): where the resume token moves next. The deadline is `op_time` after
-        # the positions were noted. A write in `_early` with a later deadline was reported after these positions, so a
-        # watch that resumes there gets it again. The token moves once that is true of all writes in `_early`.
+        # On busy keys, `_early` may never be empty, but the token still has to advance. So the watch notes its
+        # positions in the nodes' feeds here. The token moves to them once `_early` has only writes reported later.
+        # The tuple is (time of the note + `op_time`, positions). Its time is compared with the deadlines in `_early`.
         self._later: tuple[int, dict[int, Standing]] | None = None
         self._is_new_configuration = False
         self._resumed: dict[int, Standing] | None = None

@@ -262,7 +262,7 @@ class WriteBehind(ReadThrough):
         status = self.status
         return StoreFailed(
             f"{status.waiting} writes are not in the database yet, and {status.unrepaired} keys of the cache may show "
-            f"older values; they are safe in {self._queue.path}. {status.problem}"
+            f"older values. The writes are safe in {self._queue.path}. {status.problem}"
         )
 
     def _check_open(self) -> None:

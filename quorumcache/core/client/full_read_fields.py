@@ -491,9 +491,9 @@ class FullKeyRead(Operation):
         """End as a miss after a grace time without progress. Send requests again, or fail after op_time."""
         self.late_us = self._context.late_us(self._group, VALUE_COST * (1 + len(self._pool)))
         vouchers = sum(view.base is None for view in self._tally.answers.values())
-        if (
-            self.tokens and not self._progressed
-        ):  # A read for a write need not wait longer: the write reads again (generations.py).
+        # Only readers (`tokens`) may wait longer than the grace time for a miss. If a write started this read, the
+        # write reads again after an uncertain miss (generations.py).
+        if self.tokens and not self._progressed:
             self._tally.grace_us = wait_before_miss_us(self._context, self._tally.grace_us, vouchers, self._silent())
         if self._tally.result() == WON and now_us >= min(self.end_us, self._tally.grace_end_us):
             if not self._progressed or now_us >= self.end_us:

@@ -39,7 +39,8 @@ KNOWN_MAX: Final = 65_536
 #: The longest patience of a write, as a fraction of op_time: (numerator, denominator). `_PATIENCE_LEAST` is the
 #: shortest.
 _PATIENCE: Final = (3, 5)
-#: If a generation's last refusal is older than this fraction of op_time, the write tries it again before giving it up.
+#: A write gives up a generation only if nodes refused the write under it recently: within this fraction of op_time.
+#: After an older refusal, the write first tries that generation again.
 _RECENT: Final = (2, 5)
 _PATIENCE_LEAST: Final = (2, 5)
 #: The round trips needed to read the key again, wipe it and create it, with half a round trip to spare.
@@ -395,7 +396,7 @@ class Generations:
         if base.kind == DELETE or (known is not None and not isinstance(outcome, Written) and self._is_own(known)):
             self.forget(base.slot)
         if isinstance(outcome, Written) and base.kind == DELETE and not outcome.overtaken:
-            self._vacate(base.slot, base.deadline_us)  # The next flush creates the key without a read.
+            self._vacate(base.slot, base.deadline_us)  # `route` then creates the key without a read.
         for write in waiting.take():
             write.time_min_us = max(write.time_min_us, base.time_min_us)
             write.reason = base.reason or write.reason

@@ -158,8 +158,10 @@ class Batch:
     def _may_keep_attempt(self) -> bool:
         """Return whether the last attempt should be used again for the same record, to save the work on its pages.
 
-        Two things could change its result meanwhile. A waiting client may leave. And a key that seems absent may turn
-        out to be in a namespace of type map or set.
+        Return False if the jobs could give another result, although the record is the same:
+
+        - A job waits for a key, as BLPOP does. Its client may have left since the attempt.
+        - The key seemed absent. It may turn out to be in a namespace of type map or set.
         """
         if self._attempt is None or not self._view.pages or self._claimed or self._attempt.blocked:
             return False
@@ -336,8 +338,9 @@ class Batch:
     def _answer_all(self, reply: Any) -> None:
         """Give all jobs the same reply.
 
-        A woken job, such as a BLPOP, gets it too, because the job may have taken an item. After UNAVAILABLE nothing
-        was written, so that job goes on waiting.
+        The batch may also have run a job that was waiting for one of its keys, such as a BLPOP. That job gets the reply
+        too, because a commit with an unknown outcome may have popped its item. If the reply is UNAVAILABLE, nothing was
+        written, so that job goes on waiting.
         """
         is_harmless = isinstance(reply, Fault) and str(reply).startswith("UNAVAILABLE")
         self._release({} if is_harmless or self._attempt is None else dict.fromkeys(self._attempt.replies, reply))
@@ -369,7 +372,7 @@ class Batch:
                 job.done(replies[job])
 
     def _release(self, replies: dict[Job, Any]) -> None:
-        """Answer the claimed jobs that are in `replies`. The others go on waiting."""
+        """Answer the waiting jobs that this batch has run (waiters.py). A job that is not in `replies` waits again."""
         for waiter in self._claimed:
             if waiter.job in replies:
                 self._services.waiters.answer(waiter, replies[waiter.job])
