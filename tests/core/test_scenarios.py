@@ -68,7 +68,7 @@ def normal(t: Transcript) -> None:
 
 
 def good_set(t: Transcript) -> None:
-    """Good sets: an entry counts only if it is above the floor of each absent answer beside it.
+    """Good sets: an entry counts only if it is newer than the floor of each node in the set that has no entry.
 
     The value t is complete at A, B and Z, and C still has the older u. A evicts t. A reader hears that A has nothing,
     and that C and Z have u, because Z lies. The reader must not take u for the highest entry of a quorum. It would
