@@ -66,7 +66,7 @@ def traces(paths: list[Path]) -> Iterator[tuple[str, list[Request]]]:
         if len({size for _, size in requests}) == 1:
             yield f"{name} with scans", with_scans(requests, 10)
     for cluster, figures in TWITTER.items():
-        yield f"drawn after Twitter's cluster {cluster}", zipf(*figures, seed=int(cluster))
+        yield f"like Twitter's cluster {cluster}", zipf(*figures, seed=int(cluster))
 
 
 def rows(paths: list[Path], percents: list[float]) -> Iterator[dict[str, float | str]]:

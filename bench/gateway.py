@@ -38,7 +38,7 @@ from quorumcache.node.garbage_collection import collect_seldom, freeze_existing_
 from quorumcache.wire.keys import SigningKey
 
 TESTS = "set,get,incr,sadd,hset,mset"
-#: The tests that need a database with exact strings, which is the default for users.
+#: The tests that need an exact database. A gateway's default databases are exact.
 EXACT_TESTS = ("incr",)
 CONNECTIONS = 50
 PIPELINES = (1, 16)

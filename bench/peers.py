@@ -71,7 +71,7 @@ def _end(process: subprocess.Popen[bytes], log: Any) -> None:
 
 
 async def until_it_answers(what: str, ask: Callable[[], Awaitable[object]], wrong: type[Exception]) -> None:
-    """Repeat `ask` until it raises no such error. End the program after `START_S` seconds."""
+    """Repeat `ask` while it raises `wrong`. End the program if that lasts for more than `START_S` seconds."""
     end_s = time.monotonic() + START_S
     while True:
         try:
