@@ -30,7 +30,7 @@ def _key(cluster: int, node: int) -> bytes:
 
 
 def _groups(cluster: int, teams: dict[int, int], zones: int, shards: int, n: int) -> list[frozenset[int]]:
-    """Return the members of each shard. `teams` has the team of each node's number. Node i is in zone i % zones."""
+    """Return the members of each shard. `teams` maps a node's number to its team. Node i is in zone i % zones."""
     numbers = list(teams)
     keys, names = [_key(cluster, i) for i in numbers], [str(i % zones) for i in numbers]
     groups = groups_for(keys, [1] * len(keys), names, shards=shards, n=n, teams=list(teams.values()))

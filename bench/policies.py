@@ -50,7 +50,7 @@ def _ordered(requests: Sequence[Request], bytes_max: int, *, moves: bool) -> int
 def belady(requests: Sequence[Request], bytes_max: int) -> int:
     """Evict the object whose next request is the latest, which is known from the trace.
 
-    No policy can be better if all sizes are equal. For different sizes, the best result cannot be computed, and this
+    No policy can be better if all sizes are equal. For different sizes, finding the best result is NP-hard, and this
     one is only a reference.
     """
     following = [0] * len(requests)

@@ -1,8 +1,9 @@
 """Compares quorumcache with Redis, and large clusters with small ones. It prints each ratio with its goal.
 
 - client: operations a second, divided by those of redis-py (asyncio) with one Redis server.
-- gateway: requests a second under redis-benchmark, divided by those of the Redis server. Also the processor time of
-  an exact write in all processes, divided by that of a plain `set`.
+- gateway: requests a second under redis-benchmark, divided by those of the Redis server.
+  Two more rows compare processor time: that of a SET or INCR, divided by that of the Python client's plain `set`.
+  Both times include the work of the nodes.
 - nodes: the processor time of a `set` in a large cluster, divided by that in a cluster of four nodes. Both have
   64 tasks. In the row "same load", both have 16 tasks for each node.
 

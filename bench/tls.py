@@ -34,7 +34,7 @@ TASKS = 64
 async def measure(
     signed: SignedConfiguration, writer: SigningKey, processes: list[int], seconds: float
 ) -> dict[str, tuple[float, float]]:
-    """Return for each kind of operation the operations a second, and the processor time for each in microseconds."""
+    """Return two figures for gets and two for sets: operations a second, and processor microseconds per operation."""
     async with await Client.connect(signed, key=writer) as client:
 
         async def get(key: str) -> None:

@@ -2,8 +2,8 @@
 
 If that node crashes and loses its memory, the writes of that time are lost. There are four node processes with `ack =
 1`, and tasks that set values of 128 bytes. Every few milliseconds, the program reads each node's `forward_lag`: the age
-of the oldest entry that no peer has confirmed. The table has quantiles of that age in milliseconds, and the number of
-entries.
+of the oldest entry that no peer has confirmed. The table has quantiles of that age in milliseconds, and the largest
+number of unconfirmed entries at a node.
 
     python bench/window.py [--seconds S] [--tasks N ...]
 """

@@ -145,9 +145,9 @@ def sign(
             check_movable(unsigned.configuration, config)
         except ConfigurationError as problem:
             raise ConfigurationError(
-                f"{problem}. Nothing was signed, because the key could then sign no other draft for epoch "
-                f"{unsigned.configuration.epoch} until this one is withdrawn. To sign it, and stop all nodes for the "
-                "change: --stopped"
+                f"{problem}. Nothing was signed. A key that signs this draft can sign no other for epoch "
+                f"{unsigned.configuration.epoch} until the draft is withdrawn. If you will stop all nodes for the "
+                "change, sign with --stopped"
             ) from None
     secret = read_key_file(key, role="admin")
     if not yes and not typer.confirm("Sign it?"):

@@ -50,8 +50,8 @@ def apply(
     Then the draft becomes cluster.toml, and the old file is kept beside it as cluster-epoch-N.toml. You can interrupt
     and repeat the command at any time: nodes that have begun the change complete it by themselves.
 
-    You can start joining nodes before or after this command, with the old or the new cluster file. [bold]quorumcache
-    node --key n4.key[/bold] waits for the epoch that names its key.
+    If the draft adds a node, start that node before or after this command, with the old or the new cluster file.
+    [bold]quorumcache node --key n4.key[/bold] waits for the epoch that names its key.
 
     Example: [bold]quorumcache admin apply --cluster my-cluster[/bold]
     """

@@ -227,7 +227,7 @@ def _view(load: _Load, lies: _Lies, elapsed_s: float, seconds: float) -> Group:
         Text.assemble(f"  n{LIAR} now ", (lies.now, "bold red"), f": {BEHAVIOURS[lies.now].lie}"),
         Text.assemble(
             "  lies told ", (f"{lies.told:,}", "bold"), ", disproved by clients ", (f"{lies.rejected:,}", "bold"),
-            ", outvoted by the other three: the rest",
+            "; the other three nodes outvoted the rest",
         ),
     )  # fmt: skip
 

@@ -174,7 +174,7 @@ def _show_obstacles(
         first = escape(str(elsewhere[bound[0]]))
         signed_what = ", ".join(f"{short((key,))} signed {escape(str(elsewhere[key]))}" for key in bound)
         console.print(
-            f"  [yellow]It cannot be completed at the moment:[/yellow] {signed_what}. To complete it, administrators "
-            f"who did not sign {first} have to withdraw that draft: quorumcache admin withdraw {first} --cluster "
+            f"  [yellow]It cannot be completed at the moment:[/yellow] {signed_what}. To let them sign this draft, "
+            f"the other administrators have to withdraw {first}: quorumcache admin withdraw {first} --cluster "
             f"{escape(str(cluster_file))} --key ADMIN_KEY_FILE"
         )

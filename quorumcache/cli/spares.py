@@ -78,7 +78,7 @@ def sign_spares(
             raise Misuse(f"{plan} has another plan. Take it back first: quorumcache admin withdraw {plan}")
         signed = SignedPlan(wanted)  # The plan in the file does not cover the cluster's present epoch.
     if signed.plan.first != config:
-        raise Misuse(f"{plan} was made for another configuration than {file}, of epoch {signed.plan.first.epoch}")
+        raise Misuse(f"{plan} was made for a configuration of epoch {signed.plan.first.epoch}, but {file} has another")
     show_spares(signed.plan, plan)
     secret = read_key_file(key, role="admin")
     if not yes and not typer.confirm("Sign it?"):
