@@ -72,8 +72,8 @@ def shrink(
                 fails(msgspec.structs.replace(best.plan, **{name: tuple(groups)}))
     for feature in best.plan.features:
         if feature == "types":
-            # Keep "types", because the operations on keys with fields would stay in the plan without it. They take
-            # more round trips, so sim/engine/layout.py halves the latency of the feature "far" in runs with "types".
+            # Dropping "types" would not remove the operations on keys with fields from the plan. But it would double
+            # the latency of the feature "far" (sim/engine/layout.py), and these operations could run out of time.
             continue
         rest = tuple(other for other in best.plan.features if other != feature)
         fails(msgspec.structs.replace(best.plan, features=rest))
@@ -83,7 +83,10 @@ def shrink(
 
 
 def _until(plan: Plan, failed: Run) -> tuple[Any, ...]:
-    """Return the steps that had begun when the run failed, or all steps if the run has dropped operations."""
+    """Return the steps that had begun when the run failed.
+
+    Return all steps if the run is a long one (`plan.later`), or if `failed.ops` has only its last operations.
+    """
     if plan.later or len(failed.ops) < failed.op_count:
         return plan.steps
     begun: dict[tuple[int, int], int] = {}

@@ -4,6 +4,9 @@ tests/scenarios/NAME.txt has the transcript, which is compared as text. `pytest 
 --update-scenarios` rewrites the files. Review them as diffs. The docstring of a scenario is the header of its file: it
 gives the rule, and shows what goes wrong without the rule. The scenario also asserts what must hold, so that no
 careless update can accept a violation.
+
+A, B and C are correct nodes, Z may lie, and w1 and w2 are writers. `s@+1.5s` is the value s with a stamp 1.5 s after
+the scenario's start.
 """
 
 import inspect

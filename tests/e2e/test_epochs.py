@@ -263,7 +263,8 @@ async def test_a_node_whose_disk_is_full_changes_its_epoch_at_its_next_start(tmp
             key = founded.nodes[2]
             full = cluster.running[key.public]
             assert 0 < full.status()["values_in_memory"] < 40
-            await cluster.refilled()  # A node cannot report a shard that it leaves while it recovers.
+            # Nodes will leave shards and have to report them. A node that is still recovering cannot do that.
+            await cluster.refilled()
             assert isinstance(full.storage, SqliteStorage)
             database = full.storage._database
             assert database is not None

@@ -288,8 +288,8 @@ class WriteBatch(Operation):
                 self._generations.relearn(write, now_us, conflict)
                 return
         if write.first_bound_us is None:
-            # The bound is the latest time in q answers (protocol 4, write 3a). An entry after the bound is concurrent
-            # with this write, and may overtake it. Without a bound, rivals could keep this write out for ever.
+            # The bound is the q-th lowest time in the answers (protocol 4, write 3a). An entry after the bound is
+            # concurrent with this write, and may overtake it. Without a bound, rivals could block this write for ever.
             # Some answers, such as a liar's, give no stamp or floor. If fewer than q usable answers remain, wait for
             # more, or take the bound from a later attempt.
             write.first_bound_us = judgement.bound_us(q)
@@ -349,7 +349,8 @@ class WriteBatch(Operation):
     ) -> None:
         """Complete the entry with stamp `above`, and order `write` just before it (protocol 4, write 3).
 
-        If `write` wipes a key, any other tombstone serves too. It is passed as `entry`.
+        If `write` wipes a key, `entry` is a later tombstone that a refusal has shown. That tombstone wipes the key just
+        as well, so the client commits it without reading the slot first.
         """
         context = self._context
 

@@ -17,7 +17,8 @@ from quorumcache.core.config.rules import ADMINS_MAX, fault
 from quorumcache.core.model import Verify
 from quorumcache.errors import ConfigurationError
 
-#: The most links of a chain that are checked in one call. Check a longer chain in pieces.
+#: A *chain* is a series of configurations, each the successor of the previous one. One call checks at most this many
+#: successors. Check a longer chain in pieces.
 CHAIN_MAX = 10_000
 
 # Promises, floors and deadlines of two epochs are compared with each other, so these values must be the same in both.

@@ -171,8 +171,8 @@ def test_a_vote_needs_the_rights_of_both_the_writer_and_the_proposer() -> None:
 def test_a_header_denied_for_its_lifetime_stays_denied() -> None:
     """If a header was denied because it would live too long, it stays denied.
 
-    Its client was told that it failed. Later the same expiry time is closer, and another writer could propose the
-    header.
+    Here a header lives for 12 s, and the limit is 10 s. Two seconds later only 10 s remain, and another writer proposes
+    the same header. Nodes must still deny the header, because its client was told that the write had failed.
     """
     spaces = (NamespaceInfo("test"), NamespaceInfo("locks", "exact", ttl_s_max=10))
     cluster = Cluster(configuration=configuration_of(1, namespaces=spaces, shards=1))

@@ -74,7 +74,7 @@ class Services:
     new_limit: Callable[[], ReplyMemory]
     #: Takes the events of a commit, and the versions of the keys that it wrote.
     committed: Callable[[list[Event], dict[bytes, bytes]], None]
-    #: Takes a key, and the seconds after which it changes without a write.
+    #: Takes a key, and the seconds until one of its fields expires. The key then changes without a write.
     will_change: Callable[[bytes, float], None]
     spawn: Callable[[Coroutine[Any, Any, None]], None]
 

@@ -350,7 +350,7 @@ def batch_cost(batch: Batch) -> int:
         # Count the inner hashes even if they are not computed yet. A batch's cost must not change while it is held.
         cost += len(leaves) + (merkle.upper_bytes(len(leaves) >> 5) if certificate.count > 1 else 0)
     if certificate.ballot:
-        # In exact namespaces a signature may come with a path, the writer's too.
+        # In exact namespaces, the writer's signature and each grant's may include a Merkle path. Count these bytes too.
         cost += len(certificate.signature) - SIGNATURE_BYTES
         for grant in grants:
             cost += len(grant.signature) - SIGNATURE_BYTES

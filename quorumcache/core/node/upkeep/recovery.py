@@ -65,10 +65,12 @@ class Recovery(ReportCollector[_PeerReport, m.ReportReply]):
     - It starts at once, because clients never count answers of two epochs together.
     - It asks that epoch's group, so `outbox` and `receive` number the nodes as `before` does.
     - It asks until q members have reported. With fewer, the node could vouch for an entry that was replaced.
-    - After `settling_us` it asks once more, for recent entries. The node refuses writes below its floor, so only a
-      report can bring them. Otherwise this node's own reports would show an empty slot, and a floor above the entry's
-      time. That looks as if the node had evicted a newer entry, so the next node that recovers might not take the
-      entry (`_is_doubtful`).
+    - After `settling_us` it asks once more, for entries that were written around the time of the join. The node has
+      refused those writes if they were below its floor, so only a report can bring them.
+
+    Without that second request, the node could lack such an entry while its floor is above the entry's time. To the
+    next peer that recovers, this looks as if the node had evicted a newer entry. That peer might then not take the
+    entry from the other nodes either (`_is_doubtful`).
     """
 
     _page_type = m.ReportReply
