@@ -57,7 +57,8 @@ class DatabaseNames:
     hashes: str | None = None
     #: Of type set.
     sets: str | None = None
-    #: Whether stored keys have the database's number. They always have it if another database uses the namespaces.
+    #: Whether stored keys get a prefix that tells the databases apart (see `Database`). `databases_of` turns this on
+    #: if another database uses one of these namespaces.
     shared: bool = False
     #: Whether `hashes` and `sets` are only read. The first change of a key moves it to the namespace `strings`.
     #: Ignored unless that namespace is exact.

@@ -22,8 +22,9 @@ class Glob:
             raise Fault(f"ERR a pattern of {len(pattern)} bytes: at most {PATTERN_BYTES_MAX} are allowed")
         #: The prefix of all texts that the pattern matches.
         self.prefix = b""
-        #: Bit sets with one bit for each place in the pattern. `_stars` has the places after a star. `_fits` has, for
-        #: each byte, the places that match the byte.
+        #: A *place* is an element of the pattern other than a star, or the pattern's end. `a*[bc]` has three: `a`,
+        #: `[bc]` and the end. A set of places is an integer with one bit for each. `_stars` has the places that follow
+        #: a star. `_fits[byte]` has the places that match `byte`.
         self._stars = 0
         # `named[byte]` has the places that list this byte. `others` has the places that match every byte that they do
         # not list: `?` and `[^...]`.

@@ -1,6 +1,7 @@
 """Lists the keys of a database: one listing for each of its namespaces, one after the other.
 
-Nodes still list a map or set after its last member was deleted. So a listing counts the members of such keys.
+Nodes still list a map or set after its last member was deleted. So a listing counts the members of each map and set,
+and leaves out the empty ones.
 """
 
 from __future__ import annotations

@@ -61,7 +61,8 @@ class Head(NamedTuple):
     pages_bytes: int = 0
     #: When the last field of a hash expires, or 0. The whole key expires no later than this.
     ends_at_us: int = 0
-    #: The key's own expiry time. It counts only if `ends_at_us` is set.
+    #: The expiry time that EXPIRE gave the key. Used only if `ends_at_us` is set, because `Record.expires_at_us` is
+    #: then the earlier of the two times.
     expires_at_us: int = 0
 
 

@@ -14,8 +14,8 @@ from quorumcache.errors import Misuse, Unavailable
 
 V = TypeVar("V")
 
-#: The shared calls that have led to the current code, because loaders can call other loaders. If the code waited for
-#: one of these calls, it would wait for itself.
+#: The shared calls inside which the current code runs. There are several if one loader calls another. The code must not
+#: wait for any of these calls, because it would wait for itself.
 _within: ContextVar[tuple[SharedCall[Any], ...]] = ContextVar("quorumcache loads", default=())
 #: How long callers wait for their value to be stored in the cache.
 KEEP_S_MAX: Final = 0.1

@@ -15,7 +15,7 @@ from quorumcache.client.sync.wrappers import Run, blocking, documented_as
 @documented_as(Handle)
 class SyncHandle:
     def __init__(self, handle: Handle, run: Run) -> None:
-        """Internal: use the client's method."""
+        """Internal: use `SyncClient.counter`, `set_`, `map_` or `siblings`."""
         self._twin: Any = handle
         self._run = run
 

@@ -49,7 +49,10 @@ def wrap(data: bytes | None, compute_us: int, fresh_until_us: int) -> bytes:
 
 
 def escape(data: bytes) -> bytes:
-    """Return `data` for storing: in an empty envelope if it begins like an envelope or like a gateway's marker."""
+    """Return `data` for storing. Put it in an empty envelope if its first two bytes are those of `MAGIC`.
+
+    Otherwise a reader could mistake the data for an envelope, or for a Redis collection (`ROOT_MARK`).
+    """
     return _ENVELOPE.pack(MAGIC, _PLAIN, 0, 0) + data if data[:2] == MAGIC[:2] else data
 
 

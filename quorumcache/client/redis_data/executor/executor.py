@@ -30,7 +30,7 @@ from quorumcache.client.redis_data.keyspace.view import Event, Name
 from quorumcache.core.client.outcome import Found
 from quorumcache.errors import QuorumCacheError
 
-#: The default time that one step of a command may take.
+#: The default of how long a command may wait for the cluster: for its job, or for one round of its operations.
 STEP_S_MAX: Final = 15.0
 #: A batch takes no further job if it has this many jobs or keys.
 BATCH_MAX: Final = 256
@@ -123,7 +123,7 @@ class Executor:
         self._schedule()
 
     def abandon(self, job: Job) -> None:
-        """End the wait of a job, even if it has not begun yet."""
+        """Stop a job from waiting for keys, as BLPOP does. If the job has not run yet, it runs but does not wait."""
         job.is_abandoned = True
         self.waiters.end(job)
 

@@ -50,7 +50,7 @@ def record_in(space: Operations, outcome: Outcome) -> Record | None:
 
 
 async def read_record(database: Database, slot: bytes) -> Record:
-    """Return one record. A miss is certain."""
+    """Return the record in `slot`. Its `data` is None only if the nodes vouch that the slot is empty."""
     found = (await read_versions(database.strings, [slot]))[slot]
     return Record(found.value, found.expires_at_us, found.version)
 

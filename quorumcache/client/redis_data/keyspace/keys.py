@@ -83,7 +83,7 @@ class Keys:
         )
 
     def notify(self, event: str, key: bytes) -> None:
-        """Publish a keyspace event after the commit. No other method does that."""
+        """Publish a keyspace event after the commit. Methods such as `save` and `delete` publish none themselves."""
         self.view.events.append((self.database.number, key, event.encode(), self._session_id))
 
     def after_commit(self, callback: Callable[[], object]) -> None:
