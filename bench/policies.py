@@ -178,8 +178,9 @@ class _Sketch:
 def w_tiny_lfu(requests: Sequence[Request], bytes_max: int) -> int:
     """Use the policy of Einziger, Friedman, Manes: TinyLFU, a highly efficient cache admission policy, ACM ToS 2017.
 
-    It has a window of 1 %, and a segmented LRU of which 80 % are protected. A candidate is admitted if it is requested
-    more often than its victims together.
+    New objects enter the *window*, an LRU with 1 % of the memory. An object that leaves the window is a *candidate* for
+    the main memory. It gets in if it was requested more often than all the objects that it would evict, taken together.
+    Up to 80 % of the main memory is *protected*: it has objects that were requested again, and these are evicted last.
     """
     mean = max(1, sum(size for _, size in requests) // len(requests))
     sketch = _Sketch(bytes_max // mean + 1)

@@ -126,7 +126,10 @@ async def scan(operations: Operations, prefix: Key, limit: int, cursor: str | No
 
 
 async def _open_listing(operations: Operations) -> Listing:
-    """Return the listing of the namespace in the current epoch. Raises Misuse if its keys are hidden."""
+    """Return the listing of the namespace in the current epoch.
+
+    Raises Misuse if its keys are *hidden*: with the setting `hide_keys`, nodes get only a hash of each key.
+    """
     if operations.hides_keys:
         raise Misuse(f"clients hide the keys of the namespace {operations.namespace!r}: nodes cannot list them")
     return await stored_keys(operations)

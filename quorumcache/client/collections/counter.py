@@ -11,8 +11,8 @@ from quorumcache.core.types import FIELD_TYPES
 
 #: The largest amount of one increment. The sum of all increments in flight then cannot overflow a field's totals.
 AMOUNT_MAX: Final = 1 << 46
-#: A client keeps its own totals of a counter's increments in one field of the key. It remembers this field for so many
-#: counters. If it adds to a counter that it has forgotten, it starts another field.
+#: How many counters a client remembers. In each counter, the client writes its totals to a field of its own. If it adds
+#: to a counter that it has forgotten, it starts another field.
 ADDERS_MAX: Final = 4096
 _COUNTER: Final = FIELD_TYPES["counter"]
 

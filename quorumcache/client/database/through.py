@@ -124,8 +124,8 @@ class ReadThrough:
     async def get(self, key: Key, default: Any = None) -> Any:
         """Return the key's value from the cache, or else from the database. Return `default` if neither has one.
 
-        Raises the errors of the source: StoreFailed for the built-in stores. During an outage of the cache, raises
-        Unavailable if the load waits too long for its turn.
+        Raises the errors of the source: StoreFailed for the built-in stores. During an outage of the cache, the client
+        runs at most `outage_loaders_max` loads at a time. Raises Unavailable if this load has to wait too long.
         """
         value = await self._cached(key)
         if value is None and self._is_missing(key):

@@ -48,7 +48,8 @@ async def commit(
 ) -> Committed | Conflict:
     """Apply all `writes` in one step if all slots in `expected` have these versions. Otherwise apply none.
 
-    Raises Unavailable, PermissionDenied or InvalidValue if nothing was written, and OutcomeUnknown.
+    Raises OutcomeUnknown if the writes may have taken effect. After Unavailable, PermissionDenied or InvalidValue,
+    nothing was written.
     """
 
     def begin(token: Token) -> None:

@@ -1,7 +1,8 @@
 """Makes the cache key for a call of a function.
 
 Two calls share a key only if the function and all arguments are the same. Keys are the same in every process and do not
-change between versions of this library, so stored results are found again.
+change between versions of this library, so stored results are found again. The default key of a lambda, or of a
+function in `__main__`, includes a hash of its bytecode. So it may change with the version of Python.
 """
 
 from __future__ import annotations
@@ -41,8 +42,8 @@ _ADDRESS: Final = re.compile(r" at 0x[0-9a-fA-F]+")
 
 #: How many nested functions a client remembers, to detect two functions with the same keys.
 KNOWN_FUNCTIONS_MAX: Final = 10_000
-#: The nested functions that a client has seen. Each is found by its name and the hash of its `Keys._origin`.
-#: The value has the hash of its code, and references to the captured variables that cannot be part of a key.
+#: The nested functions that a client has seen, for `Keys._check_unique`:
+#: (name, hash of `Keys._origin`) -> (hash of the code, references to captured variables that cannot be part of a key).
 Known = OrderedDict[tuple[str, str], tuple[str, dict[str, Callable[[], Any]]]]
 
 

@@ -237,7 +237,7 @@ async def _load_and_store(
         raise Misuse("the loader gave a generator: it can be used once only, so let it return a list")
     compute_us = round((time.monotonic() - start_s) * 1e6)
     data = None if value is None else operations.serialize_any_size(value)
-    # Without a connection, the expiry would be a guess.
+    # Store nothing without a connection: the expiry needs the cluster time, which the client learns from the nodes.
     if call.is_overtaken or not operations.engine.is_open or (data is None and not policy.keep_none):
         return data
     stored = envelope.wrap(data, compute_us, operations.expires_at(policy.ttl))
