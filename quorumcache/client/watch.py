@@ -111,10 +111,9 @@ class Watch:
         # Writes that nodes have reported, but whose values no read has found yet. Each has a deadline for its value,
         # `op_time` after the first read. The resume token must not move past them, or a resumed watch would skip them.
         self._early: dict[Told, int] = {}
-        # The token's next positions in the nodes' feeds. On busy keys `_early` may never be empty, but the token still
-        # has to advance. So the watch saves its current positions here, as (now + `op_time`, positions). Once every
-        # deadline in `_early` is after that time, all writes up to these positions have left `_early`.
-        # The token then moves to these positions.
+        # (deadline, positions in the nodes' feeds): lets the token advance even if `_early` is never empty.
+        # A write before these positions has this deadline in `_early`, or an earlier one. So once `_early` has only
+        # later deadlines, the token can move to these positions without skipping a write.
         self._later: tuple[int, dict[int, Standing]] | None = None
         self._is_new_configuration = False
         self._resumed: dict[int, Standing] | None = None

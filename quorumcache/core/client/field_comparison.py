@@ -316,7 +316,10 @@ class Comparison:
         return True
 
     def _finish(self, listing: _Listing, view: View, now_us: int) -> bool:
-        """Store a complete listing in `view`. Return False if the type needs a snapshot, and the listing is not one."""
+        """Store a complete listing in `view`.
+
+        Return False if the key's fields replace each other, and the key may have changed between the listing's pages.
+        """
         if listing.known and not all(digest in self._pool for digest in listing.digests):
             # The node left out an entry that the client lacks. It need not be lying: `known` has only 8 bytes of each
             # digest, and an attacker can make those collide. Ask again for all entries.
@@ -336,7 +339,7 @@ class Comparison:
             fields[slot] = entry
         before = view.buckets
         view.take_buckets(chosen, fields)
-        # A single page is a snapshot. Several pages are one only if they match the outline.
+        # A single page shows the key at one moment. Several pages do so only if they still match the outline.
         return not (listing.after and view.sums != before and self._context.type_of(self._slot).replaces)
 
 

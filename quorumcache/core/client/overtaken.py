@@ -18,8 +18,9 @@ from quorumcache.core.types.base import generation_of, is_base_slot
 class Overtaken(Operation):
     """Makes q nodes store the entry that overtook a write. The write then counts as done just before that entry.
 
-    Unless `entry` is given, it first reads the slot until a node shows an entry at or above the stamp `above`. For a
-    field, that entry must have the same `generation`. For a base, its generation must not be older than `above`.
+    Unless `entry` is given, it first reads the slot until a node shows an entry at or above the stamp `above`.
+    If `slot` is a field, the entry must belong to `generation`. If `slot` is a base, the entry's generation must have
+    begun at the stamp `above` or later.
 
     It calls `finish(done, now_us)` once. `done` is False if no such entry was found, or too few nodes stored it.
     """

@@ -20,7 +20,8 @@ LATENESS_MAX: Final = 4.0
 FADING: Final = 0.9
 #: A node is trusted if its suspicion is at most this much above that of the least suspected node.
 TRUSTED: Final = 1.0
-#: A node counts as nearest if its round trip is at most 1.25 times the shortest, plus `NEAR_US`, plus the noise.
+#: A node counts as nearest if its round trip is at most 1.25 * shortest + `NEAR_US` + noise. Here "shortest" is the
+#: round trip of the fastest trusted node, and "noise" is the mean deviation of that round trip.
 NEAR_US: Final = 1_000
 #: The nodes are ranked again after at most this many calls of `Ranking.first`.
 TURNS_MAX: Final = 64

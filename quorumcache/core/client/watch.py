@@ -335,7 +335,7 @@ class Watching:
     def standings_now(self, now_us: int) -> dict[int, Standing]:
         """Return the positions from which a later watch misses nothing. It may repeat some changes.
 
-        Call this only while `told` is empty.
+        The positions lie after the changes in `told`. So do not resume from them until those changes are reported.
         """
         waiting = itertools.chain(self._hints.values(), *self._reading.values())
         oldest = min(waiting, key=lambda hint: hint.since_us, default=None)

@@ -50,7 +50,8 @@ ASKED, CERTIFIED, LEFT = 0, 1, 2
 class CommitPart:
     """One commit message and its answers.
 
-    `positions` are those of its headers in the batch. A place indexes that list.
+    A header's *position* is its index in the batch, and its *place* is its index in this message.
+    `positions[place]` gives the position.
     """
 
     __slots__ = ("gone", "gone_us", "partial", "positions", "request", "sent_us", "tally", "without_base")
@@ -263,7 +264,8 @@ class WriteBatch(Operation):
             self._leave(i)
             cluster_us = context.clock.time_us(now_us)
             raise_time(write, stamp, judgement.proved, judgement.floors, configuration, cluster_us)
-            # A young generation may still be on its way to a quorum.
+            # The fields may later wipe a generation that blocks them. A base that was just written does not count as
+            # blocking, because its writer may still be committing it.
             is_old = conflict.count > 0 and conflict.newest_us < cluster_us - 3 * configuration.grace_us
             self._leave_fields(write, None, now_us, conflict, conflict.newest if is_old else b"")
             context.finish_write(write, Failed(UNAVAILABLE, write.reason))
@@ -372,7 +374,7 @@ class WriteBatch(Operation):
     def committing(self) -> list[tuple[PendingWrite, Entry]]:
         """Return the writes whose commits were sent but not confirmed, each with its certified entry.
 
-        New times to live of keys with fields are left out, because a read shows whether they took effect.
+        Leave out each touch of a key with fields, because a read shows whether the touch took effect.
         """
         found = []
         for part in self._commits.values():

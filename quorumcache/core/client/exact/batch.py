@@ -256,9 +256,9 @@ class ExactBatch(Operation):
             if change is None or size > m.TOGETHER_BYTES_MAX or len(change.value) > VALUE_BYTES_MAX:
                 return False
             item.replaced = item.known[0]
-            # For a guessed entry, pass 0, so that the new header gets cluster time. If other clients have replaced that
-            # entry, their entries are then older than the header. So the client can tell that it lost, no matter how
-            # many writes it has missed.
+            # After a guess, pass 0, so that the new header gets cluster time. If the guess is wrong, the current
+            # entry's line may be too short to name the guessed entry. But the current entry is then older than the
+            # new header, which shows that the header has lost (`verdict_of` in result.py).
             time_us = first_ballot_us(context, 0 if item.is_guess else header_time(item.replaced), now_us)
             drafts.append(draft(context, item.slot, item.replaced, change, time_us, 0, now_us))
         self._vote(drafts, now_us)

@@ -68,7 +68,10 @@ class ExactQueue:
         return len(self._ready) + len(self._unmarked)
 
     def ready_at(self, index: int) -> tuple[bytes, list[Any]]:
-        """Return the slot and the token of one change that waits for `flush`. A resumed slot has no token."""
+        """Return the slot and the token of one change that waits for `flush`.
+
+        The last indexes stand for slots that have waited for the removal of a mark. For these, return (b"", []).
+        """
         if index >= len(self._ready):
             return b"", []
         slot, _, token = self._ready[index]
@@ -164,7 +167,8 @@ class ExactQueue:
         context.schedule(operation)
 
     def _ended_together(self, item: Item, outcome: Outcome, now_us: int) -> None:
-        # Only a batch passes its entry on. An entry that was decided alone may already have been replaced.
+        # The slot's next change can start from the decided entry, without a read. `_ended_alone` does not allow that,
+        # because an entry that was decided outside a batch may already have been replaced.
         known = (outcome.header, outcome.salted) if isinstance(outcome, Decided) else None
         self._ended(item, outcome, now_us, known)
 

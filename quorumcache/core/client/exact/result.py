@@ -46,8 +46,8 @@ def verdict_of(mine: bytes, before: bytes, settled: bytes, ballot_us: int, gap_u
     # and `mine` may have won in that other line. There are two such cases:
     # - `mine` won before this line began. Then `mine` is more than `gap_us` older than the line's first entry.
     # - `mine` won after this line was forgotten. Then `before` is empty, and `mine` is more than `gap_us` later than
-    #   `decided_us`.
-    # `decided_us` is the time of the line's first entry. If that entry is `settled` itself, its ballot's time counts.
+    #   the line's first entry. If `settled` is the only entry, this gap is measured from its ballot.
+    # If the times rule out both cases, `mine` has lost.
     first_us, mine_us = names[-1][1], header_time(mine)
     decided_us = first_us if lineage.line else max(first_us, ballot_us)
     return LOST if first_us - mine_us <= gap_us and (before or mine_us - decided_us <= gap_us) else FORGOTTEN

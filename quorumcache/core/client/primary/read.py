@@ -91,7 +91,8 @@ class GetBatch(InOrder):
     def _has_heard_all(self) -> bool:
         """Return whether no further node is likely to know the remaining slots.
 
-        If all but f nodes are still recovering, the client waits only briefly for the last f. They may never answer.
+        For example, three of four nodes answer that they are recovering, and the fourth is late. The client then stops
+        waiting, because up to f nodes may never answer.
         """
         if len(self._useless) == len(self._order):
             return True

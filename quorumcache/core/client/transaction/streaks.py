@@ -10,7 +10,8 @@ from typing import Final
 
 from quorumcache.core.client.transaction.steps import MARK_POLL_US_MAX
 
-#: The longest streak. For `_RIVALRY_US` after a conflict, `_STREAK_AMONG_RIVALS_US` applies instead.
+#: How long a client may keep writing a slot without a rest. The limit is `_STREAK_AMONG_RIVALS_US` instead if the
+#: client's last conflict was less than `_RIVALRY_US` ago.
 _STREAK_US: Final = 1_000_000
 _STREAK_AMONG_RIVALS_US: Final = 200_000
 _RIVALRY_US: Final = 5_000_000
