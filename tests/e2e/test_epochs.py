@@ -335,7 +335,8 @@ async def test_keys_with_fields_survive_the_replacement_of_a_node(tmp_path: Path
 async def test_late_nodes_and_clients_accept_entries_of_earlier_epochs(tmp_path: Path) -> None:
     """Certificates of earlier epochs still count, however late a node or client comes.
 
-    A node joins with the file of a later epoch, nodes start again with it, and clients have the first file or the last.
+    The test writes values in the first epoch. Nodes that join or restart with a later cluster file must recover them.
+    Clients must read them with the first cluster file and with the last.
     """
     async with live(tmp_path, op_time_us=1_000_000, is_new=True) as cluster:
         founded = cluster.founded

@@ -50,7 +50,7 @@ class SparePlan:
         if not 1 <= len(self.spares) <= SPARES_MAX:
             raise fault("spares", f"a plan has 1 to {SPARES_MAX}, not {len(self.spares)}")
         if unknown := set(self.replaceable) - {node.name for node in self.first.nodes}:
-            raise fault("nodes", f"{min(unknown)[:80]!r} is not one of them; to see them: quorumcache admin show")
+            raise fault("nodes", f"{min(unknown)[:80]!r} is not a node; to list the nodes: quorumcache admin show")
         count = sum(len(self.replaceable) ** (depth + 1) for depth in range(len(self.spares)))
         if not 1 <= count <= SUCCESSORS_MAX:
             raise fault(

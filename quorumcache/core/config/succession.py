@@ -50,8 +50,8 @@ def check_successor(successor: Configuration, after: Configuration) -> None:
     1. It has the next epoch's number and names the digest of `after`.
     2. The cluster keeps its id, `max_skew`, `op_time` and `tls`.
     3. `oldest_epoch` does not fall. `loss_accepted_epoch` stays, or names the successor.
-    4. A revoked key stays listed as revoked while certificates of earlier epochs count. A key that is not listed may
-       not write, but its entries stay valid.
+    4. A revoked key stays listed as revoked while certificates of earlier epochs count. If the key were removed from
+       the list, its entries would be valid again.
     5. A namespace keeps its type, mode and encryption, and is not removed, while certificates of earlier epochs count.
     """
     if successor.epoch != after.epoch + 1:
@@ -117,11 +117,11 @@ def check_distinct(draft: Configuration, after: Configuration | None = None) -> 
 
 
 def _holders(config: Configuration) -> dict[str, dict[str, str]]:
-    """Return who has each address and each key, in words.
+    """Return the holders of each address and key, for example `{"the key 3f...": {"writer": "writer alice"}}`.
 
-    The result maps an address or key to its holders, each under an id that stays the same across epochs. For an
-    address, the id is the node's key. For a key, it is "node", "writer" or "administrator". That is enough, because no
-    two nodes and no two writers can share a key.
+    Each inner dict maps a holder's id to its name for error messages. Ids stay the same across epochs. The holder of an
+    address has its node key as id. The holder of a key has its role as id, because no two holders in the same role can
+    share a key.
     """
     found: dict[str, dict[str, str]] = {}
     for node in config.nodes:

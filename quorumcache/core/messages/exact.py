@@ -80,7 +80,9 @@ class BallotReply(Reply, tag=38):
     - BELOW_FLOOR: the floor in `time_us`, and the requested `ballot` if another ballot may succeed.
     - BUSY: the promised `ballot`, and in `time_us` how long to wait for other clients' turns (core/turns.py), or 0.
     - STALE: the current `entry`, or None if the slot is empty.
-    - LOCKED: `locked`. `time_us` is 1 if the client may outbid the lock's ballot at once.
+    - LOCKED: `locked`.
+
+    With BUSY and LOCKED, `time_us` = 1 is a signal: the client may try again with a higher ballot at once.
     """
 
     code: int

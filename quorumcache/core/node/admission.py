@@ -147,8 +147,8 @@ def reading_denial(node: NodeState, request: m.Request, client: bytes) -> str:
         if isinstance(request, m.ShardList) or request.shard >= len(groups):
             is_member = asker is not None
         else:
-            # A node that joins in the next epoch gets reports only from nodes that have sealed this one. Other nodes
-            # may still confirm writes after their report.
+            # Refuse a node that joins the group only in the next epoch. Until this node seals its epoch, it may confirm
+            # further writes, which the report would lack. After the seal, ended_epoch.py answers the joining node.
             is_member = asker is not None and asker.index in groups[request.shard].members
         if is_member:
             return ""

@@ -35,7 +35,7 @@ class EndedEpoch:
         self._is_forgotten = False
 
     def note_next_epoch(self, now_us: int) -> None:
-        """Note that the next epoch's node has taken over the entries that stay."""
+        """Note that this node has begun the next epoch. Keep the shards that it left for LEFT_KEPT_US from now."""
         self._kept_to_us = now_us + LEFT_KEPT_US
 
     def keeps_left(self, now_us: int) -> bool:

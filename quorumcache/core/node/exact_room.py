@@ -32,9 +32,10 @@ def may_vote(slots: Slots, header: Header, now_us: int) -> bool:
 
 
 def may_store(slots: Slots, header: Header, now_us: int) -> bool:
-    """Return whether storing `header` leaves the last part of the reserve free.
+    """Return whether there is room to store `header`.
 
-    `may_vote` does not ensure that, because many votes can rely on the same free room.
+    One part of the reserve has to stay free. `may_vote` does not ensure that, because many votes can rely on the same
+    free room. Two writes may use that last part: a delete, and a write that replaces a mark and is no larger.
     """
     return _fits_any_entry(slots) or not _parts_to_leave(slots, header) or _leaves_free(slots, header, 1, now_us)
 

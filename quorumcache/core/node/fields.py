@@ -120,10 +120,10 @@ def refusal_of(node: NodeState, kind: FieldType, wanted: Promise, now_us: int) -
 def _refusal_to_begin(node: NodeState, wanted: Promise, key: Key | None, now_us: int) -> m.Refusal | None:
     """Return a refusal unless a new generation of the key may begin.
 
-    It may not begin while the key is live, because that would remove the key's fields. It also has to wait if another
-    client has a recent promise to begin one, so that the later client sees the other's base.
+    It may not begin while the key is live, because that would remove the key's fields. The node answers BUSY if it has
+    recently promised another client to begin a generation. That gives the refused client time to see the other's base.
 
-    A request with the lower stamp of the two waits for `grace_us`, and one with the higher stamp three times as long.
+    The other promise blocks `wanted` for `grace_us` if `wanted` has the lower stamp, and otherwise three times as long.
     So all nodes let the lower stamp pass first, even if they got the two requests in different orders.
     """
     slots = node.slots

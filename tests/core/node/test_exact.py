@@ -256,7 +256,7 @@ def test_a_commit_drops_older_locks_and_raises_the_promised_ballot() -> None:
     assert code_of(cluster, rival.commit()) == "OK"
 
 
-def test_a_commit_below_the_floor_is_stored_only_if_the_node_has_locked_its_header() -> None:
+def test_a_commit_below_the_floor_is_stored_by_the_node_that_has_locked_its_header() -> None:
     cluster = cluster_of()
     hand = Hand(cluster.configuration, START_US)
     assert code_of(cluster, hand.lock(), 1) == "OK"
