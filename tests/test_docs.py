@@ -129,7 +129,7 @@ def test_the_documented_limits_match_the_code() -> None:
         f"| memory for entries | {limits.bytes_max >> 20} MiB a node",
         f"| memory for promises | {limits.promises_bytes_max >> 20} MiB a node",
         f"| `quota_bytes` of a namespace | {rules.QUOTA_BYTES_MIN:,} at least",
-        f"| open promises | {limits.promises_max:,} a node, {limits.open_max} a writer and slot |",
+        f"| open promises | {limits.promises_max:,} a node, and {limits.open_max} for each writer in one slot |",
         f"| faulty nodes | f up to {rules.F_MAX} |",
         f"| nodes in a cluster | {rules.NODES_MAX:,} |",
         f"| shards | [chosen by `init`](placement.md#shards), {rules.SHARDS_MAX:,} at most |",
