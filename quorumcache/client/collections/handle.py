@@ -63,7 +63,7 @@ class Handle:
     type: ClassVar[str]
 
     def __init__(self, operations: Operations, key: Key, ttl: Duration | None) -> None:
-        """Internal: use the client's method."""
+        """Internal: use `Client.counter`, `set_`, `map_` or `siblings`."""
         self._operations = operations = _of_type(operations, self.type)
         self._key = key
         self._ttl = ttl

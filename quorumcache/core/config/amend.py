@@ -60,7 +60,7 @@ def add_writer(
     for space_name in namespaces:
         space = spaces.get(space_name)
         if space is None:
-            raise fault("namespaces", f"{space_name[:80]!r} is not one of them")
+            raise fault("namespaces", f"{space_name[:80]!r} is not a namespace")
         if space.writers != EVERY_WRITER:
             spaces[space_name] = replace(space, writers=(*space.writers, name))
     writer = WriterInfo(name, key, limits=Limits() if limits is None else limits)
@@ -363,7 +363,7 @@ def _with_writer(config: Configuration, changed: WriterInfo) -> Configuration:
 def _namespace(config: Configuration, name: str) -> NamespaceInfo:
     space = config.namespace(name.encode("ascii", "replace"))
     if space is None:
-        raise fault("namespaces", f"{name[:80]!r} is not one of them; to see them: quorumcache admin show")
+        raise fault("namespaces", f"{name[:80]!r} is not a namespace; to see them: quorumcache admin show")
     return space
 
 
