@@ -37,7 +37,7 @@ CONNECT_S_MAX: Final = 5.0
 RETRY_S_MIN: Final = 0.1
 RETRY_S_MAX: Final = 5.0
 #: The shortest pause between attempts to connect while no node runs at the address. Such attempts cost almost nothing.
-#: The pause grows to the time since the last session divided by `AWAY_RATIO`, but not beyond `RETRY_S_MAX`.
+#: After a long absence the pause is longer: 1 s for every `AWAY_RATIO` seconds without a session, up to `RETRY_S_MAX`.
 ABSENT_S: Final = 0.12
 AWAY_RATIO: Final = 5000
 #: If a session ends sooner than this, the pause before the next one doubles.

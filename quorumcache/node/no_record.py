@@ -44,7 +44,7 @@ class NoRecord:
         """Do nothing."""
 
     def has_served(self, configuration: Configuration) -> bool:
-        """Return True, because the node may have served without a note."""
+        """Return True. Without a record, the node has to assume that it has answered requests in this epoch before."""
         return True
 
     def know(self, configuration: Configuration) -> None:

@@ -115,6 +115,6 @@ class PeerWatch:
         if self._checks is not None:
             self._checks.receive(index, reply)
         trip_us = self._clock_us() - self._ping_us
-        # The error is up to half the round trip, so a slow answer says too little about the clock.
+        # The measured clock offset may be wrong by half of the round trip. So do not compute it from a slow answer.
         if reply.id == self._ping_id and peer.has_session and trip_us < self._configuration.max_skew_us:
             peer.clock_offset_us = reply.clock_us - self._ping_us - trip_us // 2

@@ -62,8 +62,8 @@ REMEDIES: Final[dict[Kind, str]] = {
     "mute": f"Check the firewall between the nodes, then restart the node. If that fails, replace it: {_REPLACE}",
     "disk": "Make room on its disk. Its log says more.",
     "clock": (
-        "Correct its clock, and check NTP on its machine. If the clock was ahead, wait for as long as it was ahead, "
-        f"without a restart. Or replace the node: {_REPLACE}"
+        "Correct its clock, and check NTP on its machine. If the clock was ahead, do not restart the node: "
+        f"wait N minutes if it was N minutes ahead. Or replace the node: {_REPLACE}"
     ),
     "floor": f"Wait until it accepts writes again, or replace it: {_REPLACE}",
     "loss": (

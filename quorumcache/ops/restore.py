@@ -96,7 +96,8 @@ class Restorer:
         return results
 
     def _rounds(self, namespaces: Collection[str]) -> Iterator[list[tuple[str, list[Entry]]]]:
-        keys: dict[bytes, tuple[str, list[Entry]]] = {}  # By slot, so that a repeated counter is not added twice.
+        # A file may list a key twice. Keep one copy in a round, because two concurrent restores would double a counter.
+        keys: dict[bytes, tuple[str, list[Entry]]] = {}
         count = size = 0
         for name, entries in self._backup.read():
             if name not in namespaces:
@@ -124,7 +125,8 @@ class Restorer:
     async def _restore_plain(self, operations: Operations, entry: Entry) -> Result:
         """Write the stored bytes unchanged.
 
-        `Client.set` would change bytes that begin with an envelope or with the Redis gateway's marker.
+        `Client.set` would escape a value that has an envelope or is the root of a Redis collection. Readers would then
+        take it for plain bytes (see `escape` in client/values/envelope.py).
         """
         slot, value, expires_at_us = header_slot(entry.header), entry.value, header_expires_at(entry.header)
         if self._backup.namespaces[operations.namespace].encryption == "client":

@@ -19,7 +19,7 @@ from quorumcache.wire.disk import replace_file
 _MARK_FILE: Final = "state.json"
 _MARK_BYTES_MAX: Final = 4096
 _BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
-#: The most damaged databases that are kept. The oldest is deleted first.
+#: At most this many damaged databases are kept. The oldest is deleted first.
 ASIDE_MAX: Final = 3
 SUFFIXES: Final = ("", "-wal", "-shm")
 

@@ -39,7 +39,8 @@ _NODE_NUMBERS: Final = {
     "disk_free_bytes": ("disk_free_bytes", "Free space on the disk of the data directory."),
     "disk_bytes": ("disk_size_bytes", "The size of that disk."),
 }
-#: Rows of: a field that has a dict for each label, the key in that dict, the label, the name and the meaning.
+#: Metrics with a label, as (field of the status, inner key, label, name, meaning). For example, the first row turns
+#: `status["peers"]["n1"]["reachable"]` into `node_peer_reachable{peer="n1"}`.
 _NODE_TABLES: Final = (
     ("peers", "reachable", "peer", "peer_reachable", "1 if the peer answers."),
     ("peers", "clock_offset_s", "peer", "peer_clock_offset_seconds", "The peer's clock minus the node's."),

@@ -26,9 +26,9 @@ class Figures:
 
 
 #: Cluster29 in March 2020, from twitter/cache-trace (https://github.com/twitter/cache-trace), CC BY 4.0; Juncheng Yang,
-#: Yao Yue, K. V. Rashmi, "A large scale analysis of hundreds of in-memory cache clusters at Twitter", OSDI 2020. Its
-#: size and skew are average, and it has more writes than most. Other requests than gets and sets, one percent, are left
-#: out.
+#: Yao Yue, K. V. Rashmi, "A large scale analysis of hundreds of in-memory cache clusters at Twitter", OSDI 2020.
+#: This cluster is average in size and in `zipf_alpha`, and has more writes than most. Other requests than gets and
+#: sets, one percent, are left out.
 TWITTER_29: Final = Figures(
     source="Twitter cluster29, March 2020",
     key_bytes=36,
