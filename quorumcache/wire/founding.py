@@ -102,7 +102,9 @@ def begin_records(directory: Path, configuration: Configuration) -> None:
     """Create the nodes' lasting records (wire/sealrecord.py) in a cluster's directory that has none.
 
     This happens only in the cluster's first epoch. If only some nodes have a record, the others were lost. They are not
-    created again, because that would hide the loss. The nodes' keys count as used.
+    created again, because that would hide the loss.
+
+    The nodes may have run before, so these records do not mark their keys as unused (`SealRecord.is_unused`).
     """
     records = [record_beside(node_key_path(directory, node.name)) for node in configuration.nodes]
     if configuration.epoch == 1 and not any(record.exists() for record in records):

@@ -91,8 +91,9 @@ def read_secret(
     descriptor is closed after reading, and a process can read each number only once.
 
     `parse` may raise KeyFileError. If the content is longer than `bytes_max`, `parse` gets one byte more than that.
-    `hint` tells the user what to do if the file does not exist. Without a hint, the error does not repeat the path,
-    because any text may be a secret of this kind.
+
+    If the file does not exist, the error shows the path and `hint`, which tells the user what to do. Give no hint if
+    the secret can look like a path, as a password can. The error then leaves out the missing file's path.
     """
     try:
         return parse(_content(path, hint, bytes_max)), ""

@@ -1,6 +1,7 @@
 """Checks that correct nodes accept no forged votes or grants in compare-and-set (protocol 17).
 
-A vote or grant counts as forged if its node never signed it, or signed it with another proof.
+A vote or grant counts as forged if its node never signed it. It also counts as forged if its signature or its Merkle
+path differs from the one that the node sent.
 """
 
 from __future__ import annotations
@@ -77,5 +78,5 @@ class NoForgedBallots(Checker):
             what = "granted" if is_grant else "voted for"
             self.fail(
                 f"node {node.number} accepted that nodes {[one.node for one in signed]} {what} a header of "
-                f"{header_slot(header)[-8:]!r} in a ballot, but they did not sign that, or not with this proof"
+                f"{header_slot(header)[-8:]!r} in a ballot, but they did not send these signatures for it"
             )

@@ -1,7 +1,7 @@
 """Checks that a correct node serves only one epoch at a time (protocol 9).
 
 After it has sealed an epoch, it never serves that epoch again, even if it restarts. Before it has joined an epoch it
-serves nothing. Only reports to joining nodes are about epochs that have ended.
+serves nothing. As an exception, it may answer a joining node's request for a report about an epoch that has ended.
 """
 
 from __future__ import annotations

@@ -42,8 +42,8 @@ class PrimaryDurability(Checker):
         lost = self._lost.pop(op.id, None)
         if op.outcome != OK or lost is None or "evict" in self.view.features or self.view.revoked:
             return
-        # Use the client's epoch. The cluster may already be in the next one, without a Byzantine node that acknowledged
-        # the write.
+        # Use the client's epoch. A Byzantine node may have acknowledged the write, and left the group in the next
+        # epoch. It still has to count among the `liars`.
         configuration = self.view.configuration_of(op.client)
         nodes = [self.view.node_at(i, configuration) for i in configuration.group_of(op.slot).members]
         liars = sum(node.is_byzantine for node in nodes)

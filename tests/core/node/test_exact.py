@@ -268,7 +268,7 @@ def test_a_commit_below_the_floor_is_stored_by_the_node_that_has_locked_its_head
 
 
 def test_a_dead_entry_stays_replaceable_and_a_vote_keeps_it_only_briefly() -> None:
-    """A node that voted to replace a dead entry keeps that entry for `life` after the vote, and no longer.
+    """If a node votes to replace a dead entry that it is about to forget, it keeps the entry for just `life` more.
 
     So if no commit follows, all nodes forget the entry at about the same time.
     """
@@ -289,7 +289,7 @@ def test_a_dead_entry_stays_replaceable_and_a_vote_keeps_it_only_briefly() -> No
 
 @pytest.mark.parametrize("kind", ["expired", "deleted", "locked"])
 def test_a_dead_entry_is_forgotten_late_and_raises_the_floor(kind: str) -> None:
-    """A dead entry or lock is forgotten `gap + life` after the slot's latest ballot.
+    """A dead entry or lock is forgotten `gap + life` after its own ballot.
 
     The floor rises to now - `life`.
     """
@@ -308,7 +308,7 @@ def test_a_dead_entry_is_forgotten_late_and_raises_the_floor(kind: str) -> None:
         if kind == "deleted":
             hand = Hand(cluster.configuration, START_US + 1, after=made.header, kind=DELETE, value=b"")
             assert code_of(cluster, hand.commit()) == "OK"
-        # A later ballot of another client delays this.
+        # The node also votes for a replacement, which is never committed.
         cluster.now_us += S
         last_us = cluster.now_us
         after = Hand(cluster.configuration, last_us, after=hand.header)
