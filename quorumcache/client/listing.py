@@ -146,7 +146,8 @@ async def delete_listed(operations: Operations, prefix: Key, is_wanted: Callable
         space, key, _ = slot_parts(cast("bytes", slot))
         return space == namespace and key.startswith(start) and is_wanted(key)
 
-    operations.engine.loads.overtake_all(is_deleted)  # These loaders began before the deletion.
+    # Running loaders of these keys began before the deletion, so their values may be old and must not be cached.
+    operations.engine.loads.overtake_all(is_deleted)
     deleted = 0
     while (listed := await pages.next()) is not None:
         keys = [key for key in listed if isinstance(key, bytes) and is_wanted(key)]

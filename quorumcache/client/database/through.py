@@ -442,7 +442,7 @@ class WriteThrough(ReadThrough):
         return True
 
     def _change(self, key: Key, value: Any, deleted: bool) -> Change:
-        """Check a write, and return it with the next version."""
+        """Check a write, and return it as a `Change` whose `version` is above that of this object's earlier writes."""
         if deleted:
             self._client.check_key(key)
         elif value is None:
