@@ -96,7 +96,8 @@ def resume(
     """Open storage and return the node of `key` with its stored state, or None if there is no state that it can use.
 
     `chain` holds the known earlier configurations, the oldest first, and the present one at the end. `make_node` makes
-    a node as for a start with stored state. `has_joined` is the method of the node's record.
+    an empty node, into which the state is loaded. `has_joined(before)` tells whether the node has recovered the shards
+    that it joined in the epoch after `before`.
 
     State of an earlier configuration in the chain is moved to the present one, epoch by epoch, and written before this
     returns. Raises the errors of `storage`.

@@ -57,7 +57,10 @@ def tails_of(leaves: bytes) -> list[bytes]:
 
 
 def proofs_of(signed: Sequence[Grant], leaves: bytes) -> list[tuple[Grant, ...]]:
-    """Return for each leaf its own votes or grants. Each of `signed` covers all `leaves`."""
+    """Split votes or grants that cover all `leaves` into separate ones for each leaf.
+
+    Item i of the result is a copy of `signed` in which each signature is extended to the proof for leaf i.
+    """
     tails = tails_of(leaves)
     by_node = [[Grant(each.node, each.bitmap, each.signature + tail) for tail in tails] for each in signed]
     return list(zip(*by_node, strict=True)) if signed else [()] * len(tails)

@@ -242,8 +242,8 @@ class Verifier:
         """Return whether the writer signed the intent for the header under `root` in one of the `epochs_for_votes`.
 
         Earlier epochs count because another client may finish a locked header in a later epoch. One more epoch is
-        tried: the predecessor of the oldest in `epochs_for_votes`. Only its digest is used, so this works only if the
-        slot had the same group in both epochs.
+        tried: the predecessor of the oldest in `epochs_for_votes`. Its configuration is not looked up, so the slot's
+        group is assumed to be the same as in that oldest epoch. If the group differed, the intent is not accepted.
         """
         heads = [(each.digest, group.id) for each, group in self.epochs_for_votes(slot, under)]
         first = self._standing[b"" if under is None else under.digest][-1]

@@ -25,7 +25,7 @@ USES_TO_STAY: Final = 2
 #: The small queue gets the pool's bytes divided by this number.
 SMALL_PART: Final = 10
 GHOSTS_MIN: Final = 64
-#: The most used keys that a search for a victim skips. The next key is the victim even if it was used.
+#: A search for a victim skips at most this many used keys. The next key is the victim even if it was used.
 SKIPPED_KEYS_MAX: Final = 512
 _STALE_SLACK: Final = 256
 
@@ -180,8 +180,9 @@ class Policy:
     def victims(self) -> Iterator[bytes]:
         """Yield keys in the order in which they should be evicted, for as long as there are any.
 
-        To accept a key, call `evicted` before you ask for the next. A refused key goes to the tail of its queue. The
-        next one then comes from the other queue, because the keys behind a young key are probably young too.
+        To accept a key, call `evicted` before you ask for the next. A refused key goes to the tail of its queue.
+        It was probably too young to evict, and so are the keys behind it. The next key therefore comes from the other
+        queue.
         """
         vetoed_in_main: bool | None = None
         while self.count:

@@ -248,8 +248,8 @@ class Memory:
     def take_over(self, before: Memory) -> bool:
         """Take the keys and promises of `before`, which is given up. Call this before anything else is counted.
 
-        Returns whether everything is counted. The result is False if the list of namespaces with a quota has changed.
-        The keys are here then, in the order in which they came, but the caller has to `hold` the batches again.
+        Return False if the list of namespaces with a quota has changed. In that case the keys are queued again, in the
+        order in which `before` got them. Their batches are not counted yet: the caller has to `hold` them again.
         """
         self._promised, self._promised_by = before._promised, before._promised_by
         self.promises_bytes = before.promises_bytes

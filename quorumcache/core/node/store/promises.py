@@ -39,7 +39,7 @@ class Promises:
         self.memory = Memory(configuration, bytes_max, promises_bytes_max)
         self.promises_max = promises_max
         self.journal: Journal | None = None
-        #: The use of writers that have limits. None if no writer has any.
+        #: Counts how much of its limits each writer has used. None if no writer has limits.
         self.allowances: Allowances | None = None
         if any(writer.limits.are_any for writer in configuration.writers):
             self.allowances = Allowances(configuration)
@@ -153,8 +153,8 @@ class Promises:
     def supersede_promise(self, promise: Promise) -> None:
         """Drop a promise because a later one of the same client object takes its place.
 
-        The floor stays. While the later one is open, no lower stamp of that client is promised. Afterwards an entry or
-        a floor stands above both.
+        The floor need not rise. While the later promise is open, the node promises no lower stamp of that client. When
+        that promise ends, an entry or a floor covers the stamps of both promises.
         """
         self._take_promise(promise)
 

@@ -118,9 +118,9 @@ def join_without_state(chain: Sequence[Configuration], slots: Slots, key: bytes,
 
     The node can recover these shards from their earlier members.
 
-    If the node has served a shard, it may have lost an entry or a vote that the earlier members never saw. It then
-    recovers the shard like any other loss. `notes` marks that join as finished. Otherwise a later start with stored
-    state would mistake the lost shard for a joined one.
+    A shard that the node joined and then served is left out. The node may have lost an entry or a vote that the earlier
+    members never saw, so it has to ask the present group. This function writes to `notes` that the node has finished
+    joining such a shard. Otherwise a later start with stored state would ask the earlier members after all.
     """
     joining = unrecovered_joins(chain, slots.behind, key, notes.has_joined)
     served = max((each.epoch for each in chain if notes.has_served(each)), default=0)

@@ -226,9 +226,12 @@ class ExactRecovery(ReportCollector[_PeerReport, m.ExactReportReply]):
     def _recover(self, slot: bytes, reports: list[_PeerReport], now_us: int) -> bool:
         """Store the entry and lock that `reports` show for `slot`. Return False if the slot stays doubtful.
 
-        A report causes doubt if it has a lock that cannot be verified. It also does if it has no entry, and its floor
-        reaches the entry or lock to be stored: that peer may have forgotten a newer one. If a loss is accepted, the
-        shard's floor in a report is ignored.
+        A peer's report causes doubt in two cases:
+
+        - It has a lock that cannot be verified.
+        - It has no entry, and its floor is at or above the time of the entry or lock to be stored. The peer may have
+          forgotten a newer one. If administrators have accepted a loss, only `_Found.floor_us` counts here, not the
+          floor of the peer's whole shard.
 
         Any q reports contain the decided header. So reports that cause doubt may be left out, as long as q remain.
         """

@@ -39,5 +39,5 @@ class SharedCertificates:
         return Entry(entry.header, entry.salted, same, entry.position, entry.path)
 
     def clear(self) -> None:
-        """Forget the certificates. Call this when their entries no longer wait, or the table grows without bound."""
+        """Forget the certificates. Call this when their entries no longer wait, because nothing else frees them."""
         self._known.clear()
