@@ -111,9 +111,9 @@ class Watch:
         # Writes that nodes have reported, but whose values no read has found yet. Each has a deadline for its value,
         # `op_time` after the first read. The resume token must not move past them, or a resumed watch would skip them.
         self._early: dict[Told, int] = {}
-        # (deadline, positions in the nodes' feeds): lets the token advance even if `_early` is never empty.
-        # A write before these positions has this deadline in `_early`, or an earlier one. So once `_early` has only
-        # later deadlines, the token can move to these positions without skipping a write.
+        # A checkpoint that lets the token advance even if `_early` is never empty. Taken at time T, it is
+        # (T + op_time, the positions in the nodes' feeds at T). Writes that were waiting at T have deadlines up to
+        # T + op_time. Once `_early` has no such deadline left, the token can safely move to these positions.
         self._later: tuple[int, dict[int, Standing]] | None = None
         self._is_new_configuration = False
         self._resumed: dict[int, Standing] | None = None

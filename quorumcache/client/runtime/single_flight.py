@@ -24,7 +24,8 @@ KEEP_S_MAX: Final = 0.1
 def new_turn() -> asyncio.Event:
     """Return the `turn` event for `LoaderLimit.admit`. It is already set if the caller is itself a loader.
 
-    This prevents a deadlock: outer loaders could take all places, and then wait for inner loaders that get none.
+    During an outage, only a limited number of loaders may run at once. A loader whose `turn` is set runs anyway.
+    Otherwise outer loaders could use up the limit, and then wait for inner loaders that cannot start: a deadlock.
     """
     turn = asyncio.Event()
     if any(not call.is_answered for call in _within.get()):

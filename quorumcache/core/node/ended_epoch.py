@@ -12,7 +12,7 @@ from quorumcache.core import messages as m
 from quorumcache.core.node.node import Node
 from quorumcache.core.proofs.seals import EpochSealer
 
-#: A node keeps the data of shards that it left for this time after the last report.
+#: How long a node keeps the shards that it no longer serves. Each report to a joining node restarts this time.
 LEFT_KEPT_US: Final = 3_600_000_000
 _FOR_JOINERS: Final = "this epoch has ended, so only nodes of the next epoch may ask for its reports"
 
@@ -59,7 +59,7 @@ class EndedEpoch:
         """Answer a request of the ended epoch.
 
         A node of the next epoch gets reports of shards that this node was not recovering itself. Every other request is
-        rejected with `SEALED`: a reader that counted a later answer could miss a write of the next epoch.
+        rejected with `SEALED`. If sealed nodes still answered reads, a client could miss a write of the next epoch.
         """
         node = self.node
         if request.configuration != node.configuration.digest:

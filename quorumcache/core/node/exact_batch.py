@@ -151,8 +151,8 @@ def _together(statements: list[_Statement]) -> SignedTogether:
 def _proposals(node: NodeState, request: m.VoteAll | m.LockAll) -> tuple[Instances, Group, list[_Proposal]]:
     """Check the form and values of the proposals. Return the node's instances, the group and the proposals.
 
-    A header's metadata, which lists its predecessors, needs no check here. Vote rule 1 later compares the metadata with
-    the only bytes that may follow the slot's current entry.
+    A header's metadata, which lists its predecessors, needs no check here. Vote rule 1 later computes the expected
+    metadata from the slot's current entry, and refuses a header with any other.
     """
     instances, group = exact.instances_of(node), node.served_group(request.group)
     proposals = [_proposal_of(request.configuration, request.group, raw) for raw in request.headers]

@@ -123,7 +123,7 @@ class Executor:
         self._schedule()
 
     def abandon(self, job: Job) -> None:
-        """Stop a job from waiting for keys, as BLPOP does. If the job has not run yet, it runs but does not wait."""
+        """End the wait of a blocking job, such as BLPOP. If the job has not run yet, it runs but does not wait."""
         job.is_abandoned = True
         self.waiters.end(job)
 

@@ -256,9 +256,9 @@ class ExactBatch(Operation):
             if change is None or size > m.TOGETHER_BYTES_MAX or len(change.value) > VALUE_BYTES_MAX:
                 return False
             item.replaced = item.known[0]
-            # After a guess, pass 0, so that the new header gets cluster time. If the guess is wrong, the current
-            # entry's line may be too short to name the guessed entry. But the current entry is then older than the
-            # new header, which shows that the header has lost (`verdict_of` in result.py).
+            # With `is_guess`, others may have replaced `item.known` so often that the current entry's line no longer
+            # names it. Passing 0 gives the new header cluster time, which is later than those writes. `verdict_of` in
+            # result.py can then tell from the times that the header has lost.
             time_us = first_ballot_us(context, 0 if item.is_guess else header_time(item.replaced), now_us)
             drafts.append(draft(context, item.slot, item.replaced, change, time_us, 0, now_us))
         self._vote(drafts, now_us)

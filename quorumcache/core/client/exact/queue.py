@@ -179,8 +179,9 @@ class ExactQueue:
     def _ended(self, item: Item, outcome: Outcome, now_us: int, known: tuple[bytes, bytes] | None = None) -> None:
         change = item.change
         if (item.is_guess or isinstance(change, Row)) and isinstance(outcome, Failed) and outcome.kind == NO_PERMISSION:
-            # The proposal had no effect. The cause may be a wrong guess, or a single change of the row. So run each
-            # change alone, after a read.
+            # The nodes denied the proposal, so it had no effect. Perhaps the client skipped the read, and computed the
+            # value from an outdated entry. Or only one change of the row is forbidden. So run each change alone, after
+            # a read.
             apart = [(each.change if isinstance(each, Joining) else each, token) for each, token in item.asked]
             self._waiting[item.slot].extendleft((each, token, item.end_us) for each, token in reversed(apart))
             self._next(item.slot, now_us)
