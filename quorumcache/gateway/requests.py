@@ -82,7 +82,10 @@ def ttl_of(parameters: dict[str, bytes]) -> float | None:
 
 
 def check_unconditional(request: web.Request) -> None:
-    """Refuse a conditional write and a write of a part. Either would replace a value that it should not."""
+    """Raise Misuse if the request has a condition, such as If-Match, or a Content-Range.
+
+    The gateway supports neither. If it ignored these headers, it would overwrite data that the client wants to keep.
+    """
     for name in ("If-Match", "If-None-Match", "If-Unmodified-Since"):
         if name in request.headers:
             raise Misuse(

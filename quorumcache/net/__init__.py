@@ -1,4 +1,5 @@
 """Carries messages between processes: sessions over WebSockets, flow control, TLS, and the HTTP server.
 
-Only this package and the gateways use aiohttp. It does not know quorums, stamps or certificates.
+This package does not know quorums, stamps or certificates. A contract in pyproject.toml says which other packages
+must not import aiohttp.
 """

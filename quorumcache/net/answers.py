@@ -64,7 +64,8 @@ class Answers:
     Call `begin`, then `add` with each request and its reply, `pause` whenever `is_long`, and `send` at the end. Do not
     await anything else between `begin` and the next `pause` or `send`, because replies may be incomplete until then.
 
-    `may_hold(request, reply)` returns whether the node will answer a request for changes later.
+    `may_hold(request, reply)` is called for each `ChangesReply`, the reply to a watch. If it returns True, the reply is
+    not sent, because the node keeps the request and answers it later.
     """
 
     __slots__ = (
@@ -163,8 +164,8 @@ class Answers:
             parts = self._completed(parts, self._late)
         self._turns.used(client, time.perf_counter_ns() - self._began_ns)
         stored = self._handler.stored()
-        # Without replies there is no need to wait for storage, for example between two pieces of a request. The wait
-        # follows with the next replies.
+        # There may be no replies yet, for example during a `pause` in the middle of a large request. Then do not wait
+        # for storage: the next `send` that has replies will wait.
         if stored is not True and (parts or stored is False):
             parts = await self._when_stored(stored, parts)
         self._count_durations()

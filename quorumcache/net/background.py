@@ -33,5 +33,5 @@ class Background:
 
     async def give_way(self) -> None:
         """Rest for as long as the last steps took."""
-        while (left_s := self._rest_until_s - self._clock_s()) > REST_S_MIN:  # noqa: ASYNC110 - others may prolong it
+        while (left_s := self._rest_until_s - self._clock_s()) > REST_S_MIN:  # noqa: ASYNC110 - other tasks add rest
             await asyncio.sleep(left_s)

@@ -56,9 +56,9 @@ class Progress:
 
 
 def cannot_seal(configuration: Configuration, away: set[int]) -> int:
-    """Return how many groups have fewer than q members without the nodes in `away`.
+    """Return how many groups would have fewer than q members left if the nodes in `away` were missing.
 
-    Unless it is 0, the epoch cannot end.
+    The epoch can end only if the result is 0.
     """
     groups = configuration.groups.values()
     return sum(len(set(group.members) - away) < configuration.q for group in groups)
@@ -95,7 +95,8 @@ async def move(
             progress.refused.pop(node, None)
             for seal in reply.seals:
                 seals.add(Seal(seal.node, seal.signature))
-            if reply.begun and seals.complete:  # The node that has begun the next epoch has sent all these seals.
+            # Believe `begun` only if there are enough seals. A correct node in the next epoch sends them in its reply.
+            if reply.begun and seals.complete:
                 progress.begun.add(node)
                 progress.paused_s = progress.paused_s or time.monotonic() - began_s
         elif isinstance(reply, m.Reject):

@@ -55,7 +55,7 @@ class Connection(asyncio.Protocol):
         self._output: Output
         self._batches: Batches
         self.session: Session
-        #: The memory that its requests took when the gateway last counted it.
+        #: This connection's share of `gateway.held_bytes`: the memory of its requests at the last `_account`.
         self.held_bytes = 0
 
     # --- called by the event loop ---

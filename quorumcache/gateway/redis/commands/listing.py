@@ -34,7 +34,7 @@ from quorumcache.gateway.redis.execution.table import (
 from quorumcache.gateway.redis.protocol.encoding import OK
 
 _TYPE_READS_MAX: Final = 16
-#: A cursor has this many bits for the shard, and as many for the index in the result of `listings_of`.
+#: A SCAN cursor packs three numbers of this many bits each: the epoch, an index into `listings_of(...)`, and a shard.
 _CURSOR_BITS: Final = 17
 
 

@@ -103,7 +103,7 @@ def command(
     group: str,
     summary: str,
 ) -> Callable[[Callable[[Call], Any]], Callable[[Call], Any]]:
-    """Add a command to the table that has no atomic function."""
+    """Add a command without an atomic function, such as PING, to the table."""
 
     def put(run: Callable[[Call], Any]) -> Callable[[Call], Any]:
         COMMANDS[name.encode()] = Command(
@@ -156,7 +156,10 @@ def atomic(
 
 
 def counted_keys(at: int, *, destination: bool = False) -> FindKeys:
-    """Return the `keys` of a command whose word `at` counts the keys after it. With `destination`, word 1 is a key."""
+    """Return a function that finds the keys of a command with `numkeys`, such as `ZUNION 2 a b`.
+
+    `at` is the index of `numkeys`, here 1. With `destination`, the word at index 1 is a key too, as in ZUNIONSTORE.
+    """
 
     def find_keys(words: list[bytes]) -> list[bytes]:
         count = int(words[at]) if words[at].isdigit() and len(words[at]) < 10 else 0

@@ -57,7 +57,7 @@ class Follower:
         self._report = report
         self._gap = gap
         self.watch = client.watch(b"", interval=_FOLLOW_INTERVAL_S)
-        #: Set when the expiry times of all older keys are known.
+        #: Set when `_scan` has read the expiry times of the keys that existed before the watch began.
         self.scanned = asyncio.Event()
         #: Whether a client is already listening. It has to be told if keys may have expired during a scan.
         self.is_relied_on = False
@@ -75,7 +75,7 @@ class Follower:
             ("watch", self._listen),
             ("read", self._confirm),
             ("list", self._scan),
-            ("time", self._expire),
+            ("check the expiry of", self._expire),
         ):
             background.repeat(f"{verb} the keys of {self._client.namespace_name!r} for its subscribers", step)
 

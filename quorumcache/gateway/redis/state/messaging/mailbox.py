@@ -1,7 +1,9 @@
 """Carries parcels of bytes from one gateway to another, in order and at most once.
 
-The sender writes numbered chunks one after the other, as keys that expire soon. The receiver watches for them. So a
-lying node can neither forge nor hide a parcel. A chunk's key has the receiver's id, the sender's id and its number.
+The sender writes numbered chunks one after the other, as keys that expire soon. The receiver watches for them.
+Chunks are signed and read from a quorum like any other value, so a lying node can neither forge nor hide a parcel.
+
+A chunk's key has the receiver's id, the sender's id and the chunk's number.
 """
 
 from __future__ import annotations

@@ -37,7 +37,7 @@ _MARK: Final = b"__key"
 _FLUSH: Final = b"flushdb"
 #: How long an observed change waits for a gateway to name it.
 NAMING_S: Final = 0.5
-#: How long the first listener waits until the expiry times of older keys are known.
+#: How long `begin` waits at most for the followers to read the expiry times of the keys that already exist.
 _SCAN_WAIT_S: Final = 1.0
 _HISTORIES_MAX: Final = 1 << 16
 _NAMED_VERSIONS_MAX: Final = 4
@@ -197,7 +197,7 @@ class Notifications:
             history.named = history.named[history.named.index(version) :]
             return
         elif found is not None and self.relay.is_on and head_of(found.salted[SALT_BYTES:]):
-            return  # Only gateways write roots.
+            return  # The value is a collection's root. Only gateways write roots, and they report their own events.
         else:
             history.named = (version,)
 
