@@ -109,8 +109,8 @@ def check_step(step: Step, after: Configuration, verify: Verify) -> Configuratio
         lacking = seals.lacking
         raise fault(
             "seals",
-            f"{len(seals.found)} of epoch {after.epoch} count, and {len(lacking)} of its {len(after.groups)} groups "
-            f"have fewer than {after.q}: the cluster has not moved to epoch {successor.epoch} yet",
+            f"the cluster has not moved to epoch {successor.epoch} yet: {len(seals.found)} seals of epoch "
+            f"{after.epoch} are valid, and {len(lacking)} of its {len(after.groups)} groups have fewer than {after.q}",
         )
     return successor
 

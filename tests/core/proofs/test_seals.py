@@ -184,8 +184,8 @@ def test_a_client_follows_seals_and_not_signatures_alone() -> None:
     assert follow(FIRST, [], verify) == (FIRST,)
     stale = Step(whole[1].successor, whole[0].seals)
     for broken, says in (
-        ([Step(whole[0].successor, ())], "0 of epoch 1 count"),
-        ([whole[0], stale], "0 of epoch 2 count"),
+        ([Step(whole[0].successor, ())], "0 seals of epoch 1 are valid"),
+        ([whole[0], stale], "0 seals of epoch 2 are valid"),
         ([whole[1]], "does not follow"),
         ([whole[0], whole[0]], "does not follow"),
         ([Step(signed(SECOND, ADMINS[0]), whole[0].seals)], "1 more"),
