@@ -23,7 +23,7 @@ class Run:
       first, then clients, then Byzantine writers.
     - `faults`: rows of `record.FAULT_COLUMNS`.
     - `states`: rows of (time, node, state).
-    - `ops`: the last of `op_count` operations, in the order of their ids.
+    - `ops`: the operations in the order of their ids. A long run drops old ones, but `op_count` counts them all.
     """
 
     config: SimConfig

@@ -58,7 +58,10 @@ REMEDIES: Final[dict[Kind, str]] = {
     "down": "Start it. If its machine is gone: quorumcache admin replace-node {name} NEW_PUBLIC_KEY",
     "left": "Update your cluster file: quorumcache admin fetch",
     "sealed": "Start the nodes that are not running, so that the change can end.",
-    "configuration": "Copy the cluster file from the machine on which it was changed to the side with the lower epoch.",
+    "configuration": (
+        "Copy the cluster file from the machine on which it was changed. "
+        "Put it on the node or on your own machine, whichever has the lower epoch."
+    ),
     "mute": f"Check the firewall between the nodes, then restart the node. If that fails, replace it: {_REPLACE}",
     "disk": "Make room on its disk. Its log says more.",
     "clock": (
@@ -167,7 +170,8 @@ def judge(
 ) -> Health:
     """Return the verdict on the nodes' `reports`. `known` adds problems from other sources, such as convictions.
 
-    `testimonies` adds signed ones to those in the reports. The word of one of `trusted_writers` accuses a node.
+    The signed `testimonies` count in addition to the testimonies in the reports. A single testimony is enough to accuse
+    a node if its witness is named in `trusted_writers`.
     """
     clocks = [int(number_of(x.status, "clock_us")) for x in reports if x.status is not None]
     now_us = statistics.median_low(clocks or [0])

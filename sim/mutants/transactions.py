@@ -118,7 +118,7 @@ def _anchor_released_with_the_others(patches: Patches) -> None:
     patches.set(commit, "release", release)
 
 
-@searched.add("18, rule 7: a reader that may write does not look past an undecided mark", world="real-time")
+@searched.add("18, rule 7: a reader with the right to write waits until a mark is gone", world="real-time")
 def _reader_does_not_wait(patches: Patches) -> None:
     patches.wrap(Actor, "may", lambda may: lambda self, role, slot: bool(self.outcome) and may(self, role, slot))
 

@@ -1,6 +1,6 @@
 """Scripts about recovery (protocol 7): what a node that lost its state takes back, from whom and when.
 
-In each script, a newer write completes while the node recovers. If a rule were missing, the old value could come back.
+In each script, a value is overwritten and a node crashes. If a rule were missing, the old value could come back.
 """
 
 from __future__ import annotations
@@ -19,8 +19,8 @@ def late_for_recovery(director: Director) -> Iterator[int]:
     """
     liars, behind, forgetful = director.liars, director.behind, director.forgetful
     yield from director.write_first_entry()
-    # Use a Byzantine writer, because it can collect grants before the crash and commit much later. By the time that the
-    # node asks for reports, a correct client's earlier write has ended, or its stamp is below the floor.
+    # Use a Byzantine writer, because it can collect grants before the crash and commit much later. A correct client
+    # cannot do that: when the node asks for reports, the client's write has ended, or its stamp is below the floor.
     yield from director.promised([forgetful, *director.keepers, *behind])
     director.hold(m.ReportReply, [*liars, *behind], [forgetful])
     yield from director.wipe()

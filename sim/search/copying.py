@@ -110,7 +110,7 @@ def _clone_closure(function: types.FunctionType, memo: dict[int, Any]) -> Any:
 
 
 def fingerprint(thing: Any) -> bytes:
-    """Return 16 bytes that identify a state. States in which the same can happen next have the same fingerprint."""
+    """Return 16 bytes that identify a state. Leave out details that do not affect later steps of the search."""
     parts: list[bytes] = []
     _describe(thing, parts, {})
     return blake2b(b"".join(parts), digest_size=16).digest()
