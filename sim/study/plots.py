@@ -159,7 +159,7 @@ def _arrow(ax: Axes, message: Any, at: dict[str, int], shown_ms: float) -> None:
 
 
 def topology(found: Run, ax: Axes | None = None) -> Axes:
-    """Plot the places with their processes. Edges show the least one-way latency between two places."""
+    """Plot each place (a rack, zone or region) with its processes. Edges show the least one-way latency."""
     ax = _axes(ax, 7, 5)
     where: dict[str, list[int]] = {}
     for process, place in found.graph.nodes(data="place"):

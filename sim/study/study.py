@@ -114,8 +114,8 @@ class Study:
     def messages_of(self, operation: int) -> pd.DataFrame:
         """Return the messages about the operation's slot that its client exchanged while the operation was open.
 
-        `lie` and `effect` are set for a lie. Operations that were sent together share messages. Raises BadSetting if
-        the run has no such operation.
+        If a message is a lie, the columns `lie` and `effect` have its name and its effect. Operations that were sent
+        together share messages. Raises BadSetting if the run has no such operation.
         """
         return tables.messages_of(self.raw, self.trace, self._checked(operation))
 

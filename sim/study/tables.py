@@ -95,7 +95,7 @@ def messages(found: Run) -> pd.DataFrame:
 
 
 def faults(found: Run) -> pd.DataFrame:
-    """Return the faults. `end_us` is the end of the fault, or of all faults if that came first."""
+    """Return the faults. `end_us` is a fault's planned end, or the start of healing if that came first."""
     pd = pandas()
     planned = {(found.start_us + offset, kind, target): lasts for offset, kind, target, lasts, _ in found.plan.faults}
     healed_us = (found.healed_us or found.end_us) - found.start_us
@@ -152,7 +152,7 @@ def lies(found: Run, told: list[Lie]) -> pd.DataFrame:
 def summary(found: Run) -> dict[str, Any]:
     """Return the run as one row: outcomes and latencies of operations during the faults, and further counts.
 
-    `available` is the share of operations that succeeded or ended with a correct miss. It leaves out operations whose
+    `available` is the share of operations that succeeded or ended with a miss. It leaves out operations whose
     client crashed.
     """
     asked = [op for op in found.ops if op.phase == "faults" and not (op.outcome == PENDING and "crashed" in op.detail)]

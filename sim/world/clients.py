@@ -184,7 +184,7 @@ class ClientProcess:
         return op
 
     def start_exact(self, word: str, slot: bytes, *, phase: str, lane: int = 0, ttl_us: int = 0) -> Op:
-        """Start an operation on an exact key. `word` is one of `exact.WORDS`."""
+        """Start an operation on an exact key. `word` is one of `exact_client.WORDS`."""
         assert self.exact is not None
         number = self.record.op_count
         kind = {"read": "read", "drop": "delete"}.get(word, "write")

@@ -78,7 +78,10 @@ def steps_of(
     *,
     expires: bool,
 ) -> tuple[tuple[int, int, int, tuple[tuple[str, int, int, bool], ...]], ...]:
-    """Return `steps` with most operations moved to the `count` exact keys, which are numbered from `first`."""
+    """Return a plan's `steps` with about 70% of the operations replaced by operations on exact keys.
+
+    A step is (client, lane, wait, operations). There are `count` exact keys, numbered from `first`.
+    """
     turned = []
     for client, lane, wait, ops in steps:
         exact_ops = []

@@ -27,8 +27,8 @@ from quorumcache.core.types.counter import CounterTotals
 from quorumcache.core.types.siblings import Seen, Siblings, encode_seen
 from sim.world.record import Op
 
-#: A client object remembers at most this many of the headers that it signed. They show what a finished write has
-#: written.
+#: A client object remembers at most this many of the headers that it signed. When a write ends, its outcome has
+#: no header, so the client looks the header up by slot and stamp.
 _SIGNED_MAX: Final = 4096
 
 
@@ -99,9 +99,9 @@ class KeyedClient:
     def signed(self, headers: Iterable[bytes]) -> list[tuple[bytes, list[Op]]]:
         """Remember the new headers of a prepare, and return each with its operations.
 
-        The header has the value of its last operation. A header without operations is a base that the core wrote by
-        itself, for example to create the key. Headers that are sent again are left out, because the slot's current
-        operation may already be a later one.
+        The core may merge several writes of one slot into one header, which then has the value of the last write.
+        A header without operations is a base that the core wrote by itself, for example to create the key. Headers
+        that are sent again are left out, because the slot's current operation may already be a later one.
         """
         noted = []
         core = self._core

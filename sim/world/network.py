@@ -41,7 +41,7 @@ _HELD_MAX: Final = 1000
 
 
 def places_of(topology: str, count: int) -> list[str]:
-    """Return the place of each of `count` processes. Processes take the places in turn."""
+    """Return the place (a rack, zone or region) of each of `count` processes. Places are assigned round-robin."""
     names: tuple[str, ...] = {"rack": ("rack",), "zones": ZONES, "regions": REGIONS}[topology]
     return [names[i % len(names)] for i in range(count)]
 

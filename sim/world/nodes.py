@@ -417,7 +417,7 @@ class NodeProcess:
         self.store()
 
     def _follow(self, lifecycle: Lifecycle) -> None:
-        """Take the lifecycle's events, and follow it to its present epoch and jobs."""
+        """Handle the lifecycle's events. Then update this process's configuration, timers and recorded state."""
         events, lifecycle.events = lifecycle.events, []
         for event in events:
             if isinstance(event, Moved):

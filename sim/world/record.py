@@ -123,7 +123,8 @@ class Op:
         self.stamp = b""
         self.bound = b""
         self.overtaken = False
-        #: For a miss: True if nothing had happened that excuses it (protocol 5.4).
+        #: For a miss: True if the key cannot have been lost, for example by eviction. Checkers then take the miss as
+        #: the claim that the key has no value (protocol 5.4).
         self.proven = False
         self.detail = ""
         #: True for keys in mode primary.

@@ -128,7 +128,7 @@ def test_sign_needs_a_confirmation_an_administrators_key_and_a_valid_draft(clust
 
 
 def test_an_impossible_draft_is_refused_before_signing(tmp_path: Path) -> None:
-    """A key that signed an impossible draft could not sign another one for that epoch."""
+    """`sign` refuses a draft that `apply` would refuse, because a key can sign only one draft for each epoch."""
     cluster = tmp_path / "c"
     assert run("init", cluster, "--namespaces", "default,locks:exact")[0] == exit_codes.EXIT_OK
     code, output = run("admin", "set-quota", "default", "1048576", "--cluster", cluster)

@@ -72,8 +72,8 @@ def test_the_printed_commands_unblock_three_signers_of_three_drafts(desks: list[
     assert code == exit_codes.EXIT_OK, output
     check_link(read_draft(agreed), read_cluster_file(first).configuration, verify)
     assert "has the signatures of enough" in admin(first, "show", first / "third.toml")[1]
-    # The withdrawn change can be drafted again. The draft gets another `grace_us`, because the withdrawn draft itself
-    # can never be signed again.
+    # The withdrawn change can be drafted again. An identical draft could never be signed, so the command adds 1 to
+    # `grace_us`, which gives the draft another digest.
     code, output = admin(first, "revoke-writer", "bob")
     assert code == exit_codes.EXIT_OK, output
     assert "grace_us 200000 -> 200001" in output

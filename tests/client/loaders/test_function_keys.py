@@ -260,7 +260,7 @@ def test_recursive_functions_have_keys() -> None:
 def test_functions_of_main_are_told_apart_by_file_name_or_by_code() -> None:
     """Functions of a script have its file name in their keys. In a console, their code tells them apart.
 
-    The module of both is called `__main__`.
+    The module's name cannot tell them apart, because it is `__main__` in every script and console.
     """
     one, other = (module("__main__", __file__=f"/srv/{name}.py") for name in ("worker", "report"))
     assert key(one.load, 7) == key(module("worker").load, 7)

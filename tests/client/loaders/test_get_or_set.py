@@ -592,7 +592,7 @@ async def test_all_results_of_a_function_are_dropped_at_once(client: Client) -> 
     assert await load.clear() == 2
     go.set()
     assert await slow == b"3"
-    await asyncio.gather(load(1), load(2), load(3))  # A result whose loader still ran is not kept either.
+    await asyncio.gather(load(1), load(2), load(3))  # `clear` also dropped result 3, which was still loading.
     assert sorted(calls) == [1, 1, 2, 2, 3, 3]
     await _quiet(client)
     assert await name.clear() == 1

@@ -1,4 +1,7 @@
-"""A client refuses to work in another process or event loop, because stamps must be unique (protocol 2)."""
+"""A client refuses calls from a second event loop while its own runs. After a fork, it refuses the parent's loop.
+
+Two processes must not share one client object, because stamps must be unique (protocol 2).
+"""
 
 import asyncio
 import os
