@@ -147,9 +147,9 @@ async def test_a_request_with_another_sites_host_name_is_refused(http: aiohttp.C
 
 @pytest.mark.attack
 async def test_a_page_of_another_site_gets_nothing_for_its_scripts_and_images(http: aiohttp.ClientSession) -> None:
-    """Browsers mark requests that another site's page makes.
+    """The gateway refuses a request if the browser's `Sec-Fetch-*` headers say that another site's page made it.
 
-    A link to the gateway works, because that page cannot read the answer.
+    A user may still follow a link from such a page, because the page cannot read that answer.
     """
     page = {"Sec-Fetch-Site": "cross-site", "Sec-Fetch-Mode": "no-cors"}
     assert await status_and_error(http, "GET", "/v1/default/k", **page) == (403, "other_site")

@@ -134,7 +134,7 @@ class Session:
 
 def server_of(handler: Handler) -> NodeServer:
     server = NodeServer(CONFIGURATION, KEY, handler, host="127.0.0.1", port=0)
-    # Exempt all keys from rests. These tests only cover turns and slices.
+    # A client that uses much of the node's time normally has to pause (see test_fair_turns.py). Turn that off here.
     server.turns = Turns(is_exempt=lambda _: True, clock_ns=lambda: handler.now_ns)
     return server
 

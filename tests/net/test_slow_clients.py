@@ -43,7 +43,7 @@ async def test_a_peer_is_not_ended_within_its_grace_time(monkeypatch: pytest.Mon
 
 
 async def test_each_peer_has_a_time_limit_and_a_minimum_size() -> None:
-    """Each peer has a time limit, and counts with a minimum of memory."""
+    """A peer is disconnected at its time limit. It counts as holding `least_bytes` even if it holds less."""
     ended: asyncio.Queue[str] = asyncio.Queue()
     peers = SlowPeers[str](1 << 20, 0.01, ended.put_nowait, least_bytes=10)
     peers.add("a", 0)

@@ -10,7 +10,7 @@ from tests.support.cluster import key_of
 
 @pytest.mark.parametrize("tls", [True, False])
 async def test_a_wrong_node_at_an_address_is_reported(tls: bool) -> None:
-    """`admin apply` uses this to find a replaced node that still runs at its successor's address."""
+    """`admin apply` uses this to notice that an old node still runs at the address that its replacement needs."""
     async with LocalCluster(tls=tls) as cluster:
         old = cluster.configuration.nodes[1]
         after = amend.replace_node(cluster.configuration, old.name, key_of("new").public)

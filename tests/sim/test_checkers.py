@@ -80,7 +80,7 @@ def test_integrity_rejects(change: dict[str, Any], says: str) -> None:
     assert says in judge(Integrity, view)[0]
 
 
-def test_integrity_rejects_a_failure_whose_value_was_read_before() -> None:
+def test_integrity_rejects_a_write_that_fails_after_its_value_was_read() -> None:
     view = View()
     view.op("write", 0, 50, b"a", outcome=PENDING)
     view.op("read", 20, 30, b"a", time=1)
@@ -174,7 +174,7 @@ def test_convergence() -> None:
 
 
 def finished_run() -> tuple[Engine, Op]:
-    """Return a real cluster in which one write has ended."""
+    """Return the engine of a simulated run in which one write has succeeded, and that write."""
     config = SimConfig(byzantine_nodes=0, byzantine_writers=0, features=(), operations=1, faults=0, keys=1)
     engine = Engine(config, 1, plan_of(config, 1))
     op = engine.clients[0].start("write", engine.slots[0], phase="final")
@@ -188,7 +188,7 @@ def test_durability() -> None:
     checker = Durability(engine)
     checker.ended(op)
     for node in engine.nodes[:2]:
-        # A correct eviction: the floor rules out the entry.
+        # This eviction is no violation: `drop` raises the floor, so the node admits that it may have had the entry.
         node.node.slots.drop(op.slot)
     checker.finished()
     assert not engine.record.violations

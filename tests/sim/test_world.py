@@ -27,7 +27,7 @@ def test_a_stopwatch_names_the_exact_moment_at_which_it_shows_a_time(
     assert watch.read_us() < wanted_us
 
 
-def test_a_world_in_which_something_wakes_at_one_instant_for_ever_stops() -> None:
+def test_a_run_stops_if_endless_events_keep_its_time_from_advancing() -> None:
     world = World(1)
 
     def again(first: object, second: object) -> None:

@@ -56,7 +56,7 @@ CHANGES: dict[str, Callable[[Configuration], Configuration]] = {
     "nothing": lambda before: amend.successor_of(before, grace_us=before.grace_us + 1),
     "a writer is revoked": _revoking,
     "nodes are replaced": _replacing,
-    "nothing of before counts": lambda before: amend.successor_of(before, oldest_epoch=before.epoch + 1),
+    "old certificates no longer count": lambda before: amend.successor_of(before, oldest_epoch=before.epoch + 1),
     "fewer shards": lambda before: amend.successor_of(before, shards=2),
 }
 
@@ -460,7 +460,7 @@ def test_shards_that_a_node_left_stay_readable_until_forgotten(tmp_path: Path) -
 def test_a_rejoined_shard_starts_empty(epochs: list[Any]) -> None:
     """A node that joins a shard again starts with the shard empty (protocol 7), even if old rows are still stored.
 
-    Batches stay stored as long as any entry refers to them.
+    After the old rows are deleted, storage must have only the batches that the remaining entries refer to.
     """
     with directory() as path:
         storage, slots = begun(path / "a")

@@ -137,7 +137,7 @@ class Load:
         self.acknowledged = dict.fromkeys(KEYS, 0)
         self.sent = dict.fromkeys(KEYS, 0)
         self.unknown = 0
-        self.unanswered = 0  # Reads with too few answers in time, as when the machine itself stands still.
+        self.unanswered = 0  # Reads and writes with too few answers in time, as when the machine itself stands still.
         self.count = 0
         self.waited_s_max = 0.0
         self._stop = False

@@ -367,7 +367,8 @@ async def test_many_connections_at_once(gateway: RedisGateway) -> None:
 async def test_memory_for_requests_has_a_bound(client: Client) -> None:
     async with serving(client, requests_bytes_max=1 << 20) as gateway:
         large = await Raw.open(gateway.port)
-        # Do not send the whole value. Data that arrives after the gateway has closed would discard its error message.
+        # Do not send the whole value. Data that reaches a closed socket causes a TCP reset, and the test could then
+        # lose the gateway's error message.
         large.writer.write(b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$2000000\r\n" + bytes(1 << 20))
         assert (await large.rest()).startswith(b"-ERR the gateway's memory for requests is full")
         small = await Raw.open(gateway.port)

@@ -26,7 +26,7 @@ def test_the_page_lists_each_command_once_and_none_of_them_as_missing() -> None:
     assert not COMMANDS.keys() & listed("Missing")
 
 
-def test_each_key_command_documented_as_same_is_compared_with_redis() -> None:
+def test_each_atomic_command_documented_as_identical_is_compared_with_redis() -> None:
     compared = set(re.findall(rb"[A-Z_]+", " ".join(TEMPLATES.values()).encode()))
     assert {name.upper() for name in listed("The same") if COMMANDS[name].atomic} <= compared
 
