@@ -111,9 +111,9 @@ class Watch:
         # Writes that nodes have reported, but whose values no read has found yet. Each has a deadline for its value,
         # `op_time` after the first read. The resume token must not move past them, or a resumed watch would skip them.
         self._early: dict[Told, int] = {}
-        # A checkpoint that lets the token advance even if `_early` is never empty. Taken at time T, it is
-        # (T + op_time, the positions in the nodes' feeds at T). Writes that were waiting at T have deadlines up to
-        # T + op_time. Once `_early` has no such deadline left, the token can safely move to these positions.
+        # On a busy watch `_early` may never be empty, but the token still has to advance. So the watch saves a pair:
+        # (now + op_time, the positions in the nodes' feeds). The token moves to these positions when all deadlines in
+        # `_early` are after the saved time. By then, every write that was waiting at the save has left `_early`.
         self._later: tuple[int, dict[int, Standing]] | None = None
         self._is_new_configuration = False
         self._resumed: dict[int, Standing] | None = None
@@ -281,7 +281,8 @@ class Watch:
                 try:
                     value = values_of([(change.key, (one.slot, outcome))], self._operations.decode).get(change.key)
                 except QuorumCacheError:
-                    watching.told.remove(one)  # The error reports this change. Otherwise it would block all later ones.
+                    # If this change stayed, every later call would fail on it too.
+                    watching.told.remove(one)
                     raise
             changes.append(msgspec.structs.replace(change, value=value))
         watching.told, self._early = list(early), early

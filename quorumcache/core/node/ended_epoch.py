@@ -58,8 +58,9 @@ class EndedEpoch:
     def handle(self, request: m.Request, now_us: int, client: bytes | None = None) -> m.Reply:
         """Answer a request of the ended epoch.
 
-        A node of the next epoch gets reports of shards that this node was not recovering itself. Every other request is
-        rejected with `SEALED`. If sealed nodes still answered reads, a client could miss a write of the next epoch.
+        A node of the next epoch gets reports of shards that this node was not recovering itself. Anybody else who asks
+        for a report gets `NOT_ALLOWED`. Other requests are rejected with `SEALED`. If sealed nodes still answered
+        reads, a client could miss a write of the next epoch.
         """
         node = self.node
         if request.configuration != node.configuration.digest:

@@ -36,10 +36,10 @@ class StoredState(Protocol):
     keeps: bool
 
     def attach(self, node: Node) -> None:
-        """Tell an empty node whether it may leave values to storage."""
+        """Allow an empty node to keep some values only on disk. Does nothing if `keeps` is False."""
 
     def load(self, node: Node, earlier: Callable[[bytes], Slots | None]) -> bool:
-        """Load the stored state into `node`. Return False if there is no state that counts.
+        """Load the stored state into `node`. Return False if there is none that the node can use.
 
         State of another configuration goes into the slots that `earlier` returns for that configuration's digest.
         """
@@ -48,7 +48,10 @@ class StoredState(Protocol):
         """Write the changes that `journal` names."""
 
     def move(self, node: Node, journal: Journal, left: Sequence[Held]) -> None:
-        """Write the changes, and assign the state to the epoch of `node`. The values of `left` stay readable."""
+        """Write the changes, and assign the state to the epoch of `node`.
+
+        `left` has the entries of shards that the node no longer serves. Their values stay readable, for joining nodes.
+        """
 
 
 class Resumed(msgspec.Struct, frozen=True):

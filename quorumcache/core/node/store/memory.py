@@ -310,10 +310,11 @@ class Memory:
     def pools_to_evict(self, key: bytes, cost: int) -> Iterator[Pool]:
         """Yield the pools that have to evict so that the key can grow by `cost` bytes.
 
-        A namespace at its quota evicts its own keys. Otherwise the pools are ordered by how much of their share they
-        use, the fullest first. After the first, only the key's own pool and pools above their share are yielded.
+        Each pool has a *share* of the memory: its quota, or for the common pool the memory that the quotas leave.
 
-        A pool's share is its quota. The common pool's share is the memory that the quotas leave.
+        If the key's namespace is at its quota, only its own pool evicts. Otherwise the pool that is fullest relative to
+        its share evicts first. The others follow in that order. Of these, a pool within its share is skipped, unless it
+        is the key's own pool.
         """
         if not self._by_namespace:
             yield self.pools[0]

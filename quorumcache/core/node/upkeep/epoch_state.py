@@ -32,7 +32,8 @@ class Carried(msgspec.Struct, frozen=True):
 
     #: Entries that the node still has.
     kept: int
-    #: Dropped entries: the writer is revoked, the epoch no longer counts, the shard was left, or memory ran out.
+    #: Entries that were dropped because their writer is revoked, their certificate's epoch is too old, the node left
+    #: their shard, or memory ran out.
     gone: int
     #: Promises that the node still has.
     promises: int
@@ -63,7 +64,8 @@ class JoinNotes(Protocol):
         """Return whether the node began to serve in this epoch. It makes that note before it serves."""
 
 
-#: Pairs of an epoch and the shards that the node joined with the epoch after it. The node asks that epoch's members.
+#: Pairs of a configuration and shard numbers. (Epoch 4's configuration, [7]) means that the node joined shard 7 in
+#: epoch 5, and asks the members of epoch 4 for its entries.
 Joining = Sequence[tuple[Configuration, Collection[int]]]
 
 
@@ -93,9 +95,10 @@ def unrecovered_joins(
     """Return the shards in `recovering` that the node joined and never recovered, for a node that starts.
 
     `chain` is the configurations up to the present one, and `has_joined` tells whether the node noted that it recovered
-    the shards of an epoch. The result has the form that `still_joining` takes, the oldest epoch first. The node lost
-    all other shards in `recovering`. A shard also counts as lost if all nodes started empty after the node joined it,
-    because nobody is left to ask.
+    the shards of an epoch. The result has the form that `still_joining` takes, the oldest epoch first.
+
+    The other shards in `recovering` are those whose entries the node once had, and lost. The result also leaves out a
+    shard if all nodes started empty after the node joined it, because its earlier members have nothing to report.
     """
     after = chain[-1]
     own = after.node_by_key(key)
@@ -151,8 +154,8 @@ def carry(old: Slots, new: Slots, key: bytes, now_us: int, counting: Container[b
     """Fill `new`, the empty slots of the next epoch, with those parts of `old` that the node of `key` may keep.
 
     `now_us` is the node's clock after it received the seals. `counting` holds the digests of the configurations whose
-    certificates count in the next epoch. `new` was made as for a start with stored state: floors at 0, nothing
-    recovering, and values wherever `old` has them.
+    certificates count in the next epoch. `new` must have its floors at 0 and no recovering shard, as for a start with
+    stored state. If `old` may keep values only on disk, `new` must be set up to do so too.
 
     Entries that stay are handed over, not copied, so most of the move costs nothing. The journal is handed over as
     well. It then names everything that differs from storage, except the configuration itself.

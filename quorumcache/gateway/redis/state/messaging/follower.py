@@ -194,5 +194,8 @@ class Follower:
 
 
 def _is_removal(change: Change) -> bool:
-    """Return whether a change is a deletion, or the expired value that a transaction writes in its place."""
+    """Return whether a change removes its key.
+
+    A transaction whose client has no right to delete writes a value that expired at time 1 instead of a tombstone.
+    """
     return change.deleted or change.expires_at_us == 1
