@@ -113,7 +113,7 @@ def test_floats_and_exact_integers_give_the_same_order(monkeypatch: pytest.Monke
 
 
 def test_equal_scores_are_settled_by_key() -> None:
-    # u = 1/4 at weight 2 has exactly the same score as u = 1/2 at weight 1.
+    # The score is -weight / ln(u), with u = draw / 2^53. So u = 1/4 at weight 2 ties with u = 1/2 at weight 1.
     quarter, half = 1 << 51, 1 << 52
     assert compare_exactly((quarter, 2, b"b"), (half, 1, b"a")) > 0
     assert compare_exactly((quarter, 2, b"a"), (half, 1, b"b")) < 0

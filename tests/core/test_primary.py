@@ -385,7 +385,7 @@ def saying(code: int, times: Any = None) -> Any:
     "lie", [saying(m.STALE, lambda time_us: time_us), saying(m.AHEAD, lambda time_us: time_us - S)]
 )
 def test_a_primary_cannot_block_a_write_with_false_times(lie: Any) -> None:
-    """Protocol 10, put: A primary that answers STALE twice, or AHEAD beyond all clocks, is not waited for."""
+    """Protocol 10, put: If the primary always answers STALE, or always AHEAD, the client writes to the next node."""
     cluster = clustered()
     client = cluster.client()
     order = order_of(cluster, "k")
@@ -397,9 +397,9 @@ def test_a_primary_cannot_block_a_write_with_false_times(lie: Any) -> None:
 
 @pytest.mark.parametrize("code", [m.AHEAD, m.BUSY])
 def test_ahead_or_busy_is_waited_for_at_most_half_of_op_time(code: int) -> None:
-    """Protocol 10, put: A node that answers AHEAD or BUSY is waited for during half of `op_time` at most.
+    """Protocol 10, put: A client waits at most half of `op_time` for a node that answers AHEAD or BUSY.
 
-    This also holds if 4 `max_skew` is longer than `op_time`.
+    The other limit on this wait is 4 `max_skew`. Here that is longer than `op_time`, so the write would time out.
     """
     cluster = clustered(max_skew_us=2 * S)
     client = cluster.client()
@@ -409,7 +409,10 @@ def test_ahead_or_busy_is_waited_for_at_most_half_of_op_time(code: int) -> None:
 
 @pytest.mark.parametrize("code", [m.OK, m.DENIED])
 def test_a_node_counts_once_for_a_write_even_if_it_gets_the_batch_twice(code: int) -> None:
-    """Protocol 10, put: AHEAD for one write repeats the whole batch. The other write must not count the node twice."""
+    """Protocol 10, put: Two answers of one node to the same write count as one.
+
+    The batch has two writes. The node answers AHEAD to the second, so the client sends both again.
+    """
     cluster = clustered(ack=2, shards=1)
     client = cluster.client()
     first, *others = order_of(cluster, "k")

@@ -156,7 +156,8 @@ class Schedule:
         if self.rng.random() < 0.8:
             key = slot(self.rng.choice(KEYS))
             held = slots.current.get(key)
-            # Even young entries may go, because the age limit only serves liveness.
+            # Real nodes evict only entries older than 2 `max_skew`, so that the floor does not block writes. Reads must
+            # be correct without that rule, so evict at any age.
             if held is not None and not slots.shards[0].recovering:
                 slots.drop(key)
         elif now_us > self.restarted_us + 2 * SECOND_US:

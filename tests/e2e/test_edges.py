@@ -22,7 +22,8 @@ from tests.support.raw_session import open_session, opening_for, websocket_to
 def _kinds_of_tasks() -> set[str]:
     """Return the kinds of tasks that run. An operation that leaks would add a kind.
 
-    Sessions may come and go. Nodes ask each other for their epoch from time to time, so that kind is left out.
+    The number of tasks is no use here, because sessions come and go. The nodes' background jobs are left out, because
+    they start at any time, for example to ask peers for their epoch.
     """
     kinds = {getattr(task.get_coro(), "__qualname__", "") for task in asyncio.all_tasks() if not task.done()}
     return kinds - {JobTasks._run.__qualname__}

@@ -91,7 +91,8 @@ async def test_a_node_recovers_even_if_its_first_run_ended_before_it_listened(tm
 async def test_a_first_start_in_a_later_epoch_needs_recovery(tmp_path: Path) -> None:
     """A member whose first start is in a later epoch has to recover.
 
-    It may have joined in that epoch, so its group may count on its floor (protocol 9).
+    It may have joined in that epoch. Then its group has earlier writes that it lacks, so it needs a floor above these
+    writes (protocol 9).
     """
     founded = founded_in(tmp_path)
     after = amend.successor_of(founded.configuration, grace_us=founded.configuration.grace_us + 1)

@@ -31,7 +31,8 @@ async def replace(cluster: Live, name: str, place: int) -> None:
 async def test_keys_written_once_survive_two_changes_of_nodes(tmp_path: Path) -> None:
     """Keys that are written once survive two changes of nodes.
 
-    Clocks may differ by a second, so a joining node refuses the writes of its first two seconds.
+    A joining node starts with a floor of now + 2 `max_skew`, so here it refuses all writes for two seconds. It has to
+    fetch these writes from its peers.
     """
     spaces = (NamespaceInfo("default"), NamespaceInfo("locks", "exact"))
     timing = {"op_time_us": 2_000_000, "max_skew_us": 1_000_000}

@@ -24,7 +24,7 @@ SPACES = [NamespaceInfo("counters", "counter"), NamespaceInfo("sets", "set")]
 
 
 class _Load:
-    """One writer and one reader of the same keys, which are recorded, and a set that only grows."""
+    """A writer and a reader of the same keys. Their operations are recorded. The writer also adds members to a set."""
 
     def __init__(self, client: Client, reader: Client) -> None:
         self.history = History()

@@ -148,8 +148,8 @@ class NodeAgainstModel(RuleBasedStateMachine):
     def recovered(self) -> None:
         self.recovering = False
         self.node.slots.shards[0].recovering = False
-        # The node would look at the shard's tombstones again only after another 2 `max_skew`. The model does not wait
-        # for that.
+        # During recovery, the node postpones reaping a tombstone by 2 `max_skew`. The model has no such delay, so
+        # rebuild the node's queue of tombstones without it.
         self.node.slots._reap.sort()
         self.node.slots._reap[:] = [
             (self.current[k].time_us + 2 * S, slot(k), self.current[k].stamp)

@@ -292,7 +292,7 @@ def test_rule_7_busy_writer() -> None:
 
 
 def test_rule_7_busy_table() -> None:
-    """Protocol 3, prepare rule 7: If the table of promises is full of young ones, a header is refused as BUSY."""
+    """Protocol 3, prepare rule 7: A header gets BUSY if the table is full and no promise is old enough to drop."""
     alone = Alone(limits=NodeLimits(promises_max=3))
     assert alone.prepare(alone.draft().put("a").put("b").put("c").put("d")).bitmap == b"\x07"
     assert alone.refusal(alone.draft().put("d")).code == m.BUSY
@@ -320,7 +320,7 @@ def world(rules: set[int]) -> tuple[Alone, Draft]:
         configuration_of(revoked=("w1",) if 1 in rules else ()),
         limits=NodeLimits(promises_max=4 if 7 in rules else 100),
     )
-    # The clock is late enough while everything is set up. Then the clock may be set back, so that the header is AHEAD.
+    # Set up at the header's time, so that nothing is refused as AHEAD yet. For rule 6, the clock goes back at the end.
     alone.now_us = at_us
     insider = Alone(configuration_of())
     draft = Draft(alone.configuration, "w1").put("k", b"v", at_us=at_us)

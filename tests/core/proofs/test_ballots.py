@@ -32,7 +32,7 @@ places = st.sampled_from(sorted(PROOFS)).flatmap(lambda n: st.tuples(st.just(n),
 
 
 def is_good(message: bytes, proof: bytes) -> bool:
-    """Return whether a proof is valid. A verifier that knows the signature must give the same answer."""
+    """Return whether a proof is valid. Check that a verifier with cached signatures agrees with a fresh verifier."""
     fresh, knowing = Verifier(verify, []), Verifier(verify, [])
     for count, proofs in PROOFS.items():
         assert knowing.is_ballot_signed(KEY.public, SOME[0], proofs[0]), count

@@ -38,9 +38,10 @@ def administered(n: int, m: int) -> Configuration:
 
 
 def is_withdrawn(world: World, needed: int, draft: bytes) -> bool:
-    """Return whether enough administrators withdrew the draft, for an observer who has all withdrawals.
+    """Return whether at least `needed` administrators withdrew the draft.
 
-    An observer who lacks some withdrawals only has fewer choices.
+    The search assumes that each administrator knows all withdrawals. This is the worst case for safety, because an
+    administrator who knows fewer may sign fewer other drafts.
     """
     return sum(draft in notes.withdrawn for notes, _ in world) >= needed
 
@@ -77,10 +78,7 @@ def steps(world: World, needed: int, drafts: list[bytes], takes_back: bool) -> I
 
 
 def canonical(world: World) -> World:
-    """Return the same state for all states that the rules of signing cannot tell apart.
-
-    The administrators are interchangeable. Only a key's last signed draft decides what the key may sign next.
-    """
+    """Return `world` with its administrators sorted. They are interchangeable, so the search needs only one order."""
     return tuple(sorted(world, key=lambda x: (x[0].signed, sorted(x[0].withdrawn), sorted(x[1]))))
 
 

@@ -88,7 +88,7 @@ def test_entries_certified_before_the_oldest_epoch_are_evicted() -> None:
 def test_a_whole_key_is_dropped_with_one_of_its_fields() -> None:
     """If the writer of a field is revoked, the whole key is dropped.
 
-    If only a removal were dropped, the field that it removed could come back.
+    The revoked writer may have deleted a field. If the node dropped only that tombstone, the field could come back.
     """
     cluster = cluster_of()
     clients = {writer: cluster.client(writer) for writer in ("w1", "w2")}

@@ -170,7 +170,8 @@ def test_a_node_that_never_served_recovers_from_the_old_group_at_once() -> None:
 def test_a_lost_shard_does_not_count_as_joined_at_the_next_start() -> None:
     """A node served a shard and then lost its state. At its next start, it recovers the shard and does not join it.
 
-    Only the record tells a lost shard from a joined one. In the stored state, they look the same.
+    To join would mean to ask the old group, which lacks the later writes. The stored state shows only that the shard is
+    incomplete. The node's record shows that the node has served it.
     """
     chain = [BEFORE, AFTER, harmless(AFTER)]
     node = Replaced().forget()
@@ -187,8 +188,8 @@ def test_a_lost_shard_does_not_count_as_joined_at_the_next_start() -> None:
 def test_nothing_older_replaces_a_revoked_writers_entry() -> None:
     """If a joined node dropped an entry because its writer was revoked, the node takes nothing older instead.
 
-    The liar, the node that lags and the node that left all report the older value. Together with the joined node, the
-    first two would be a quorum for it.
+    The liar, the node that lags and the node that left all report the older value. If the joined node took that value,
+    it would form a quorum for the value with the liar and the node that lags.
     """
     move = Replaced()
     move.write("w2")

@@ -56,7 +56,8 @@ def test_recovers_what_the_group_holds(f: int) -> None:
 def test_waits_for_2_op_time() -> None:
     """Protocol 7: Recovery waits for 2 `op_time`.
 
-    By then no write still counts an answer that the node gave earlier.
+    A running write may count a confirmation that the node sent before it lost its state. After the wait, all such
+    writes have ended.
     """
     restart = Restart(fill=put(1, 2, 3))
     restart.run(2 * OP_TIME_US - 1)
