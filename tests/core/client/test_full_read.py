@@ -99,7 +99,7 @@ def test_read_2_a_write_back_counts_ok_and_evicted_only(code: int, found: bool) 
 
 
 def test_read_2_no_good_set_among_all_answers_is_a_miss() -> None:
-    """Protocol 4, read rule 2: If each absent answer has a floor above the only entry, the read is a miss."""
+    """Protocol 4, read rule 2: If each absent answer has a floor at or above the only entry, the read is a miss."""
     cluster = Cluster()
     client = cluster.client()
     plant(cluster, 0, craft.craft("a", START_US, b"v"))

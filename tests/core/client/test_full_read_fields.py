@@ -23,7 +23,7 @@ Lie = Callable[[m.Request, m.Reply], m.Reply | None]
 
 
 def large(count: int = 700) -> tuple[Cluster, Client]:
-    """Return a cluster with a key that is too large for one outline.
+    """Return a cluster with a key that is too large for one reply, so nodes send its outline instead.
 
     The correct nodes 1 and 3 lack one field each, so no three nodes agree about the buckets of these two fields.
     """

@@ -367,9 +367,10 @@ def test_a_liar_does_not_make_a_write_that_is_ahead_try_one_stamp_after_another(
 
 
 def test_a_write_is_not_overtaken_if_the_first_answers_showed_a_higher_stamp() -> None:
-    """Protocol 4, write rule 3: A write is not overtaken if the first answers showed something above its stamp.
+    """Protocol 4, write rule 3: An attempt whose stamp is not above the write's bound cannot be overtaken.
 
-    The other entry may have been complete when this write began.
+    Here a node's high floor in the first answers raises the bound. An entry below that floor may have been complete
+    before the write began, so the write must not count as done before that entry.
     """
     cluster = Cluster()
     cluster.down = {3}

@@ -287,7 +287,7 @@ def test_writes_of_one_turn_are_one_batch() -> None:
 
 
 def test_a_wrong_guess_of_cluster_time_does_not_stop_writes() -> None:
-    """Protocol 4, write rule 1: A wrong first guess of cluster time ends when q nodes have told their clocks."""
+    """Protocol 4, write rule 1: The client corrects a wrong guess of cluster time when q nodes report their clocks."""
     for guess_us in (3600 * S, -3600 * S):
         cluster = Cluster()
         client = cluster.client()

@@ -143,8 +143,8 @@ def test_a_lock_beside_a_live_entry_is_finished_many_epochs_later() -> None:
 def test_a_change_sent_in_the_previous_epoch_ends_unknown() -> None:
     """A change that was sent before the change of epoch ends as unknown. A change that was not sent yet continues.
 
-    In the next epoch, entries of a revoked writer are forgotten early. So the entries there prove nothing about the old
-    epoch.
+    A client learns whether its change won by looking at the slot's later entries. This is not safe across epochs,
+    because nodes drop the entries of revoked writers when an epoch begins.
     """
     world = World(FIRST)
     person = Person(world, "w1")

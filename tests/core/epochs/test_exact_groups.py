@@ -215,7 +215,7 @@ def test_a_joining_node_continues_to_join_after_a_restart_with_stored_state() ->
 def test_a_joining_node_answers_recovering_below_its_floor_until_it_has_its_reports() -> None:
     """Until a joining node has its reports, it answers RECOVERING to commits below its floor, not EVICTED.
 
-    It may still take an older entry from nodes that lagged, so such a commit is not complete there.
+    EVICTED would confirm that the node never shows an older entry, but a report may still bring one.
     """
     world = moved()
     joining = Joining(world)
@@ -251,7 +251,8 @@ def test_an_unsealed_node_gives_no_report_to_joining_nodes() -> None:
 def test_nothing_older_replaces_a_revoked_writers_entry() -> None:
     """If a joining node dropped an entry because its writer was revoked, the node takes nothing older in that slot.
 
-    The node may have confirmed that entry. The rule holds for entries and for locks.
+    The node may have confirmed the commit of the dropped entry, and an older value must not return after that.
+    So the node takes neither older entries nor older locks from reports.
     """
     world = World(FIRST)
     assert isinstance(ask(Person(world, "w1"), put(b"old")), Decided)

@@ -303,7 +303,7 @@ def _grants_nothing(request: m.Request, reply: m.Reply) -> m.Reply | None:
 
 @pytest.mark.parametrize("lie", [_takes_no_commits, _grants_nothing])
 def test_a_liar_who_names_a_generation_cannot_keep_a_key_from_being_written(lie: object) -> None:
-    """Protocol 5.6 and 6: If reads name a generation that takes no writes from any quorum, the writer ends it."""
+    """Protocol 5.6 and 6: If reads find a key but no quorum accepts writes to it, the writer wipes the key."""
     cluster = cluster_of()
     client = cluster.client()
     finish(client, put(client, "set", b"a"))

@@ -354,7 +354,10 @@ class Schedule:
             self.restart(node)
 
     def restart(self, node: int) -> None:
-        """Restart a node without state, and let it recover when no operation counts its earlier answers any longer."""
+        """Restart a node without state, and let it recover.
+
+        Recovery begins after 11 s, so that no operation still relies on an answer that the node gave earlier.
+        """
         cluster = self.cluster
         fresh = cluster.start(node)
         self.pass_time(11 * S)

@@ -81,7 +81,7 @@ def test_a_batch_gets_the_same_answers_as_single_requests(seed: int) -> None:
             alone = apart.answer(0, one)
             assert isinstance(alone, m.BallotReply)
             assert told.code == alone.code
-            # The signature from the shared tree must be valid wherever a single signature is.
+            # The node signs the whole batch once. Each header's proof must still verify for that header alone.
             string = exact_grant_string if isinstance(one, m.Lock) else vote_string
             message = string(one.configuration, one.group, merkle.root_of(digest_of(one.header)), one.ballot)
             key = together.configuration.nodes[0].key

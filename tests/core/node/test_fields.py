@@ -67,7 +67,7 @@ def test_a_promise_of_an_older_generation_is_not_forgotten() -> None:
     assert not node.grants(field(node, NOW, stamp(NOW - 400), b"other"))
 
 
-def test_the_stamp_of_a_base_that_continues_a_generation_is_not_forgotten() -> None:
+def test_a_promised_touch_still_blocks_its_stamp_after_the_key_is_deleted() -> None:
     node = alone()
     node.commit(base(node, NOW - 1000))
     assert node.grants(base(node, NOW, goes_on=stamp(NOW - 1000)))

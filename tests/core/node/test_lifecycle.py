@@ -107,7 +107,7 @@ def test_a_join_is_noted_only_after_its_recovery_is_stored() -> None:
     assert host.record.has_joined(FIRST)
 
 
-def test_a_node_whose_storage_cannot_move_is_silent_until_its_next_start(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_node_that_cannot_store_the_next_epoch_is_silent_until_it_restarts(monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(*_arguments: object) -> None:
         raise DiskFailed("the disk is full")
 

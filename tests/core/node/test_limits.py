@@ -106,8 +106,8 @@ def test_a_write_that_times_out_at_the_rate_limit_names_the_limit() -> None:
 def test_a_write_that_is_proposed_again_counts_once_towards_the_limit(kind: str, limits: Limits) -> None:
     """A write that is proposed again does not use up its writer's limit twice.
 
-    Two nodes promise the first proposal. The second has to be above the floor of a restarted node, and the last node is
-    silent.
+    Two nodes promise the first attempt. The third node has restarted and refuses it because of its floor, and the
+    fourth is silent. So the client needs a second attempt with a higher stamp.
     """
     cluster = cluster_of(limits, NamespaceInfo("map", "map"))
     cluster.start(2)

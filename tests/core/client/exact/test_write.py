@@ -397,7 +397,10 @@ def test_a_node_that_denies_and_rejects_counts_once() -> None:
 
 
 def test_an_uncertain_miss_does_not_end_a_deletion() -> None:
-    """One node never got the key, one has forgotten it, and one is slow."""
+    """A deletion waits for a slow node instead of concluding that the key does not exist.
+
+    Of the other three nodes, one never got the key, and one lost it in a restart.
+    """
     cluster = cluster_of()
     client = cluster.client()
     cluster.down = {0}
