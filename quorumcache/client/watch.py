@@ -304,7 +304,7 @@ class Watch:
         watching = cast(Watching, self._watching)
         if watching.gap:
             watching.gap = False
-            self._ready.append(Gap("too many nodes were unreachable, or this watch fell too far behind"))
+            self._ready.append(Gap("too many nodes were unreachable, the epoch changed, or the watch fell behind"))
         self._ready += changes
         if not self._ready:
             self._note_standings(watching)

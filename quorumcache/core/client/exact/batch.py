@@ -256,10 +256,10 @@ class ExactBatch(Operation):
             if change is None or size > m.TOGETHER_BYTES_MAX or len(change.value) > VALUE_BYTES_MAX:
                 return False
             item.replaced = item.known[0]
-            # If `item.known` is a guess, other clients may have written the slot many times since, and this proposal
-            # loses. To be sure of that, `verdict_of` in result.py needs the current entry's line to reach back to the
-            # proposal's time. A line has a limited length, so pass 0: the proposal then gets the present cluster time,
-            # instead of a time just after `item.known`.
+            # With `is_guess`, other clients may have written the slot many times since `item.known`. This proposal then
+            # loses, but the client only learns that if the current entry's line reaches back to the proposal's time
+            # (`verdict_of` in result.py). A line lists only the latest predecessors, so a time just after `item.known`
+            # could be too old. Passing 0 gives the proposal the present cluster time instead.
             time_us = first_ballot_us(context, 0 if item.is_guess else header_time(item.replaced), now_us)
             drafts.append(draft(context, item.slot, item.replaced, change, time_us, 0, now_us))
         self._vote(drafts, now_us)

@@ -282,8 +282,10 @@ class Memory:
         return left >= PROMISE_BYTES_MAX and self._promised_by.get(writer, 0) + cost <= left
 
     def fits_any_key(self, cost: int) -> bool:
-        """Return whether any key may grow by `cost` bytes. If there are quotas, it is False: ask `fits` for each
-        key."""
+        """Return whether `cost` more bytes fit, no matter which key gets them.
+
+        With quotas, the result is always False: ask `fits` for each key.
+        """
         return not self._by_namespace and self.bytes_used + cost <= self.bytes_max
 
     def fits(self, key: bytes, cost: int) -> bool:

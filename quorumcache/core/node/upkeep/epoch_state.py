@@ -165,14 +165,14 @@ def carry(old: Slots, new: Slots, key: bytes, now_us: int, counting: Container[b
 
     1. A shard in which the node stays keeps its floor, entries and open promises, and goes on recovering if it was.
     2. A shard that the node joins recovers, with a floor 2 max_skew above `now_us`. The previous epoch was sealed
-       before `now_us`. So that floor is above all its grants, and above all ballots in which q nodes voted. The node
-       does not vote in the shard until it has learned what others locked.
+       before `now_us`. The floor is therefore above all grants of that epoch, and above all ballots in which q nodes
+       voted. The node does not vote in the shard until it has learned what others locked.
     3. Entries of revoked writers, and entries whose certificates no longer count, are dropped, and the floor rises to
        their stamps. If the base or one field of a key is dropped, the whole key is: otherwise a removed field could
        come back. Entries for which there is no room are dropped too.
-    4. Promises of revoked writers are dropped, and the floor rises to their stamps. All others stay, because
-       certificates that they are part of count in the next epoch. Their intents go, because no proof of misbehaviour
-       spans two epochs.
+    4. Promises of revoked writers are dropped, and the floor rises to their stamps. The other promises stay if the
+       node keeps their shard, because their certificates count in the next epoch. Their intents go, because no proof of
+       misbehaviour spans two epochs.
     """
     before, after = old.configuration, new.configuration
     own = after.node_by_key(key)

@@ -27,7 +27,7 @@ _FIELD_EVENTS: Final = {"hash": (b"hset", b"hdel"), "set": (b"sadd", b"srem")}
 
 
 class Observed(NamedTuple):
-    """A change of a key in the namespace for `kind`. `found` is the entry that a read showed afterwards."""
+    """A change of a key. `kind` is that of the `Follower`, and `found` is the entry that a read showed afterwards."""
 
     database: Database
     key: bytes
@@ -38,8 +38,9 @@ class Observed(NamedTuple):
 
 
 class Follower:
-    """Follows the namespace of `client`, in which `databases` keep their keys of `kind`.
+    """Follows the namespace of `client`, in which `databases` keep keys.
 
+    `kind` is the Redis type for which they use this namespace: "string", "hash" or "set".
     `report` gets each change. `gap` gets a reason if changes may be missing.
     """
 
