@@ -342,7 +342,7 @@ def test_a_primary_that_lies_is_passed_over() -> None:
     assert client.core.counts["lies_rejected"] == 1
 
 
-def test_a_denied_write_has_no_permission_and_an_unanswered_one_is_unknown() -> None:
+def test_a_denied_write_reports_no_permission_and_an_unanswered_write_an_unknown_outcome() -> None:
     cluster = clustered()
     stranger = cluster.client("stranger")
     token = stranger.write("k", b"v")

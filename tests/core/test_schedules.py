@@ -161,7 +161,7 @@ class Schedule:
             if held is not None and not slots.shards[0].recovering:
                 slots.drop(key)
         elif now_us > self.restarted_us + 2 * SECOND_US:
-            # The node does not recover. It becomes active as it is when the waiting is over.
+            # This test runs no recovery, so the restarted node never fetches the entries that it lost.
             self.restarted_us = now_us
             self.cluster.start(correct)
 

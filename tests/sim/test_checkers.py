@@ -357,7 +357,7 @@ PLAIN = base_of(ALICE, 2_000, 0)
         ({0: KEY}, 0, True, True),  # The other three nodes are a quorum.
         ({0: KEY, 1: KEY}, 0, True, False),
         ({0: OTHER_KEY, 1: OTHER_KEY}, 1, True, True),
-        ({0: KEY, 1: KEY}, 1, False, True),  # The nodes were full before the read started.
+        ({0: KEY, 1: KEY}, 1, False, True),  # A refusal before the read began does not excuse the miss.
     ],
 )
 def test_a_key_may_be_missed_if_too_many_nodes_are_full(

@@ -23,7 +23,7 @@ async def get(url: str) -> tuple[int, str]:
 
 
 def series_of(page: str) -> dict[str, float]:
-    """Return the values in a page of metrics, by the name without `quorumcache_` and the values of the labels."""
+    """Return the samples in a page of metrics. For example, `quorumcache_x{kind="read"} 3` gives `{"x read": 3}`."""
     return {
         " ".join([sample.name.removeprefix("quorumcache_"), *sample.labels.values()]): sample.value
         for family in text_string_to_metric_families(page)

@@ -114,7 +114,8 @@ def commit_of(draft: Draft, commits: tuple[list[int], bool]) -> m.Commit:
 def state_of(alone: Alone) -> list[Any]:
     """Return all state that a commit changes.
 
-    This includes the order of entries, sums, floors, news for watches, and the keys that are reaped or evicted next.
+    This includes the order of entries, each shard's checksum and floor, the feed of changes for watches, and the keys
+    that are reaped or evicted next.
     """
     slots = alone.node.slots
     journal = slots.journal or Journal()

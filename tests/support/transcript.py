@@ -268,7 +268,7 @@ class Transcript:
         if isinstance(reply, m.ReadReply):
             digests = [reply.digests[at : at + 32] for at in range(0, len(reply.digests), 32)]
             return ", ".join(
-                "absent" if d == ABSENT_DIGEST else self.labels.get(d, "a digest of nothing") for d in digests
+                "absent" if d == ABSENT_DIGEST else self.labels.get(d, "an unknown digest") for d in digests
             )
         if isinstance(reply, m.ReadFullReply):
             return ", ".join(self._full(answer) for answer in reply.answers)

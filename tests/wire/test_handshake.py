@@ -98,7 +98,7 @@ def test_an_altered_hello_is_noticed() -> None:
 
 
 def test_sessions_have_keys_of_their_own() -> None:
-    """A frame of one session is refused in another session between the same two."""
+    """A frame of one session is refused in another session between the same client and node."""
     channels = []
     for secret in (b"1" * 32, b"2" * 32):
         client = opening(secret)

@@ -75,9 +75,10 @@ def test_a_missing_key_is_named() -> None:
 
 
 def test_rotation_overlaps() -> None:
-    """A data key is replaced in three steps, and all values stay readable.
+    """A data key is replaced in three steps, so that clients at neighbouring steps can read each other's writes.
 
-    First all clients learn the new key, then they seal with it, then the old key is removed.
+    First all clients learn the new key, then they seal with it, then the old key is removed. After that, values
+    that were sealed with the old key cannot be read.
     """
     learnt = KEYS.with_key(NEW)
     turned = learnt.with_key(NEW, first=True)
@@ -91,7 +92,7 @@ def test_rotation_overlaps() -> None:
     assert ended.open(PLACE, STAMP, new) == b"new"
     with pytest.raises(CannotOpen, match=KEYS.ids[0]):
         ended.open(PLACE, STAMP, old)
-    # A rotation does not change hidden names.
+    # A hidden name is the hash that nodes see instead of a cache key. Replacing the data key does not change it.
     assert {keys.hidden_name(b"k") for keys in (KEYS, learnt, turned, ended)} == {KEYS.hidden_name(b"k")}
 
 

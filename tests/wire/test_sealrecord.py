@@ -184,7 +184,7 @@ def test_a_damaged_record_is_said_to_be_so(tmp_path: Path, damage: str) -> None:
 
 
 def test_a_record_with_the_step_of_another_epoch_is_refused(tmp_path: Path) -> None:
-    """Everything in the record is signed. A changed file can stop the node, but not mislead it."""
+    """The node verifies the seals in its record. Wrong seals can stop the node, but not move it to another epoch."""
     kept = record(tmp_path)
     kept.remember(FIRST, SECOND)
     kept.began(FIRST, Step(SECOND, step(FIRST, OTHER).seals))

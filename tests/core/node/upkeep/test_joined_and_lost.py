@@ -218,7 +218,8 @@ class Forgetful(Late):
 
     def __init__(self, seed: int, *, quiet: bool) -> None:
         super().__init__(seed, quiet=quiet)
-        self.leaves = self.evicts  # The late reports come from a member that stayed, not from one that left.
+        # `Late` loses most requests to the node in `leaves`. Here it has to lose those to a member that stays.
+        self.leaves = self.evicts
 
     def report(self, peer: int, request: m.Request, now_us: int, client: bytes) -> m.Reply:
         if request.configuration == self.after.digest:
