@@ -145,8 +145,8 @@ class Health:
             return "It works. One more failure stops it."
         failed = [name for name in min(self.groups, key=self.groups.__getitem__) if self.gravest(name)]
         return (
-            f"It does not work reliably: {', '.join(failed)} count as failed, and their group tolerates "
-            f"{len(failed) + left}."
+            f"It does not work reliably: {', '.join(failed)} count as failed, but at most "
+            f"{len(failed) + left} of their group's nodes may fail."
         )
 
     @property

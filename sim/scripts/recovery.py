@@ -41,7 +41,8 @@ def late_for_recovery(director: Director) -> Iterator[int]:
 def answered_then_forgot(director: Director) -> Iterator[int]:
     """A node answers a commit, loses its state, and restarts while the write still counts this answer.
 
-    If the node recovered at once, it would take back an older entry. The write would then complete at other nodes.
+    If the node recovered at once, it would copy an older entry from peers that the commit has not reached yet. The
+    write would still complete, although fewer than q nodes have its entry.
     """
     yield from director.write_first_entry()
     director.hold(m.Commit, [director.writer], [*director.keepers, *director.behind])
@@ -91,7 +92,7 @@ def two_reports(director: Director) -> Iterator[int]:
 
 
 def stale_first_report(director: Director) -> Iterator[int]:
-    """A node recovers. The peers that it asks first report an old entry, and only later ones the newest."""
+    """A node recovers. The first reports that it gets have an old entry. Only later reports have the newest."""
     peers = sorted([*director.behind, *director.keepers], key=lambda node: node.index)
     director.behind, director.keepers = peers[: len(director.behind)], peers[len(director.behind) :]
     yield from _write_without_nodes_behind(director)

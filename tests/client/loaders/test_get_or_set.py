@@ -1,4 +1,4 @@
-"""`get_or_set` and `cached`: one loader at a time, refreshing before the end, stale values, and hostile loaders."""
+"""`get_or_set` and `cached`: one loader at a time, refreshing before expiry, stale values, and hostile loaders."""
 
 import asyncio
 import copy
@@ -204,7 +204,7 @@ async def test_a_proof_of_a_computed_value_shows_the_value(client: Client, tmp_p
         assert (said == b"made") if options else (b"made  4 bytes" in said)
 
 
-# --- refresh before the end ---
+# --- refresh before expiry ---
 
 
 async def test_a_value_is_reloaded_in_the_background_before_it_expires(
@@ -271,7 +271,7 @@ async def test_misuse_is_not_hidden_behind_a_stale_value(client: Client) -> None
 # --- hostile loaders and callers ---
 
 
-async def test_a_loader_that_raises_raises_for_all_and_nothing_is_kept(client: Client) -> None:
+async def test_all_callers_get_the_loaders_error_and_nothing_is_cached(client: Client) -> None:
     loader = Loader()
     loader.error = ZeroDivisionError("no value")
     results = await asyncio.gather(*[client.get_or_set("k", loader, 60) for _ in range(5)], return_exceptions=True)

@@ -1,6 +1,6 @@
 """Protocol 6: full reads of keys with many fields, beside nodes that lie about them.
 
-The reads end, they do not ask without end, and they find what a quorum holds.
+Each read ends after a limited number of requests, and finds the fields that a quorum holds.
 """
 
 from __future__ import annotations

@@ -148,7 +148,7 @@ def test_if_nodes_answer_only_ahead_the_client_waits_and_sends_the_same_bytes() 
 def test_busy_waits_longer_each_time_and_leaves_no_promises_behind() -> None:
     """Protocol 3, prepare rule 7: After BUSY, the client waits longer each time, and sends the same stamp again.
 
-    Another stamp for each attempt would fill the nodes that granted as well.
+    Each new stamp would leave one more promise at the nodes that grant it, until these nodes answer BUSY too.
     """
     cluster = Cluster()
     client = cluster.client()

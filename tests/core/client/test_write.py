@@ -135,7 +135,7 @@ def test_writes_of_another_configuration_end_as_a_mismatch() -> None:
 def test_a_node_that_rejects_and_answers_counts_once() -> None:
     """A node that rejects and also answers counts once.
 
-    Otherwise it could fail a write together with an overloaded node.
+    Otherwise that node and one overloaded node would count as f+1 rejections, and the write would fail.
     """
     cluster = Cluster()
     client = cluster.client()

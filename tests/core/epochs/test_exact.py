@@ -113,7 +113,8 @@ def test_an_entry_finished_in_a_later_epoch_stays_verifiable() -> None:
 def test_an_entry_finished_in_the_next_epoch_needs_no_earlier_configuration() -> None:
     """An entry that was finished in the next epoch can be verified with the configuration of that epoch alone.
 
-    This matters when the earlier epoch no longer counts, and for evidence files, which have one configuration.
+    This matters when `oldest_epoch` rises, so that nodes no longer accept certificates of the earlier epoch. It also
+    matters for evidence files, which have only one configuration.
     """
     world = World(FIRST)
     dies_before_its_commit(world, Person(world, "w1"), add(b"dead"))

@@ -209,8 +209,8 @@ class Schedule:
         self.count = 0
         self.found = 0
         self.totals: dict[Client, int] = {}
-        #: For each completed operation: the step at which it ended, the generation, the slot or nothing, and the stamp.
-        #: Later reads must not be older.
+        #: (step, generation, slot, stamp) for each completed write or read. Later reads must not be older.
+        #: The slot is a field's slot, b"" if the row records only a generation, or b"gone" for a deletion of the key.
         self.complete: list[tuple[int, bytes, bytes, bytes]] = []
         self.seen: dict[bytes, int] = {}
         self.written: dict[tuple[bytes, bytes], bytes] = {}

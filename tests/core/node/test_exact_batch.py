@@ -131,7 +131,7 @@ def test_a_malformed_request_is_rejected(spoil: Callable[[m.VoteAll], object], w
 
 
 def test_the_bytes_of_values_in_one_request_are_bounded() -> None:
-    """One request may hold far fewer bytes of values than a frame, because hashing them holds up other clients."""
+    """A request's values are limited to far less than a frame's size, because hashing them delays other clients."""
     cluster = cluster_of()
     client = cluster.client()
     half = bytes(m.TOGETHER_BYTES_MAX // 2)
@@ -252,7 +252,7 @@ def test_a_blocked_key_does_not_hold_up_its_batch() -> None:
     assert [isinstance(client.outcomes.get(token), Decided) for token in tokens] == [True, True, False, True, True]
     cluster.advance(1_000_000)
     assert isinstance(client.outcomes[tokens[2]], Decided)
-    # For a while, the client proposes changes of this key alone from the start.
+    # For a while, the client keeps changes of the blocked key out of its batches.
     tokens = [ask(client, plus(), f"k{i}") for i in range(FEW)]
     kinds = {type(request) for _, request in client.take()}
     assert kinds == {m.Read, m.ReadFull}
