@@ -32,7 +32,7 @@ def test_after_stale_the_next_stamp_is_above_the_proven_entry(f: int) -> None:
     assert value_of(other, "a") == b"mine"
 
 
-def test_unproven_stale_is_ignored_and_costs_nothing_but_another_attempt() -> None:
+def test_a_stale_refusal_without_proof_is_ignored() -> None:
     """Protocol 4, write rule 2: A claim without proof is ignored."""
     cluster = Cluster()
 

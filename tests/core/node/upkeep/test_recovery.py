@@ -213,7 +213,7 @@ LIES = ("a value of its own", "too few grants", "out of order", "a slot twice", 
 
 @pytest.mark.parametrize("how", LIES)
 @pytest.mark.parametrize("f", [1, 2])
-def test_recovery_is_right_although_f_peers_lie(how: str, f: int) -> None:
+def test_recovery_stores_nothing_forged_if_a_peer_lies(how: str, f: int) -> None:
     """Protocol 7: A report with an invalid entry does not count, and nothing forged is stored.
 
     With f = 1, the other reports are too few, and the shard becomes active as it is.
