@@ -172,7 +172,7 @@ def test_a_refused_session_gets_a_reason_of_limited_length() -> None:
 
 @pytest.mark.parametrize("point", [bytes(32), b"\1" + bytes(31)], ids=["zero", "one"])
 def test_weak_session_keys_are_refused(point: bytes) -> None:
-    """A point of small order would let anyone compute the session's keys."""
+    """With these X25519 public keys, the shared secret is always zero, so anyone could compute the session's keys."""
     hello = msgspec.msgpack.encode(Hello("test", CONFIGURATION, NODE.public, point))
     with pytest.raises(Unreadable):
         answered(hello)

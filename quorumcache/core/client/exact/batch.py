@@ -256,10 +256,10 @@ class ExactBatch(Operation):
             if change is None or size > m.TOGETHER_BYTES_MAX or len(change.value) > VALUE_BYTES_MAX:
                 return False
             item.replaced = item.known[0]
-            # With `is_guess`, other clients may have written the slot many times since `item.known`. This proposal then
-            # loses, but the client only learns that if the current entry's line reaches back to the proposal's time
-            # (`verdict_of` in result.py). A line lists only the latest predecessors, so a time just after `item.known`
-            # could be too old. Passing 0 gives the proposal the present cluster time instead.
+            # A proposal's time is usually just after the replaced entry. With `is_guess`, pass 0 to get the present
+            # cluster time instead, because other clients may have written the slot many times since `item.known`.
+            # The current entry's line lists only the latest of these writes. If the proposal were older than the
+            # whole line, the client could not tell that it has lost (`verdict_of` in result.py).
             time_us = first_ballot_us(context, 0 if item.is_guess else header_time(item.replaced), now_us)
             drafts.append(draft(context, item.slot, item.replaced, change, time_us, 0, now_us))
         self._vote(drafts, now_us)

@@ -32,9 +32,9 @@ ENTRY_OVERHEAD_BYTES: Final = 470
 PATH_OVERHEAD_BYTES: Final = 33
 #: Further cost of an entry that expires or is a tombstone: the note of when to remove it.
 REAP_OVERHEAD_BYTES: Final = 240
-#: Cost of a batch beside its leaves, counts and grants: the objects, digests and keys of its certificate.
+#: Cost of the objects, digests and keys of a batch's certificate. `batch_cost` adds the parts whose size varies.
 BATCH_OVERHEAD_BYTES: Final = 640
-#: Cost of one grant beside its bitmap.
+#: Cost of one grant beside its bitmap, which has one bit for each header of the batch.
 GRANT_OVERHEAD_BYTES: Final = 208
 #: Cost of one promise beside its parsed header, which counts as three times the header's bytes.
 PROMISE_OVERHEAD_BYTES: Final = 720
@@ -248,8 +248,9 @@ class Memory:
     def take_over(self, before: Memory) -> bool:
         """Take the keys and promises of `before`, which is given up. Call this before anything else is counted.
 
-        Return False if the list of namespaces with a quota has changed. In that case the keys are queued again, in the
-        order in which `before` got them. Their batches are not counted yet: the caller has to `hold` them again.
+        Return False if the list of namespaces with a quota has changed. In that case the order of eviction starts
+        again, from the order in which `before` got the keys. The batches of these keys are not counted yet: the caller
+        has to `hold` them again.
         """
         self._promised, self._promised_by = before._promised, before._promised_by
         self.promises_bytes = before.promises_bytes

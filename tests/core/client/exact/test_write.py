@@ -343,8 +343,8 @@ def test_a_new_line_proves_a_loss_only_within_the_gap(apart_us: int, verdict: st
     assert verdict_of(chain([1])[0], b"", after, 0, GAP_US) == (WON if not apart_us else verdict)
     if apart_us:
         earlier = chain([1])[0]
-        # `anew` may have won after the nodes forgot `earlier`, but only if more than `gap` lies between the two.
-        # The last call gives `earlier` a later ballot. That shortens the distance to `gap` or less.
+        # `anew` may have won after the nodes forgot `earlier`, but only if it is more than `gap` later than the ballot
+        # that decided `earlier`. The last call passes a later ballot, so `anew` is within `gap` and has lost.
         assert verdict_of(anew, b"", earlier, 0, GAP_US) == verdict
         assert verdict_of(anew, b"", earlier, START_US + 2, GAP_US) == LOST
 

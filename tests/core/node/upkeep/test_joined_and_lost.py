@@ -218,7 +218,8 @@ class Forgetful(Late):
 
     def __init__(self, seed: int, *, quiet: bool) -> None:
         super().__init__(seed, quiet=quiet)
-        # `Late` loses most requests to the node in `leaves`. Here it has to lose those to a member that stays.
+        # `Late` drops most requests that go to the node `self.leaves`. Here that node has to be one that stays in the
+        # group, such as `self.evicts`.
         self.leaves = self.evicts
 
     def report(self, peer: int, request: m.Request, now_us: int, client: bytes) -> m.Reply:
