@@ -64,14 +64,15 @@ async def run_pipeline(space: Operations, parts: Sequence[Operation]) -> list[Ou
     )
 
 
-def begin_pipeline(space: Operations, parts: Sequence[Operation], receiver: Receiver) -> bool:
-    """Start `parts` as `run_pipeline` does, and give their outcomes to `receiver` later.
+def begin_pipeline(space: Operations, parts: Sequence[Operation], receiver: Receiver) -> list[Outcome | None] | None:
+    """Start `parts` as `run_pipeline` does, and give their outcomes to `receiver` when all have ended.
 
-    Return False, and start nothing, if the client is not connected or its window lacks room for all of them.
+    Return a list that gets each outcome as soon as it arrives, and has None for the others. Return None, and start
+    nothing, if the client is not connected or its window lacks room for all of `parts`.
     """
     engine = space.connection.engine
     if not engine.is_ready or not engine.window.take_all(len(parts), sum(map(_cost_of, parts))):
-        return False
+        return None
     many = Many(receiver, len(parts), [None] * len(parts))
     begun = 0
     try:
@@ -82,11 +83,11 @@ def begin_pipeline(space: Operations, parts: Sequence[Operation], receiver: Rece
         if begun < len(parts):
             engine.window.leave(len(parts) - begun)
         engine.kick()
-    return True
+    return many.outcomes
 
 
 def begin_reads(space: Operations, slots: Sequence[bytes], receiver: Receiver) -> bool:
-    """Do the same as `begin_pipeline` with a `ReadSlot` for each of `slots`, but faster."""
+    """Do the same as `begin_pipeline` with a `ReadSlot` for each of `slots`, but faster. Return whether it began."""
     engine = space.connection.engine
     if not engine.is_ready or not engine.window.take_all(len(slots), 0):
         return False

@@ -39,7 +39,7 @@ async def test_a_pipeline_is_a_batch_and_keeps_the_order_of_each_key(
     sizes: list[int] = []
     begin_pipeline = steps.begin_pipeline
 
-    def counted(client: Client, parts: Any, receiver: Any) -> bool:
+    def counted(client: Client, parts: Any, receiver: Any) -> Any:
         sizes.append(len(parts))
         return begin_pipeline(client, parts, receiver)
 

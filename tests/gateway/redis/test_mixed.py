@@ -16,6 +16,7 @@ from redis.exceptions import ResponseError, WatchError
 
 from quorumcache.client import Client
 from quorumcache.client.redis_data.database import DatabaseNames
+from quorumcache.client.redis_data.executor import batch
 from quorumcache.errors import Misuse
 from quorumcache.gateway.redis import RedisGateway
 from tests.support.redis_gateway import WITH_EXACT, refused, serving
@@ -48,6 +49,27 @@ async def test_strings_hashes_and_sets_are_stored_in_their_own_namespaces(client
     assert await client.namespace("exact").get("lock") == b"1"
     assert await client.map_("h").get("f") == b"v"
     assert await client.set_("s").members() == {"m"}
+
+
+async def test_a_new_key_takes_one_compare_and_set_if_its_probes_end_first(
+    client: Client, r: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Under load, a compare-and-set waits for earlier ones. Here it waits until no read is in flight."""
+    await client.map_("from python").set("f", b"v")
+    engine, commits, commit_view = client._engine, [], batch.commit_view
+
+    async def counted(*arguments: Any, **options: Any) -> Any:
+        commits.append(arguments)
+        return await commit_view(*arguments, **options)
+
+    monkeypatch.setattr(batch, "commit_view", counted)
+    monkeypatch.setattr(engine._exact, "holds", lambda count: engine.window.count > count)
+    assert (await r.incr("counter"), await r.set("lock", "1", nx=True)) == (1, True)
+    assert not commits
+    with refused("WRONGTYPE|wrong kind of value"):
+        await r.incr("from python")
+    assert await r.set("from python", "1", nx=True) is None
+    assert await client.namespace("exact").get("from python") is None
 
 
 async def test_a_key_has_one_type(r: Any) -> None:

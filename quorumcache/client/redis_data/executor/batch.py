@@ -92,6 +92,7 @@ class Batch:
         "_has_proposed",
         "_jobs",
         "_names",
+        "_outcomes",
         "_priority",
         "_services",
         "_snapshot",
@@ -108,6 +109,8 @@ class Batch:
         self._claimed: list[Waiter] = []
         self._attempt: Attempt | None = None
         self._has_proposed = False
+        #: The outcomes of the operations that `start` has sent, with None for those that are still in flight.
+        self._outcomes: list[Outcome | None] | None = None
         self._priority = b""
 
     def start(self) -> None:
@@ -119,7 +122,8 @@ class Batch:
             first = ChangeSlot(slot, Unconditional(self._change)) if is_write else ReadSlot(slot)
             # A recently used key is probably in the exact namespace, so do not look in those of type map and set.
             probes = database.probes(key) if services.eviction.idle_s(slot) is None else ()
-            if not begin_pipeline(services.space, [first, *probes], self):
+            self._outcomes = begin_pipeline(services.space, [first, *probes], self)
+            if self._outcomes is None:
                 services.spawn(self._begin_when_free([first, *probes]))
         else:
             services.spawn(self._run(()))
@@ -153,7 +157,19 @@ class Batch:
             self._attempt = None
             return None
         may_be_outside = record.data is None and name.database.collections and slot in view.read
-        return view if view.is_complete and not view.pages and not may_be_outside else None
+        if may_be_outside and not self._probes_found_nothing():
+            return None
+        return view if view.is_complete and not view.pages else None
+
+    def _probes_found_nothing(self) -> bool:
+        """Return whether the probes of `start` have shown already that no namespace of type map or set has the key.
+
+        A compare-and-set often waits for earlier ones before it is sent, so the probes end first. It can then create
+        the key. Otherwise `_run` creates it, which takes a task and one more read.
+        """
+        probed = (self._outcomes or [])[1:]
+        space = self._services.space
+        return bool(probed) and all(each is not None and record_in(space, each) is NO_RECORD for each in probed)
 
     def _may_keep_attempt(self) -> bool:
         """Return whether the last attempt should be used again for the same record, to save the work on its pages.

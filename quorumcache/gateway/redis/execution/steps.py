@@ -199,7 +199,7 @@ class RunningSteps:
         self._asked = asked = _StepReceiver(self)
         self._deadlines.begin(self)
         try:
-            if not begin_pipeline(self._space, parts, asked):
+            if begin_pipeline(self._space, parts, asked) is None:
                 self._task = asyncio.get_running_loop().create_task(self._ask_later(parts, asked))
         except QuorumCacheError as error:
             self._fail(error)
