@@ -84,7 +84,7 @@ def test_no_other_change_is_signed_until_the_plan_is_withdrawn(cluster: Path, is
         (["abc@host:1"], "PUBLIC_KEY@HOST:PORT"),
         ([SPARES[0], SPARES[0]], "no other node has"),
         ([SPARES[0] + "99"], "address"),
-        ([SPARES[0], "--only", "n9"], "'n9' is not one"),
+        ([SPARES[0], "--only", "n9"], "'n9' is not a node"),
         ([], "no such file"),
     ],
 )

@@ -141,14 +141,14 @@ class _Nodes:
         monkeypatch.setattr(steps, "begin_pipeline", self._begin)
         monkeypatch.setattr(steps, "run_pipeline", self._run)
 
-    def _begin(self, space: object, parts: Sequence[ReadSlot], receiver: Receiver) -> bool:
+    def _begin(self, space: object, parts: Sequence[ReadSlot], receiver: Receiver) -> list[None] | None:
         if self.fault is not None:
             raise self.fault
         if self.is_full:
-            return False
+            return None
         self.asked.append([part.slot for part in parts])
         self.receivers.append(receiver)
-        return True
+        return [None] * len(parts)
 
     async def _run(self, space: object, parts: Sequence[ReadSlot]) -> list[Any]:
         await self.place.wait()
