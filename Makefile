@@ -50,7 +50,7 @@ test-like-redis: $(READY)  ## Compare the gateway's replies to random commands w
 attack: $(READY)  ## Try all attacks of docs/threat-model.md against real sockets, slow ones too.
 	$(PY) -m pytest -q -m attack $(ARGS)
 
-fuzz: $(READY)  ## Fuzz all that reads bytes from elsewhere, with atheris: make fuzz SECONDS=600 for longer.
+fuzz: $(READY)  ## Fuzz the code that parses messages and files, with atheris: make fuzz SECONDS=600 for longer.
 	$(PY) -m fuzz --seconds $(or $(SECONDS),60) $(ARGS)
 
 check: $(READY)  ## Format, lint, types, import directions, wording. Changes nothing.
