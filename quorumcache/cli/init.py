@@ -154,8 +154,8 @@ def init(
         list[str] | None,
         typer.Option(
             metavar="NAME=WRITER+...,...",
-            help="A namespace's readers: NAME=WRITER+..., NAME=* for every writer, or NAME= for writers with a "
-            "right only. Default: everybody.",
+            help="A namespace's readers: NAME=WRITER+..., NAME=* for every writer, or NAME= for nobody. "
+            "--right can allow others. Default: everybody.",
             show_default=False,
         ),
     ] = None,

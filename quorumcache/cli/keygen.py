@@ -41,6 +41,9 @@ def keygen(
     write_key_file(path, key, role=role)
     if role == "node":
         SealRecord(record_beside(path), key.public).begin(is_new=True)
-        typer.echo(f"Its record of ended epochs is {record_beside(path)}. Always move the two together.", err=True)
+        typer.echo(
+            f"The node records its ended epochs in {record_beside(path)}. Always move that directory with the key.",
+            err=True,
+        )
     typer.echo(f"Wrote {'an' if role == 'admin' else 'a'} {role} key to {path} (mode 0600). Its public key:", err=True)
     typer.echo(key.public.hex())

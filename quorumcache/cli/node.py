@@ -125,8 +125,8 @@ def node(
         secret = read_key_file(key, role="node")
         if seals is None and str(key).startswith(("env:", "fd:")):
             raise Misuse(
-                f"{key}: the record of the epochs that a node ended is beside its key file, and this key comes from "
-                "no file. Name the record's directory with --seals. For a key that was never used, add --first-start"
+                f"{key}: this key is not in a file, so the node's record of ended epochs has no default place. "
+                "Name the record's directory with --seals. For a key that was never used, add --first-start"
             )
         record = SealRecord(record_beside(key) if seals is None else seals, secret.public)
         if first_start:

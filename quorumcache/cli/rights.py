@@ -1,4 +1,4 @@
-"""The commands of `quorumcache admin` that change rights and limits. core/config/rights.py explains rights."""
+"""The commands of `quorumcache admin` that change rights and limits. docs/configuration.md explains rights."""
 
 from __future__ import annotations
 
@@ -21,8 +21,8 @@ RightsArgument: TypeAlias = Annotated[
     list[str],
     typer.Argument(
         metavar="ROLE[+ROLE]:NAMESPACE[/PREFIX]",
-        help="ROLE is read, write, delete, or admin: all three, without limits. With PREFIX, the right is for the "
-        "namespace's keys that begin with it.",
+        help="ROLE is read, write, delete or admin. The role admin includes the other three, and ignores the writer's "
+        "limits. With PREFIX, the right is for the namespace's keys that begin with it.",
     ),
 ]
 

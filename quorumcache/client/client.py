@@ -437,8 +437,8 @@ class Client:
     async def set_many(self, items: Mapping[Key, Any], *, ttl: Duration | None = None) -> None:
         """Set many keys at once, which costs much less than one after the other. Each key succeeds or fails separately.
 
-        If any fail, this raises one of their errors (OutcomeUnknown before all others). Its `failed` has the error
-        of each key that failed.
+        If any keys fail, this raises one of their errors. If a key has an OutcomeUnknown, that error is chosen. The
+        error's `failed` maps each failed key to its own error.
         """
         if not items:
             return
@@ -484,8 +484,8 @@ class Client:
         order is fixed, but not alphabetical. Keys have the type of `prefix`, but a key that is not UTF-8 is always
         bytes.
 
-        Raises Misuse for a cursor of another listing or configuration, and if clients hide the keys from the nodes;
-        Unavailable.
+        Raises Misuse for a cursor of another listing or configuration, and if clients hide the keys from the nodes.
+        Raises Unavailable if too few nodes answer.
         """
         return await scan(self._operations, prefix, limit, cursor)
 
