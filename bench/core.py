@@ -1,8 +1,8 @@
 """Measures the processor time of operations in the core alone, without frames, sockets or asyncio.
 
-One process has a client and all nodes. The result is the time for each operation, for all of them together, with
-several batch sizes. The smallest time of many short rounds counts, because other programs can only add to it. With
-`--signatures fake`, nothing is signed or verified.
+One process has a client and all nodes. For several batch sizes, the result is the time that the client and the nodes
+together need for one operation. The smallest time of many short rounds counts, because other programs can only add to
+it. With `--signatures fake`, nothing is signed or verified.
 
 For the first batch size, it also counts message bytes, hashes, signatures and verifications for each operation.
 

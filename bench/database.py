@@ -26,7 +26,7 @@ WRITES = 6400
 
 
 async def behind(store: Store, durability: Durability, directory: Path) -> dict[str, float]:
-    """Return how many writes a second are acknowledged, and how many are saved until the end of the flush."""
+    """Return two rates in writes a second: until the last write is acknowledged, and until the database has all."""
     async with LocalCluster() as cluster, await cluster.client() as client:
         queue = directory / f"queue-{time.monotonic_ns()}.db"
         async with WriteBehind(client, store, queue=queue, durability=durability) as cache:

@@ -7,8 +7,8 @@ in many sessions. The victim writes and reads one key after the other. Its laten
 - while processes with low priority keep all processors busy, but send nothing to the nodes;
 - under attack.
 
-The output also shows how much processor time a node used during one operation of the victim, including other work.
-Of four nodes, the third fastest counts, because the victim needs three answers. The rest of the latency is spent
+The output also shows how much processor time a node used during one write and one read of the victim, including other
+work. Of four nodes, the third fastest counts, because the victim needs three answers. The rest of the latency is spent
 waiting for a processor.
 
     python bench/fairness.py --sessions 16 --seconds 5

@@ -1,5 +1,7 @@
 """Measures how long clients wait when a frequently used key expires, with and without early refresh.
 
+With early refresh, the loader runs again shortly before the value expires (`eagerness` in docs/api.md).
+
     python bench/stampede.py [--seconds 5] [--json]
 
 200 tasks request one key all the time. Its loader takes 50 ms, and its value lives for 0.5 s. One process has the

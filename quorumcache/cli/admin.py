@@ -269,7 +269,8 @@ NeededOption: TypeAlias = Annotated[
     int | None,
     typer.Option(
         min=1,
-        help="How many administrators have to sign later changes: more than half. Default: as now, if possible.",
+        help="How many administrators have to sign later changes: more than half. Default: the present number, or the "
+        "nearest one that is allowed.",
         show_default=False,
     ),
 ]

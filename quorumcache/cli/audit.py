@@ -126,9 +126,9 @@ def _write_all(out: Path, history: list[SignedConfiguration], findings: Findings
         signed = by_digest.get(proof.configuration)
         if signed is None:
             typer.echo(
-                f"not written: the evidence against {verdict.key.hex()[:16]} is from an earlier epoch. Put that "
-                f"epoch's cluster-epoch-N.toml beside the cluster file (epoch {history[0].configuration.epoch}), and "
-                "repeat the audit",
+                f"not written: the evidence against {verdict.key.hex()[:16]} is from an epoch before "
+                f"{history[0].configuration.epoch}. Put that earlier epoch's cluster-epoch-N.toml beside the cluster "
+                "file, and repeat the audit",
                 err=True,
             )
             continue

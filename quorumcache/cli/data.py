@@ -83,7 +83,9 @@ def set_(
     data_keys: DataKeysOption = None,
     timeout: TimeoutOption = 5.0,
 ) -> None:
-    """Set a key to a value, signed with a writer's key. When the command returns, every later get finds the value.
+    """Set a key to a value, signed with a writer's key.
+
+    After the command returns, no get finds an older value, unless the namespace is in mode primary.
 
     Example: [bold]quorumcache set hello world --ttl 60[/bold], or [bold]quorumcache set page - < page.html[/bold]
     """
