@@ -355,7 +355,8 @@ class Client:
                 return value
             if outcome.entry is None:
                 raise Unavailable(
-                    "an unfinished transaction holds the key, so there is no proof: read it with a writer's key first"
+                    "an unfinished transaction holds the key, so there is no proof. First read the key with a client "
+                    "that may write it: that read ends the transaction"
                 )
             return value, make_proof(outcome.entry, self._signed_under(outcome.entry))
         operations.check_miss(outcome, strict)
@@ -416,7 +417,7 @@ class Client:
         return await operations.write(operations.slot(key), PUT, operations.encode(value), await operations.expiry(ttl))
 
     async def set(self, key: Key, value: Any, *, ttl: Duration | None = None) -> None:
-        """Set the key's value. When this returns, every client reads it.
+        """Set the key's value. After this returns, no client reads an older value, except in mode primary.
 
             await client.set("user:7", b"Ada", ttl="10m")
 
