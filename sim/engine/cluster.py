@@ -86,7 +86,7 @@ class Cluster:
         self.keys = [(kind, slot_of(kind.encode(), b"key %d" % i)) for i, kind in enumerate(plan.types)]
         self.exact_slots = [slot_of(EXACT_TYPE.encode(), b"key %d" % i) for i in range(plan.exact)]
         self.accesses: list[Access] = []
-        #: Value -> its expiry time, for the values that the operations in `accesses` write.
+        #: The expiry time of each value that an operation in `accesses` writes.
         self.expiries_us: dict[bytes, int] = {}
         self.authentic: dict[bytes, list[Op]] = {}
         # sim/shrink.py can remove the feature "epochs" from a plan. The run then has no spare nodes.

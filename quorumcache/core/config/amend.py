@@ -363,7 +363,7 @@ def _with_writer(config: Configuration, changed: WriterInfo) -> Configuration:
 def _namespace(config: Configuration, name: str) -> NamespaceInfo:
     space = config.namespace(name.encode("ascii", "replace"))
     if space is None:
-        raise fault("namespaces", f"{name[:80]!r} is not a namespace; to see them: quorumcache admin show")
+        raise fault("namespaces", f"{name[:80]!r} is not a namespace; to list the namespaces: quorumcache admin show")
     return space
 
 

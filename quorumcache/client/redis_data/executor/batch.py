@@ -32,6 +32,7 @@ from quorumcache.client.redis_data.executor.page_cache import PageCache
 from quorumcache.client.redis_data.executor.priority import Priority
 from quorumcache.client.redis_data.executor.store import (
     Loader,
+    are_all_absent,
     raise_if_failed,
     record_in,
     record_of,
@@ -41,7 +42,7 @@ from quorumcache.client.redis_data.executor.sweeper import Sweeper
 from quorumcache.client.redis_data.executor.turns import Turns
 from quorumcache.client.redis_data.executor.waiters import Waiter, Waiters
 from quorumcache.client.redis_data.keyspace.view import Event, Name, Snapshot, View
-from quorumcache.client.redis_data.records import NO_RECORD, Record
+from quorumcache.client.redis_data.records import Record
 from quorumcache.client.runtime.outcomes import error_of
 from quorumcache.core.client.exact.draft import Change, Unconditional
 from quorumcache.core.client.outcome import Decided, Failed, Outcome
@@ -168,8 +169,7 @@ class Batch:
         the key. Otherwise `_run` creates it, which takes a task and one more read.
         """
         probed = (self._outcomes or [])[1:]
-        space = self._services.space
-        return bool(probed) and all(each is not None and record_in(space, each) is NO_RECORD for each in probed)
+        return bool(probed) and are_all_absent(self._services.space, probed)
 
     def _may_keep_attempt(self) -> bool:
         """Return whether the last attempt should be used again for the same record, to save the work on its pages.
@@ -197,7 +197,7 @@ class Batch:
         if self._attempt is not None and type(first) is not Failed:
             view = self._attempt.view
             if probed or not name.database.collections:
-                is_inside = all(record_in(space, probe) is NO_RECORD for probe in probed)
+                is_inside = are_all_absent(space, probed)
             else:
                 is_inside = self._snapshot.roots[slot].data is not None and view.root(slot).data is not None
             if is_inside and type(first) is Decided:

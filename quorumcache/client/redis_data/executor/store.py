@@ -49,6 +49,11 @@ def record_in(space: Operations, outcome: Outcome) -> Record | None:
     return NO_RECORD if type(outcome) is Missed and outcome.vouchers >= space.configuration.q else None
 
 
+def are_all_absent(space: Operations, outcomes: Sequence[Outcome | None]) -> bool:
+    """Return whether each read has ended, and enough nodes vouch for its miss. None stands for a read in flight."""
+    return all(outcome is not None and record_in(space, outcome) is NO_RECORD for outcome in outcomes)
+
+
 async def read_record(database: Database, slot: bytes) -> Record:
     """Return the record in `slot`. Its `data` is None only if the nodes vouch that the slot is empty."""
     found = (await read_versions(database.strings, [slot]))[slot]
