@@ -14,33 +14,35 @@ from zlib import crc32
 import msgspec
 
 from quorumcache.core.model import Certificate, digest_of, header_slot, header_value_hash, parse_header, value_hash_of
-from quorumcache.core.node.store.held import Held, Instance, Promise
+from quorumcache.core.node.store.held import Held, Instance, Promise, Shard
 from quorumcache.core.node.store.instances import NONE
 from quorumcache.core.node.store.journal import Journal
 from quorumcache.core.node.store.slots import Slots
 from quorumcache.core.proofs.certificate import Batch
 from quorumcache.storage.interface import Identity
 
-DATABASE_FORMAT: Final = 1
+#: Format 2 added the column `gone` to the table `shards`. `upgrade` converts older databases.
+DATABASE_FORMAT: Final = 2
 #: Queries for values are padded to one of these sizes, so that only a few statements have to be prepared.
 _VALUES_COUNTS: Final = (1, 8, 64, 512)
 _SUM_MASK: Final = (1 << 63) - 1
-#: An *instance* is the votes and locks of compare-and-set in one slot. Older databases lack the table.
-INSTANCES: Final = "CREATE TABLE IF NOT EXISTS instances (slot BLOB PRIMARY KEY, instance BLOB, crc INTEGER)"
+#: An *instance* is the votes and locks of compare-and-set in one slot. Some databases of format 1 lack the table.
+_INSTANCES: Final = "CREATE TABLE IF NOT EXISTS instances (slot BLOB PRIMARY KEY, instance BLOB, crc INTEGER)"
 _TABLES: Final = (
     "CREATE TABLE about (id INTEGER PRIMARY KEY, format INTEGER, identity BLOB, crc INTEGER)",
     "CREATE TABLE entries (id INTEGER PRIMARY KEY, header BLOB, salted BLOB, batch INTEGER, position INTEGER, "
     "path BLOB, crc INTEGER)",
     "CREATE TABLE batches (id INTEGER PRIMARY KEY, certificate BLOB, leaves BLOB, counts BLOB, crc INTEGER)",
     "CREATE TABLE prepares (id INTEGER PRIMARY KEY, promised BLOB, crc INTEGER)",
-    INSTANCES,
-    "CREATE TABLE shards (number INTEGER PRIMARY KEY, floor_us INTEGER, recovering INTEGER, crc INTEGER)",
+    _INSTANCES,
+    "CREATE TABLE shards (number INTEGER PRIMARY KEY, floor_us INTEGER, recovering INTEGER, crc INTEGER, gone BLOB)",
     "CREATE TABLE totals (id INTEGER PRIMARY KEY, entries INTEGER, entries_sum INTEGER, prepares INTEGER, "
     "prepares_sum INTEGER, crc INTEGER)",
     "CREATE TABLE probe (data BLOB)",
 )
 _certificate_of = msgspec.msgpack.Decoder(Certificate).decode
 _identity_of = msgspec.msgpack.Decoder(Identity).decode
+_gone_of = msgspec.msgpack.Decoder(dict[bytes, int]).decode
 _encode = msgspec.msgpack.Encoder().encode
 
 
@@ -114,12 +116,26 @@ def _entry_crc(row: int, batch: int, position: int, header: bytes, salted: bytes
     return crc if path is None else crc32(path, crc + 1)
 
 
+def _shard_crc(numbers: tuple[int, int, int], gone: bytes | None) -> int:
+    """Return a shard's checksum. Without `gone`, it is the same as in format 1."""
+    return _crc(numbers) if gone is None else _crc(numbers, gone)
+
+
 def create(database: sqlite3.Connection, identity: Identity) -> None:
     """Create the empty tables, in the caller's transaction."""
     for statement in _TABLES:
         database.execute(statement)
     write_identity(database, identity)
     _write_totals(database, Totals())
+
+
+def upgrade(database: sqlite3.Connection, identity: Identity) -> None:
+    """Convert a database of format 1 to the present format, in one transaction. No row of entries changes."""
+    database.execute("BEGIN IMMEDIATE")
+    database.execute(_INSTANCES)
+    database.execute("ALTER TABLE shards ADD COLUMN gone BLOB")
+    write_identity(database, identity)
+    database.execute("COMMIT")
 
 
 def write_identity(database: sqlite3.Connection, identity: Identity) -> None:
@@ -164,10 +180,7 @@ class Change:
         self._fresh: list[Held | Promise | Batch] = []
         released = dict.fromkeys(journal.released)
         self._released = [batch for batch in released if batch.row and not batch.held_count and batch not in kept]
-        self._shards = [
-            (s.number, s.floor_us, state, _crc((s.number, s.floor_us, state)))
-            for s, state in ((s, slots.state_of(s)) for s in journal.shards.values())
-        ]
+        self._shards = [_shard_row(shard, slots.state_of(shard)) for shard in journal.shards.values()]
         self._entries: list[tuple[Any, ...]] = []
         self._entries_gone: list[tuple[int]] = []
         self._batches: list[tuple[Any, ...]] = []
@@ -299,7 +312,7 @@ class Change:
         if self._instances_gone:
             many("DELETE FROM instances WHERE slot = ?", self._instances_gone)
         if self._shards:
-            many("INSERT OR REPLACE INTO shards VALUES (?, ?, ?, ?)", self._shards)
+            many("INSERT OR REPLACE INTO shards VALUES (?, ?, ?, ?, ?)", self._shards)
         if self.totals != self._totals_before:
             _write_totals(database, self.totals)
 
@@ -328,6 +341,13 @@ def forget(database: sqlite3.Connection, entries: Sequence[Held], batches: Seque
     return totals
 
 
+def _shard_row(shard: Shard, state: int) -> tuple[int, int, int, int, bytes | None]:
+    numbers = (shard.number, shard.floor_us, state)
+    # State 0 means that the shard has recovered. Nothing reads `gone` then.
+    gone = _encode(shard.gone) if state and shard.gone else None
+    return (*numbers, _shard_crc(numbers, gone), gone)
+
+
 def _promised(promises: dict[Promise, None]) -> Promised:
     first = next(iter(promises))
     headers = [(promise.position, promise.header.raw) for promise in promises]
@@ -337,15 +357,15 @@ def _promised(promises: dict[Promise, None]) -> Promised:
 # --- reading ---
 
 
-def read_identity(database: sqlite3.Connection) -> Identity:
-    """Return the node and configuration that the state belongs to. Raises Damaged."""
+def read_about(database: sqlite3.Connection) -> tuple[int, Identity]:
+    """Return the database's format, and the node and configuration that the state belongs to. Raises Damaged."""
     found = database.execute("SELECT format, identity, crc FROM about").fetchall()
     if len(found) != 1:
         raise Damaged("it does not name its node")
     number, raw, crc = found[0]
-    if number != DATABASE_FORMAT or not isinstance(raw, bytes) or crc != _crc((DATABASE_FORMAT,), raw):
+    if number not in (1, DATABASE_FORMAT) or not isinstance(raw, bytes) or crc != _crc((number,), raw):
         raise Damaged("its format is unknown, or the name of its node is unreadable")
-    return _identity_of(raw)
+    return number, _identity_of(raw)
 
 
 def read_totals(database: sqlite3.Connection) -> Totals:
@@ -411,14 +431,13 @@ def read_instances(database: sqlite3.Connection) -> Iterator[tuple[bytes, Instan
         yield slot, _instance_of(raw), crc
 
 
-def read_shards(database: sqlite3.Connection) -> Iterator[tuple[int, int, int]]:
-    """Yield the number, floor and state (see `Slots.state_of`) of each shard, in order. Raises Damaged."""
-    for number, floor_us, state, crc in database.execute(
-        "SELECT number, floor_us, recovering, crc FROM shards ORDER BY number"
-    ):
-        if crc != _crc((number, floor_us, state)):
+def read_shards(database: sqlite3.Connection) -> Iterator[tuple[int, int, int, dict[bytes, int]]]:
+    """Yield the number, floor, state (see `Slots.state_of`) and `gone` of each shard, in order. Raises Damaged."""
+    query = "SELECT number, gone, floor_us, recovering, crc FROM shards ORDER BY number"
+    for number, gone, floor_us, state, crc in _checked(database, query, (None,)):
+        if crc != _shard_crc((number, floor_us, state), gone):
             raise Damaged(f"the floor of shard {number} is not what was written")
-        yield number, floor_us, state
+        yield number, floor_us, state, {} if gone is None else _gone_of(gone)
 
 
 def _checked(

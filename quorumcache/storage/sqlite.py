@@ -148,7 +148,7 @@ class SqliteStorage:
         try:
             database = self._connect(directory)
             self._check(database, directory, committed_count)
-            stored = rows.read_identity(database)
+            stored_format, stored = rows.read_about(database)
             if (stored.cluster_id, stored.key) != (identity.cluster_id, identity.key):
                 raise Misuse(
                     f"{directory.path}: keeps the entries of the node with key {stored.key.hex()} in cluster "
@@ -159,7 +159,8 @@ class SqliteStorage:
             if stored.configuration != identity.configuration and earlier is not None:
                 earlier_slots = earlier(stored.configuration)
             if earlier_slots is not None or stored.configuration == identity.configuration:
-                database.execute(rows.INSTANCES)
+                if stored_format < rows.DATABASE_FORMAT:
+                    rows.upgrade(database, stored)
                 self._fill(database, slots if earlier_slots is None else earlier_slots)
                 return True
             why, kind = "it was kept under another configuration", "other-configuration"
@@ -238,10 +239,11 @@ class SqliteStorage:
             (promise, None) for promise in sorted(slots.promises, key=lambda promise: promise.recorded_us)
         )
         shards = list(rows.read_shards(database))
-        if [number for number, _, _ in shards] != list(range(len(slots.shards))):
+        if [number for number, *_ in shards] != list(range(len(slots.shards))):
             raise Damaged("floors are missing")
-        for number, floor_us, state in shards:
+        for number, floor_us, state, gone in shards:
             slots.put_back_shard(number, floor_us, state)
+            slots.shards[number].gone = gone
         crcs = [prepare.crc for prepare in self._prepares.values()]
         for slot, instance, crc in rows.read_instances(database):
             if slots.instances is None:

@@ -279,6 +279,20 @@ def test_rows_that_are_missing_are_noticed(tmp_path: Path) -> None:
         assert loaded(tmp_path / str(number)) is None, table
 
 
+def test_a_damaged_note_of_dropped_entries_is_noticed(tmp_path: Path) -> None:
+    """Without the note, a joining node could take a value that a revoked writer had replaced (joining rule 7)."""
+    for name, damage in (("intact", "gone"), ("lost", "NULL"), ("changed", "x'80'"), ("a number", "7")):
+        kept = Kept(tmp_path / name)
+        shard = kept.slots.shards[0]
+        shard.recovering, shard.gone = True, {b"slot": 5}
+        kept.slots.raise_floor(shard, 5)
+        kept.write()
+        kept.storage.close()
+        with closing(sqlite3.connect(tmp_path / name / FILES[0])) as database, database:
+            database.execute(f"UPDATE shards SET gone = {damage} WHERE number = 0")
+        assert loaded(tmp_path / name) == (picture(kept.slots) if name == "intact" else None), name
+
+
 # --- full or failing disks ---
 
 

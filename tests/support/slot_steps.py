@@ -80,5 +80,5 @@ def picture(slots: Slots) -> dict[str, Any]:
             key: [(p.header, p.recorded_us, p.group, p.intent, p.leaves, p.position) for p in sorted(open_, key=_order)]
             for key, open_ in sorted(slots.open.items())
         },
-        "shards": [(shard.floor_us, shard.recovering) for shard in slots.shards],
+        "shards": [(shard.floor_us, shard.recovering, shard.gone.copy()) for shard in slots.shards],
     }

@@ -78,7 +78,7 @@ class Shard:
         # A dict keeps its order. The order of a set would depend on the interpreter's hash seed.
         self.slots: dict[bytes, None] = {}
         #: Slot -> stamp time, for entries of revoked writers that were dropped before the shard recovered. The node may
-        #: have confirmed them, so it takes nothing older from reports.
+        #: have confirmed them, so it takes nothing older from reports. Storage keeps this with the shard's floor.
         self.gone: dict[bytes, int] = {}
         #: The cached checksum for anti-entropy. Each change of the shard clears it.
         self.sum = b""

@@ -13,7 +13,7 @@ class Journal:
     """The changes since the last `clear`. The new state is in the slots.
 
     - `entries`, `promises`, `instances`: slot -> its previous content.
-    - `shards`: the shards whose floor or state changed.
+    - `shards`: the shards whose floor, state or `gone` changed.
     - `floors`: shard -> its previous floor.
     - `released`: batches that had no entry left at some moment.
     """

@@ -282,6 +282,8 @@ def _drop(slots: Slots, slot: bytes, *, evicted: bool = False) -> int:
         slots.raise_floor(shard, time_us)
     if slots.is_behind(shard.number):
         shard.gone[slot] = time_us
+        if slots.journal is not None:
+            slots.journal.shards[shard.number] = shard
     slots.drop(slot, evicted=evicted)
     return 1 if key is None else 1 + len(key.fields)
 

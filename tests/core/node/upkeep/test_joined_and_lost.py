@@ -6,6 +6,7 @@ It has lost writes of the present epoch too. The old group does not know them, s
 from __future__ import annotations
 
 from collections.abc import Sequence
+from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
@@ -14,9 +15,10 @@ from quorumcache.core import messages as m
 from quorumcache.core.client.outcome import Found, Missed, Written
 from quorumcache.core.config import Configuration, amend
 from quorumcache.core.node.node import Node
+from quorumcache.core.node.store.journal import Journal
+from quorumcache.core.node.stored_state import carry_with, write_changes
 from quorumcache.core.node.upkeep.epoch_state import (
     Joining,
-    carry,
     join_without_state,
     still_joining,
     to_ask,
@@ -24,6 +26,8 @@ from quorumcache.core.node.upkeep.epoch_state import (
 )
 from quorumcache.core.node.upkeep.recovery import Recovery
 from quorumcache.core.proofs.certificate import Verifier
+from quorumcache.node.stored_state import StateInStorage
+from quorumcache.storage import Identity, SqliteStorage
 from quorumcache.wire.keys import verify
 from tests.support.batches import SECOND_US
 from tests.support.cluster import configuration_of, key_of
@@ -185,7 +189,8 @@ def test_a_lost_shard_does_not_count_as_joined_at_the_next_start() -> None:
         assert not notes.known
 
 
-def test_nothing_older_replaces_a_revoked_writers_entry() -> None:
+@pytest.mark.parametrize("restarts", [False, True], ids=["keeps running", "restarts from storage"])
+def test_nothing_older_replaces_a_revoked_writers_entry(restarts: bool, tmp_path: Path) -> None:
     """If a joined node dropped an entry because its writer was revoked, the node takes nothing older instead.
 
     The liar, the node that lags and the node that left all report the older value. If the joined node took that value,
@@ -194,8 +199,23 @@ def test_nothing_older_replaces_a_revoked_writers_entry() -> None:
     move = Replaced()
     move.write("w2")
     last = amend.revoke_writer(AFTER, "w2")
-    node = Node(last, JOINED, JOINER.sign, Verifier(verify, [last, AFTER, BEFORE]), started_us=None)
-    carry(move.new.nodes[JOINED].slots, node.slots, JOINER.public, move.new.now_us, node.verifier.chain)
+
+    def empty_node() -> Node:
+        return Node(last, JOINED, JOINER.sign, Verifier(verify, [last, AFTER, BEFORE]), started_us=None)
+
+    joined, node = move.new.nodes[JOINED], empty_node()
+    storage = SqliteStorage(tmp_path)
+    storage.open(Identity(AFTER.cluster_id, AFTER.digest, JOINER.public), joined.slots)
+    journal = joined.slots.journal = Journal()
+    journal.entries.update(dict.fromkeys(joined.slots.current))
+    journal.shards[0] = joined.slots.shards[0]
+    write_changes(StateInStorage(storage), joined)
+    carry_with(StateInStorage(storage))(joined, node, move.new.now_us)
+    storage.close()
+    if restarts:
+        node, storage = empty_node(), SqliteStorage(tmp_path)
+        assert storage.open(Identity(last.cluster_id, last.digest, JOINER.public), node.slots)
+        storage.close()
     assert node.slots.recovering
     move.recover(node, still_joining([(BEFORE, (0,))], node.slots))
     assert not node.slots.current
