@@ -33,8 +33,8 @@ async def test_a_cluster_goes_on_with_what_an_earlier_version_stored(sample: Pat
     async def stop() -> None:
         await asyncio.gather(*(node.stop() for node in nodes))
 
-    async with AsyncExitStack() as stack:
-        stack.push_async_callback(stop)
+    async def start() -> None:
+        nodes.clear()
         for info in configuration.nodes:
             key = read_key_file(node_key_path(place, info.name), role="node")
             storage = SqliteStorage(place / "data" / info.name, durability="power")
@@ -43,6 +43,12 @@ async def test_a_cluster_goes_on_with_what_an_earlier_version_stored(sample: Pat
             await node.start()
             nodes.append(node)
             assert node.resumed, storage.set_aside
+
+    async with AsyncExitStack() as stack:
+        stack.push_async_callback(stop)
+        await start()  # The first start converts an older format. The second has to accept the result.
+        await stop()
+        await start()
         client = await stack.enter_async_context(
             await Client.connect(place / "cluster.toml", key=writer_key_path(place, "default"))
         )
