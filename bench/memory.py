@@ -1,14 +1,18 @@
 """Compares the memory that entries take in a node with the node's own accounting.
 
 For each size of values and of batches, a new cluster is filled. The table has the growth of the node processes'
-resident memory for each entry, and the growth that the nodes count. Three options measure something else:
+resident memory for each entry, and the growth that the nodes count.
+`--exact` fills an exact namespace instead of a plain one.
+
+Three options measure something else:
 
 - `--churn MIB`: how far the memory of nodes with this limit grows, while clients write five times as much.
 - `--states N`: the memory of a node with N entries: after clients wrote them, after a restart from SQLite, and after
   recovery from other nodes.
 - `--parts`: the Python objects that a node keeps for an entry of 128 bytes, written in a batch of 64.
 
-    python bench/memory.py [--sizes 16,128,...] [--batches 1,8,...] [--mib N | --churn MIB | --states N | --parts]
+    python bench/memory.py [--sizes 16,128,...] [--batches 1,8,...] [--exact] [--mib N]
+    python bench/memory.py --churn MIB | --states N | --parts
 """
 
 from __future__ import annotations
@@ -67,11 +71,17 @@ async def fill(client: Client, prefix: str, value: bytes, batch: int, entries: i
 
 
 async def measure(
-    signed: SignedConfiguration, writer: SigningKey, processes: list[int], size: int, batch: int, entries: int
+    signed: SignedConfiguration,
+    writer: SigningKey,
+    processes: list[int],
+    size: int,
+    batch: int,
+    entries: int,
+    namespace: str,
 ) -> tuple[float, float]:
     """Return the growth in bytes for each entry: of the nodes' resident memory, and in their own accounting."""
     value = bytes(size)
-    async with await Client.connect(signed, key=writer) as client:
+    async with await Client.connect(signed, key=writer, namespace=namespace) as client:
         # First write some entries that are not measured. They load code, and fill buffers and the cache of signatures.
         await fill(client, "warm", bytes(16), 64, WARM_ENTRIES)
         await fill(client, "warm", value, batch, max(2 * batch, min(entries // 4, (16 << 20) // (size + 700))))
@@ -88,7 +98,7 @@ async def measure(
     return sum(growth) / len(growth), sum(accounted) / len(accounted)
 
 
-def table(sizes: list[int], batches: list[int], mib: int, *, tls: bool) -> dict[str, float]:
+def table(sizes: list[int], batches: list[int], mib: int, namespace: str, *, tls: bool) -> dict[str, float]:
     """Measure all sizes, and print a table."""
     figures: dict[str, float] = {}
     print("| value, bytes | batch | entries | resident growth per entry | accounted | accounted / resident |")
@@ -99,7 +109,7 @@ def table(sizes: list[int], batches: list[int], mib: int, *, tls: bool) -> dict[
             if batch == 1:
                 entries = min(entries, ENTRIES_ALONE_MAX)
             with running_cluster(f=1, tls=tls) as (signed, writer, processes):
-                resident, accounted = run_loop(measure(signed, writer, processes, size, batch, entries))
+                resident, accounted = run_loop(measure(signed, writer, processes, size, batch, entries, namespace))
             ratio = accounted / resident
             print(
                 f"| {size:,} | {batch} | {entries:,} | {resident:,.0f} | {accounted:,.0f} | {ratio:.2f} |", flush=True
@@ -218,6 +228,7 @@ def main() -> None:
     parser = arguments(__doc__ or "")
     parser.add_argument("--sizes", default="16,128,1024,8192,65536", metavar="BYTES")
     parser.add_argument("--batches", default="1,8,64,512", metavar="ENTRIES")
+    parser.add_argument("--exact", action="store_true", help="fill an exact namespace, as the Redis gateway does")
     parser.add_argument("--mib", type=int, default=32, metavar="N", help="how much to write for each row of the table")
     parser.add_argument(
         "--churn", type=int, default=0, metavar="MIB", help="instead: measure eviction with this memory limit"
@@ -247,7 +258,7 @@ def main() -> None:
     else:
         sizes = [int(part) for part in options.sizes.split(",")]
         batches = [int(part) for part in options.batches.split(",")]
-        figures = table(sizes, batches, options.mib, tls=options.tls)
+        figures = table(sizes, batches, options.mib, "exact" if options.exact else "default", tls=options.tls)
     write_json(options.json, figures)
 
 

@@ -21,7 +21,8 @@ from quorumcache.core.node.store.slots import Slots
 from quorumcache.core.proofs.certificate import Batch
 from quorumcache.storage.interface import Identity
 
-#: Format 2 added the column `gone` to the table `shards`. `upgrade` converts older databases.
+#: Format 2 has the column `gone` in the table `shards`, and exact entries may share a batch (`certified_together`).
+#: `upgrade` converts older databases.
 DATABASE_FORMAT: Final = 2
 #: Queries for values are padded to one of these sizes, so that only a few statements have to be prepared.
 _VALUES_COUNTS: Final = (1, 8, 64, 512)

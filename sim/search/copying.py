@@ -131,7 +131,7 @@ def _describe(thing: Any, parts: list[bytes], seen: dict[int, int]) -> None:
         else:
             parts.append(getattr(thing, "digest", None) or _encode(getattr(thing, "header", thing)))
             if isinstance(thing, Held):
-                parts.append(thing.batch.certificate.ballot)
+                parts.append(thing.ballot)
             elif isinstance(thing, Entry):
                 parts.append(thing.certificate.ballot)
     elif isinstance(thing, (Configuration, Group, Verifier, *_CODE)):

@@ -87,7 +87,8 @@ def entry_in(node: Node, request: m.CommitAll) -> Entry | None:
         if leaf_of(exact_grant_string(*head, root, locked.ballot)) == request.leaves:
             certificate = Certificate(*head, root, 1, header.writer, locked.signature, grants, locked.ballot)
             return Entry(locked.header, locked.salted, certificate, 0, b"")
-    return held.entry() if held is not None and held.batch.certificate.grants == grants else None
+    entry = None if held is None else held.entry()
+    return entry if entry is not None and entry.certificate.grants == grants else None
 
 
 def stored_by(node: Node, request: m.CommitAll, reply: m.CommitReply) -> list[tuple[m.Commit, m.CommitReply]]:
@@ -99,7 +100,6 @@ def stored_by(node: Node, request: m.CommitAll, reply: m.CommitReply) -> list[tu
             continue
         grants = held.batch.certificate.grants
         if grants and grants[0].signature[:64] == request.grants[0].signature:
-            entry = Entry(held.header, held.salted, held.batch.certificate, held.position, held.path or b"")
-            commit = commit_of(request.id, request.configuration, entry)
+            commit = commit_of(request.id, request.configuration, held.entry())
             found.append((commit, m.CommitReply(reply.id, reply.clock_us, bytes([code]), [])))
     return found

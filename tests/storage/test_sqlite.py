@@ -15,10 +15,13 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
+from quorumcache.core.node.store.journal import Journal
 from quorumcache.errors import DiskFailed, Misuse
-from quorumcache.storage import NotStored, SqliteStorage
+from quorumcache.storage import Identity, NotStored, SqliteStorage
 from quorumcache.storage import sqlite as module
 from quorumcache.storage.directory import ASIDE_MAX
+from tests.support.cluster import Cluster
+from tests.support.exact import ask, exact_configuration, plus
 from tests.support.slot_steps import apply, picture, steps
 from tests.support.stored_node import SOME, Kept, directory, killed, loaded
 
@@ -101,6 +104,29 @@ def test_a_batch_or_prepare_is_deleted_with_its_last_row() -> None:
             for table in ("entries", "batches", "prepares"):
                 assert database.execute(f"SELECT count(*) FROM {table}").fetchone() == (0,), table
         database.close()
+
+
+def test_exact_entries_that_share_a_batch_have_their_certificates_after_a_restart(tmp_path: Path) -> None:
+    cluster = Cluster(configuration=exact_configuration())
+    configuration, client, node = cluster.configuration, cluster.client(), cluster.nodes[0]
+    identity, storage = Identity(configuration.cluster_id, configuration.digest, node.key), SqliteStorage(tmp_path)
+    storage.open(identity, node.slots)
+    journal = node.slots.journal = Journal()
+    journal.shards[0] = node.slots.shards[0]
+    for keys in (range(9), range(4, 12)):  # The second batch replaces some entries of the first.
+        for i in keys:
+            ask(client, plus(), f"k{i}")
+        client.run()
+        storage.write(journal, node.slots)
+        journal.clear()
+    storage.close()
+    again, storage = cluster.start(0, floor_us=0).slots, SqliteStorage(tmp_path)
+    assert storage.open(identity, again)
+    storage.close()
+    assert picture(again) == picture(node.slots)
+    assert again.memory.bytes_used == node.slots.memory.bytes_used
+    assert len({client.core.verifier.check_entry(held.entry()).slot for _, held in again}) == 12
+    assert len({held.batch for _, held in again}) == 2
 
 
 # --- when stored state is valid ---

@@ -284,7 +284,7 @@ def store(node: NodeState, header: Header, held: Held, now_us: int) -> int:
             return m.RECOVERING if is_behind else m.EVICTED
     if not exact_room.may_store(slots, header, now_us) or not slots.store(slot, held, now_us):
         return m.COMMIT_FULL
-    instances.stored(slot, stamp, held.batch.certificate.ballot)
+    instances.stored(slot, stamp, held.ballot)
     return m.OK
 
 
@@ -309,7 +309,7 @@ def report(node: NodeState, request: m.ExactReport, now_us: int) -> m.Reply:
     for slot in names[: m.REPORT_ENTRIES_MAX]:
         held, locked = slots.current.get(slot), instances.get(slot).locked
         if held is not None:
-            size += held.size + signed_bytes(held.batch.certificate.grants)
+            size += held.size + signed_bytes(held.entry().certificate.grants)
         if locked is not None:
             size += len(locked.header) + len(locked.salted) + signed_bytes(locked.votes)
         if items and size > m.REPLY_VALUES_BYTES_MAX:

@@ -13,13 +13,20 @@ import msgspec
 from quorumcache.core import merkle
 from quorumcache.core import messages as m
 from quorumcache.core.config import Group
-from quorumcache.core.model import Certificate, Grant, Header, Malformed, parse_header
+from quorumcache.core.model import Grant, Header, Malformed, parse_header
 from quorumcache.core.node import commit, exact
 from quorumcache.core.node.state import NodeState
 from quorumcache.core.node.store.held import Held
 from quorumcache.core.node.store.instances import Instances
 from quorumcache.core.proofs.ballots import SignedTogether, ballots_string, leaf_of, proofs_of
-from quorumcache.core.proofs.certificate import Batch, check_value_of, exact_grant_string, intent_string, vote_string
+from quorumcache.core.proofs.certificate import (
+    Batch,
+    certified_together,
+    check_value_of,
+    exact_grant_string,
+    intent_string,
+    vote_string,
+)
 
 _ONE: Final = b"\x01"
 
@@ -39,6 +46,17 @@ class _Proposal(msgspec.Struct, frozen=True, gc=False):
     intent: _Statement
     vote: _Statement
     grant: _Statement
+
+
+class _Named(msgspec.Struct, frozen=True, gc=False):
+    """A header that a `CommitAll` names, with the string of its grant.
+
+    `locked` is None if the entry is already current, as after a repeated request.
+    """
+
+    header: Header
+    grant: bytes
+    locked: m.Locked | None
 
 
 def vote_all(node: NodeState, request: m.VoteAll, now_us: int, client: bytes | None) -> m.Reply:
@@ -86,41 +104,47 @@ def commit_all(node: NodeState, request: m.CommitAll, now_us: int) -> m.Reply:
     leaves, count = request.leaves, len(request.slots)
     if len(leaves) != 32 * count or len(set(request.slots)) != count:
         raise Malformed("a request needs as many leaves as slots, and each slot once")
-    found: list[tuple[m.Locked, Header, bytes] | None] = []
-    stored = bytearray(count)  # 1 if the entry is already current, as after a repeated request.
-    string = b"" if count == 1 else ballots_string(merkle.root_of(leaves))
-    for place, slot in enumerate(request.slots):
-        leaf = leaves[32 * place : 32 * place + 32]
-        locked, held = instances.get(slot).locked if slot else None, node.slots.current.get(slot)
-        found.append(None)
-        if locked is not None:
-            proposal = _proposal_of(request.configuration, request.group, locked.header)
-            header, root, grant = proposal.header, proposal.root, proposal.grant
-            if locked.ballot != header.stamp:
-                grant = _statement(exact_grant_string(request.configuration, request.group, root, locked.ballot))
-            if grant.leaf == leaf:
-                found[place] = locked, header, root
-                string = string or grant.string
-        if found[place] is None and held is not None:
-            message = exact_grant_string(request.configuration, request.group, merkle.root_of(held.digest), held.stamp)
-            if leaf_of(message) == leaf:
-                stored[place] = 1
-                string = string or message
-    if string:
-        _check_signed(node, group, string, request.grants)
-    codes, floors = bytearray(), list[int]()
-    for here, grants, is_stored in zip(found, proofs_of(request.grants, leaves), stored, strict=True):
-        code = m.OK if is_stored else m.NOT_LOCKED
-        if here is not None:
-            locked, header, root = here
-            certificate = Certificate(
-                request.configuration, request.group, root, 1, header.writer, locked.signature, grants, locked.ballot
-            )
-            held = Held(header.digest, header.raw, locked.salted, Batch(certificate, b"", b""), 0, b"")
-            code = commit.store(node, header, held, now_us)
+    named = [_named(node, instances, request, place) for place in range(count)]
+    if count > 1:
+        _check_signed(node, group, ballots_string(merkle.root_of(leaves)), request.grants)
+    elif named[0] is not None:
+        _check_signed(node, group, named[0].grant, request.grants)
+    batch = certified_together(request.configuration, request.group, leaves, request.grants)
+    codes, floors = bytearray(), [0] * count
+    for place, each in enumerate(named):
+        if each is None or each.locked is None:
+            codes.append(m.NOT_LOCKED if each is None else m.OK)
+            continue
+        code = commit.store(node, each.header, _held(each.header, each.locked, batch, place), now_us)
         codes.append(code)
-        floors.append(node.slots.shard(header.slot).floor_us if code == m.EVICTED else 0)
+        if code == m.EVICTED:
+            floors[place] = node.slots.shard(each.header.slot).floor_us
     return m.CommitReply(request.id, now_us, bytes(codes), floors if any(floors) else [])
+
+
+def _named(node: NodeState, instances: Instances, request: m.CommitAll, place: int) -> _Named | None:
+    """Return the locked or current header that the request names at `place`, or None if the node has neither."""
+    slot, leaf = request.slots[place], request.leaves[32 * place : 32 * place + 32]
+    if (locked := instances.get(slot).locked) is not None:
+        proposal = _proposal_of(request.configuration, request.group, locked.header)
+        grant = proposal.grant
+        if locked.ballot != proposal.header.stamp:
+            grant = _statement(exact_grant_string(request.configuration, request.group, proposal.root, locked.ballot))
+        if grant.leaf == leaf:
+            return _Named(proposal.header, grant.string, locked)
+    if (held := node.slots.current.get(slot)) is not None:
+        proposal = _proposal_of(request.configuration, request.group, held.header)
+        if proposal.grant.leaf == leaf:
+            return _Named(proposal.header, proposal.grant.string, None)
+    return None
+
+
+def _held(header: Header, locked: m.Locked, batch: Batch, place: int) -> Held:
+    """Return the entry to store. It shares `batch` with the others of its request, if that is possible."""
+    if batch.certificate.count > 1 and locked.ballot == header.stamp:
+        return Held(header.digest, header.raw, locked.salted, batch, place, locked.signature)
+    own = msgspec.structs.replace(batch.certificate_of(header.raw, place, locked.signature), ballot=locked.ballot)
+    return Held(header.digest, header.raw, locked.salted, Batch(own, b"", b""), 0, b"")
 
 
 # --- common steps ---

@@ -73,7 +73,7 @@ async def test_concurrent_changes_are_signed_together(
     other = (await cluster.client()).namespace("locks")
     assert await other.get_many([f"many {i}" for i in range(12)]) == {f"many {i}": b"2" for i in range(12)}
     held = [entry for node in range(3) for _, entry in cluster.node(node).node.slots]
-    together = [entry for entry in held if any(len(g.signature) > 64 for g in entry.batch.certificate.grants)]
+    together = [entry for entry in held if any(len(g.signature) > 64 for g in entry.entry().certificate.grants)]
     assert together
     verifier = Verifier(verify, [cluster.configuration])
     for entry in together:

@@ -14,7 +14,8 @@ import pytest
 from quorumcache.core import merkle
 from quorumcache.core import messages as m
 from quorumcache.core.client.outcome import UNAVAILABLE, Decided, Failed, Unchanged
-from quorumcache.core.model import Grant, digest_of, header_slot, header_stamp
+from quorumcache.core.model import Entry, Grant, Malformed, digest_of, header_slot, header_stamp
+from quorumcache.core.node.store.memory import batch_cost
 from quorumcache.core.proofs.ballots import SignedTogether
 from quorumcache.core.proofs.certificate import Verifier, exact_grant_string, intent_string, vote_string
 from quorumcache.wire.keys import verify
@@ -105,6 +106,63 @@ def test_entries_locked_together_get_their_own_certificates() -> None:
             held = node.slots.current[lock_slot(f"k{i}")]
             assert verifier.check_entry(held.entry()).slot == lock_slot(f"k{i}")
             assert held.salted[16:] == b"%d" % i
+
+
+def commit_all(cluster: Cluster, proposals: list[Hand], ballots: list[bytes]) -> m.CommitAll:
+    """Return the commit of `proposals`, which nodes 0 to 2 have granted together, each in its ballot."""
+    digest, group = cluster.configuration.digest, proposals[0].group.id
+    pairs = zip(proposals, ballots, strict=True)
+    granted = SignedTogether([exact_grant_string(digest, group, each.root, ballot) for each, ballot in pairs])
+    grants = tuple(Grant(node, b"\x01", key_of(f"node {node}").sign(granted.string)) for node in range(3))
+    return m.CommitAll(3, digest, group, [header_slot(each.header) for each in proposals], granted.leaves, grants)
+
+
+@pytest.mark.parametrize("count", [2, 3, 9, m.TOGETHER_COUNT_MAX])
+def test_entries_that_share_a_batch_keep_their_own_writer_and_ballot(count: int) -> None:
+    """One commit may name locks of several writers, and locks whose ballot is later than their stamp."""
+    cluster = cluster_of()
+    configuration, slots = cluster.configuration, cluster.nodes[0].slots
+    proposals = [Hand(configuration, START_US + i, key=f"k{i}", name=f"w{1 + i % 2}") for i in range(count)]
+    ballots = [each.ballot(START_US + 999) if i % 3 == 2 else each.stamp for i, each in enumerate(proposals)]
+    for each, ballot in zip(proposals, ballots, strict=True):
+        cluster.answer(0, each.lock(ballot))
+    reply = cluster.answer(0, commit_all(cluster, proposals, ballots))
+    assert isinstance(reply, m.CommitReply)
+    assert reply.codes == bytes(count)
+    for each, ballot in zip(proposals, ballots, strict=True):
+        held = slots.current[header_slot(each.header)]
+        assert Verifier(verify, [configuration]).check_entry(held.entry()).writer == each.writer
+        assert held.ballot == held.entry().certificate.ballot == ballot
+    assert len({held.batch for held in slots.current.values()}) == 1 + count // 3
+
+
+def test_a_shared_batch_costs_memory_until_its_last_entry_is_gone() -> None:
+    """Otherwise a writer could keep one entry of each batch, and fill more memory than the node counts."""
+    cluster = cluster_of()
+    client, slots = cluster.client(), cluster.nodes[0].slots
+    for i in range(FEW):
+        ask(client, put(b"v"), f"k{i}")
+    client.run()
+    *others, last = slots.current
+    for slot in others:
+        slots.drop(slot)
+    held = slots.current[last]
+    assert len(held.batch.leaves) == 32 * FEW
+    assert slots.memory.bytes_used == slots.cost_of(held) + batch_cost(held.batch)
+    slots.drop(last)
+    assert slots.memory.bytes_used == 0
+
+
+def test_the_common_certificate_of_a_shared_batch_proves_nothing() -> None:
+    cluster = cluster_of()
+    client = cluster.client()
+    for i in range(FEW):
+        ask(client, put(b"v"), f"k{i}")
+    client.run()
+    held = cluster.nodes[0].slots.current[lock_slot("k0")]
+    entry = Entry(held.header, held.salted, held.batch.certificate, 0, held.batch.path_of(0))
+    with pytest.raises(Malformed):
+        Verifier(verify, [cluster.configuration]).check_entry(entry)
 
 
 @pytest.mark.parametrize(

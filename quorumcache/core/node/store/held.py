@@ -6,7 +6,7 @@ import msgspec
 
 from quorumcache.core.messages.exact import Locked
 from quorumcache.core.model import STAMP_AT, TIME_AT, Entry, Header, header_salted_bytes
-from quorumcache.core.proofs.certificate import Batch
+from quorumcache.core.proofs.certificate import OWN_STAMPS, Batch
 
 
 class Held(msgspec.Struct, eq=False, gc=False):
@@ -14,6 +14,9 @@ class Held(msgspec.Struct, eq=False, gc=False):
 
     `path` is None if it can be computed from the batch's leaves. `row` is the entry's number in storage, or 0. `salted`
     is empty if the value is only on disk.
+
+    Exact entries may share a batch too (`certified_together` in proofs/certificate.py). `path` is then the writer's
+    signature or proof, and only `entry` and `ballot` tell the entry's own certificate.
     """
 
     digest: bytes
@@ -35,20 +38,23 @@ class Held(msgspec.Struct, eq=False, gc=False):
         return int.from_bytes(self.header[TIME_AT], "big")
 
     @property
+    def ballot(self) -> bytes:
+        """Return the ballot in which the entry was certified. It is empty unless the namespace is exact."""
+        ballot = self.batch.certificate.ballot
+        return self.header[STAMP_AT] if ballot == OWN_STAMPS else ballot
+
+    @property
     def size(self) -> int:
         """Return the bytes of header, salt and value, even if the value is only on disk."""
         return len(self.header) + header_salted_bytes(self.header)
 
     def entry(self, *, with_value: bool = True) -> Entry:
         """Return the entry with its Merkle path, ready to send. A proof needs no value: pass `with_value=False`."""
-        path = self.batch.path_of(self.position) if self.path is None else self.path
-        return Entry(
-            self.header,
-            self.salted if with_value else b"",
-            self.batch.certificate,
-            self.position,
-            path,
-        )
+        batch, salted = self.batch, self.salted if with_value else b""
+        path = batch.path_of(self.position) if self.path is None else self.path
+        if batch.certificate.ballot == OWN_STAMPS:
+            return Entry(self.header, salted, batch.certificate_of(self.header, self.position, path), 0, b"")
+        return Entry(self.header, salted, batch.certificate, self.position, path)
 
 
 class Promise(msgspec.Struct, eq=False, gc=False):

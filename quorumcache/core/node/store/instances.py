@@ -163,7 +163,7 @@ class Instances:
         That is `gap_us + life_us` after the ballot of its lock or entry, and `life_us` after its last vote.
         """
         instance, held = self.get(slot), self._slots.current.get(slot)
-        firm = max(instance.lock_ballot, b"" if held is None else held.batch.certificate.ballot)
+        firm = max(instance.lock_ballot, b"" if held is None else held.ballot)
         due_us = stamp_time(firm) + self.gap_us + self.life_us if firm else 0
         return max(due_us, stamp_time(instance.promised) + self.life_us if instance.promised else 0)
 

@@ -276,9 +276,9 @@ def _drop(slots: Slots, slot: bytes, *, evicted: bool = False) -> int:
     """Drop a key, raise the floor over it, and return how many entries it had."""
     key, held, shard = slots.keys.get(slot), slots.current.get(slot), slots.shard(slot)
     time_us = slots.newest_us(slot)
-    if held is not None and held.batch.certificate.ballot:
+    if held is not None and held.ballot:
         # In an exact namespace, the floor also has to cover every ballot up to the entry's own.
-        time_us = stamp_time(held.batch.certificate.ballot)
+        time_us = stamp_time(held.ballot)
         slots.raise_floor(shard, time_us)
     if slots.is_behind(shard.number):
         shard.gone[slot] = time_us

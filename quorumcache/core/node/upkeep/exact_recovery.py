@@ -246,7 +246,7 @@ class ExactRecovery(ReportCollector[_PeerReport, m.ExactReportReply]):
                 best = None
             ballot = best[1].certificate.ballot if best is not None else b""
             if best is None and own is not None:
-                ballot = own.batch.certificate.ballot
+                ballot = own.ballot
             locks = [each.locked for each, _ in found if each.locked is not None]
             lock = max(locks, key=lambda pair: pair[1].ballot, default=None)
             if lock is not None and (lock[1].ballot <= ballot or stamp_time(lock[1].ballot) <= gone_us):
