@@ -31,7 +31,7 @@ from quorumcache.wire.codec import Unreadable
 from quorumcache.wire.frame import FRAME_BYTES_MAX
 from quorumcache.wire.handshake import Channel, Opening, Refused, Welcome, WrongKey, proof
 from quorumcache.wire.keys import SigningKey
-from quorumcache.wire.versions import OWN_PROTOCOLS, PROTOCOLS_HEADER
+from quorumcache.wire.versions import OWN_PROTOCOLS, PROTOCOLS_HEADER, protocols_in
 
 CONNECT_S_MAX: Final = 5.0
 RETRY_S_MIN: Final = 0.1
@@ -88,6 +88,8 @@ class Link:
         self.up = False
         #: True if there is no session, and the last attempt to open one failed.
         self.is_away = False
+        #: The versions of the protocol that the node named in its last session. Empty before the first.
+        self.protocols = range(0)
         self.sent_count = 0
         self.dropped_count = 0
         self._configuration = configuration
@@ -287,6 +289,8 @@ class Link:
             await self._close(websocket)
             raise
         self.misbehaved = ""
+        # aiohttp has no public way to read the headers of the response.
+        self.protocols = protocols_in(websocket._response.headers.get(PROTOCOLS_HEADER))
         return websocket, outcome[0], outcome[1]
 
     async def _close(self, websocket: aiohttp.ClientWebSocketResponse) -> None:

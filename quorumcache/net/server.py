@@ -37,7 +37,7 @@ from quorumcache.wire import handshake as h
 from quorumcache.wire.codec import Unreadable
 from quorumcache.wire.frame import FRAME_BYTES_MAX
 from quorumcache.wire.keys import SigningKey
-from quorumcache.wire.versions import PROTOCOLS_HEADER, mismatch, protocols_in
+from quorumcache.wire.versions import OWN_PROTOCOLS, PROTOCOLS_HEADER, mismatch, protocols_in
 
 SESSIONS_MAX: Final = 1024
 CREDIT_BYTES: Final = 16 << 20
@@ -225,6 +225,7 @@ class NodeServer:
         websocket = web.WebSocketResponse(
             max_msg_size=FRAME_BYTES_MAX, compress=False, writer_limit=1 << 20, autoping=False
         )
+        websocket.headers[PROTOCOLS_HEADER] = OWN_PROTOCOLS
         try:
             await websocket.prepare(request)
         except ConnectionError:

@@ -1,7 +1,7 @@
 """Decides which versions of the protocol work together (docs/upgrade.md).
 
-A client names its versions in an HTTP header when it opens a session. The handshake cannot carry them, because nodes of
-protocol 1 refuse further fields. Nothing signs the header, so no rule of safety may depend on it.
+Client and node each name their versions in an HTTP header when they open a session. The handshake cannot carry them,
+because protocol 1 refuses further fields. Nothing signs the header, so no rule of safety may depend on it.
 """
 
 from __future__ import annotations

@@ -28,6 +28,7 @@ from quorumcache.core.proofs.certificate import Verifier
 from quorumcache.net.link import Link
 from quorumcache.net.peers import Http, open_http, send_all
 from quorumcache.net.reachability import PeerLog, quorum_margin
+from quorumcache.version import PROTOCOL
 from quorumcache.wire.keys import SigningKey, verify
 
 CLEAN_S: Final = 1.0
@@ -189,6 +190,7 @@ class Engine:
             link.moved(self.configuration, info)
             self.links[info.index] = link
             self.core.reachable(info.index, link.up)
+            self._note_protocol(info.index)
         for link in links.values():
             link.up = False  # The link must not report its end: its number may belong to another node.
             self._leaving.append(self.loop.create_task(link.stop(), name=f"leaving {link.node.name}"))
@@ -379,11 +381,18 @@ class Engine:
     def _on_change(self, node: int, up: bool, clock_us: int) -> None:
         if up:
             self.core.clock.report(node, clock_us, now_us())
+            self._note_protocol(node)
         else:
             self._look_at_s = min(self._look_at_s, self.loop.time() + CLEAN_S)
         self.core.reachable(node, up)
         self._check_quorum()
         self.changed.set()
+
+    def _note_protocol(self, node: int) -> None:
+        if PROTOCOL in self.links[node].protocols:
+            self.core.upgraded.add(node)
+        else:
+            self.core.upgraded.discard(node)
 
     def _check_quorum(self) -> None:
         """Start the grace timer if a group has too few reachable nodes for a quorum, and otherwise cancel it."""

@@ -23,6 +23,10 @@ class Batch(Protocol):
 
 #: This many queued operations are sent without waiting, because a larger batch would save little.
 FULL_BATCH: Final = 64
+#: When a batch has ended, waiting operations wait for this many more turns of the event loop. A gateway needs them to
+#: read and queue the next commands of the clients that it has just answered. Without this wait, its clients would stay
+#: in two halves that take turns, and each batch would be half as large.
+GATHER_TURNS: Final = 4
 #: With busy nodes, operations wait at most this many times as long as with idle ones.
 STRETCH_MAX: Final = 15
 TIMED_S_MAX: Final = 1.0
@@ -42,7 +46,9 @@ class Pace:
         self._wake = wake
         self._latest: Batch | None = None
         self._sent_s = 0.0
-        self._timer: asyncio.TimerHandle | None = None
+        #: Runs while operations wait: for the end of the batch, or afterwards for `GATHER_TURNS`.
+        self._timer: asyncio.Handle | None = None
+        self._is_gathering = False
         #: The batch whose duration is being measured, and when it was sent.
         self._timed: tuple[Batch, float] | None = None
         #: The duration of the fastest batch, and how much longer recent batches took on average.
@@ -53,7 +59,7 @@ class Pace:
         """Return whether `count` queued operations have to wait. If so, `wake` will be called."""
         latest = self._latest
         if latest is None or latest.finished or count >= FULL_BATCH:
-            return False
+            return self._is_gathering and count < FULL_BATCH
         if self._timer is None:
             hold_s = min(self._hold_s + 2 * self._delay_s, STRETCH_MAX * self._hold_s)
             left_s = self._sent_s + hold_s - self._loop.time()
@@ -77,20 +83,27 @@ class Pace:
         self.stop()
 
     def release(self) -> None:
-        """Call `wake` if operations are waiting for a batch that has finished. Call this whenever operations end."""
+        """Call `wake` soon if operations wait for a batch that has finished. Call this whenever operations end."""
         if self._timed is not None and self._timed[0].finished:
             took_s, self._timed = self._loop.time() - self._timed[1], None
             self._fastest_s = min(self._fastest_s, took_s)
             self._delay_s += (took_s - self._fastest_s - self._delay_s) / 8
-        if self._timer is not None and (self._latest is None or self._latest.finished):
-            self.stop()
-            self._wake()
+        if self._timer is not None and not self._is_gathering and (self._latest is None or self._latest.finished):
+            self._timer.cancel()
+            self._is_gathering = True
+            self._gather(GATHER_TURNS)
 
     def stop(self) -> None:
         """Cancel the timer."""
         if self._timer is not None:
             self._timer.cancel()
-            self._timer, self.is_holding = None, False
+            self._timer, self.is_holding, self._is_gathering = None, False, False
+
+    def _gather(self, turns: int) -> None:
+        if turns:
+            self._timer = self._loop.call_soon(self._gather, turns - 1)
+        else:
+            self._expire()
 
     def _expire(self) -> None:
         self.stop()

@@ -59,6 +59,8 @@ class Context(WriteQueue):
         #: have no room for an exact value. If it returns True, the driver makes room and the write keeps trying. The
         #: callback must be quick and must not raise.
         self.on_full: Callable[[bytes, int, int], bool] | None = None
+        #: The nodes that spoke this client's latest protocol in their last session. The driver updates the set.
+        self.upgraded: set[int] = set()
         self._next_id = first_id
         self._routes: dict[int, Operation] = {}
         self._timers: list[tuple[int, int, Operation]] = []

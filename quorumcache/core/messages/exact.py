@@ -29,7 +29,9 @@ from quorumcache.core.model import Entry
 from quorumcache.core.proofs.ballots import PROOF_BYTES_MAX
 
 #: The most headers in one request, so that a node can answer other clients in between.
-TOGETHER_COUNT_MAX: Final = 32
+TOGETHER_COUNT_MAX: Final = 64
+#: The same limit at nodes of protocol 1. They end a session that exceeds it.
+OLD_TOGETHER_COUNT_MAX: Final = 32
 #: The most bytes of values in one request with several headers.
 TOGETHER_BYTES_MAX: Final = 1 << 20
 

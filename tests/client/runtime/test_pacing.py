@@ -12,7 +12,7 @@ from typing import cast
 import pytest
 
 from quorumcache.client import Client
-from quorumcache.client.runtime.pacing import FULL_BATCH, Pace
+from quorumcache.client.runtime.pacing import FULL_BATCH, GATHER_TURNS, Pace
 
 
 class _Timer:
@@ -37,7 +37,11 @@ class _Loop:
         self.timers.append(_Timer(self.now_s + delay_s, call))
         return self.timers[-1]
 
+    def call_soon(self, call: Callable[[int], None], argument: int) -> _Timer:
+        return self.call_later(0, lambda: call(argument))
+
     def go_on(self, seconds: float) -> None:
+        """Advance the clock, and run one turn of the loop."""
         self.now_s += seconds
         due = [timer for timer in self.timers if timer.at_s <= self.now_s + 1e-9 and not timer.is_cancelled]
         self.timers = [timer for timer in self.timers if timer not in due]
@@ -77,7 +81,12 @@ def test_operations_wait_until_the_running_batch_ends() -> None:
     assert paced.wakes == 0
     assert paced.pace.is_holding
     batch.finished = True
-    paced.pace.release()
+    for _ in range(GATHER_TURNS):  # The callers of the batch get a few turns to come back.
+        paced.pace.release()
+        assert paced.wakes == 0
+        assert paced.pace.holds(2)
+        assert not paced.pace.holds(FULL_BATCH)
+        paced.loop.go_on(0)
     assert paced.wakes == 1
     assert not paced.pace.is_holding
     assert not paced.pace.holds(2)
@@ -129,13 +138,18 @@ def test_a_full_batch_does_not_wait() -> None:
     assert not paced.pace.holds(FULL_BATCH)
 
 
-def test_stopping_cancels_the_timer() -> None:
-    paced = _Paced()
-    paced.pace.sent(_Batch())
+@pytest.mark.parametrize("has_ended", [False, True], ids=["during the batch", "just after it"])
+def test_stopping_cancels_the_timer(has_ended: bool) -> None:
+    paced, batch = _Paced(), _Batch()
+    paced.pace.sent(batch)
     assert paced.pace.holds(1)
+    batch.finished = has_ended
+    paced.pace.release()
     paced.pace.stop()
-    paced.loop.go_on(1.0)
+    for _ in range(GATHER_TURNS):
+        paced.loop.go_on(1.0)
     assert paced.wakes == 0
+    assert not paced.pace.holds(1)
 
 
 async def test_tasks_that_ask_at_different_times_come_to_share_their_batches(client: Client) -> None:

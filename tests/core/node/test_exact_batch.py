@@ -437,12 +437,16 @@ def test_other_clients_finish_a_dead_clients_locks() -> None:
     assert values_of(other) == [b"dead"] * FEW
 
 
-def test_too_many_changes_are_split_into_several_requests() -> None:
+@pytest.mark.parametrize(("upgraded", "expected"), [({0, 1, 2, 3}, [64, 3]), ({0, 1, 2}, [32, 32, 3])])
+def test_too_many_changes_are_split_into_requests_that_every_node_takes(
+    upgraded: set[int], expected: list[int]
+) -> None:
     cluster = cluster_of()
     client = cluster.client()
+    client.core.upgraded = upgraded
     tokens = [ask(client, put(b"v"), f"k{i}") for i in range(m.TOGETHER_COUNT_MAX + 3)]
     sizes = [len(request.slots) for node, request in client.take() if node == 0 and isinstance(request, m.Read)]
-    assert sizes == [m.TOGETHER_COUNT_MAX, 3]
+    assert sizes == expected
     tokens += [ask(client, add(b"w"), "k0")]
     client.core.abandon(cluster.now_us)
     client._collect()

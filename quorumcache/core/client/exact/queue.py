@@ -19,7 +19,7 @@ from quorumcache.core.client.exact.write import ExactWrite
 from quorumcache.core.client.failures import of_write
 from quorumcache.core.client.outcome import NO_PERMISSION, UNAVAILABLE, Decided, Failed, Outcome, Unchanged
 from quorumcache.core.config import Group
-from quorumcache.core.messages.exact import TOGETHER_COUNT_MAX
+from quorumcache.core.messages.exact import OLD_TOGETHER_COUNT_MAX, TOGETHER_COUNT_MAX
 from quorumcache.core.model import header_is_mark
 
 #: The most operations of one client that wait for one slot.
@@ -142,8 +142,9 @@ class ExactQueue:
                 groups.setdefault(group.id, (group, []))[1].append(item)
         context = self._context
         for group, items in groups.values():
-            for at in range(0, len(items), TOGETHER_COUNT_MAX):
-                some = items[at : at + TOGETHER_COUNT_MAX]
+            count_max = TOGETHER_COUNT_MAX if context.upgraded.issuperset(group.members) else OLD_TOGETHER_COUNT_MAX
+            for at in range(0, len(items), count_max):
+                some = items[at : at + count_max]
                 batch = ExactBatch(context, group, some, now_us, self._ended_together, self._alone, self._start)
                 context.latest_exact = batch
                 context.schedule(batch)
