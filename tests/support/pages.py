@@ -4,11 +4,18 @@ from __future__ import annotations
 
 import itertools
 
+from quorumcache.client.redis_data.structures.tree import Decoded
+
 
 class MemoryPages:
-    """Keeps pages, and counts round trips and writes. With `moving`, a page gets another number at each write."""
+    """Keeps pages, and counts round trips and writes. With `moving`, a page gets another number at each write.
 
-    def __init__(self, *, moving: bool = False) -> None:
+    With `reusing`, each tree is offered the decoded parts of the previous one.
+    """
+
+    def __init__(self, *, moving: bool = False, reusing: bool = False) -> None:
+        self._reusing = reusing
+        self._left: Decoded | None = None
         self.stored: dict[int, bytes] = {}
         self.loaded: set[int] = set()
         self.round_trips = self.writes = 0
@@ -34,6 +41,12 @@ class MemoryPages:
 
     def free(self, number: int) -> None:
         del self.stored[number]
+
+    def take_decoded(self) -> Decoded | None:
+        return self._left if self._reusing else None
+
+    def leave_decoded(self, parts: Decoded) -> None:
+        self._left = parts
 
     def reset_counts(self) -> None:
         self.loaded.clear()

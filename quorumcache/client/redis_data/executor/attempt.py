@@ -47,8 +47,10 @@ class Attempt:
                 self._serve()
 
     def _result_of(self, run: Callable[[View], Any]) -> Any:
+        view = self.view
+        view.left_tree, view.open_tree = view.open_tree, None
         try:
-            return run(self.view)
+            return run(view)
         except TooLarge:
             raise
         except Fault as fault:

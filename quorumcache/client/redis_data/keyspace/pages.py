@@ -9,7 +9,7 @@ from quorumcache.client.redis_data.database import Database
 from quorumcache.client.redis_data.errors import DAMAGED, Fault
 from quorumcache.client.redis_data.keyspace.view import NotLoaded, PageWrite, View
 from quorumcache.client.redis_data.records import NUMBER_BYTES, OWNER, VALUE_ID_BYTES, Head, page_key
-from quorumcache.client.redis_data.structures.tree import PagedMap
+from quorumcache.client.redis_data.structures.tree import Decoded, PagedMap
 
 
 class Pages:
@@ -58,6 +58,18 @@ class Pages:
         size = self.size_bytes // max(1, self.count) if content is None else len(content)
         self.count = max(0, self.count - 1)
         self.size_bytes = max(0, self.size_bytes - size)
+
+    def take_decoded(self) -> Decoded | None:
+        """Return the decoded tree of this value if the previous job has left it, or None."""
+        view = self._view
+        if view.left_tree is None or view.left_tree[0] != self._id:
+            return None
+        (_, parts), view.left_tree = view.left_tree, None
+        return parts
+
+    def leave_decoded(self, parts: Decoded) -> None:
+        """Leave the decoded tree of this value for the next job."""
+        self._view.open_tree = self._id, parts
 
     def numbers(self, body: bytes) -> list[int]:
         """Return the numbers of all pages below the root's `body`. Raises NotLoaded."""

@@ -11,6 +11,7 @@ from typing import NamedTuple
 from quorumcache.client.redis_data.database import Database
 from quorumcache.client.redis_data.errors import Fault
 from quorumcache.client.redis_data.records import NO_RECORD, Record, id_in
+from quorumcache.client.redis_data.structures.tree import Decoded
 
 #: A keyspace event: the database, the key, the event's name, and the session that caused it.
 Event = tuple[int, bytes, bytes, int]
@@ -66,6 +67,10 @@ class View:
         self.missing_listings: list[Name] = []
         self.roots: dict[bytes, Record] = {}
         self.pages: dict[bytes, PageWrite] = {}
+        #: The tree that the running job opened last, and the one that the previous job left, each with its value's id.
+        #: Jobs of a batch mostly use the same key, so they need not decode its tree again.
+        self.open_tree: tuple[bytes, Decoded] | None = None
+        self.left_tree: tuple[bytes, Decoded] | None = None
         #: Slots that may have items for waiting jobs, such as BLPOP. executor/attempt.py serves those jobs.
         self.ready: list[bytes] = []
         #: The salts of the written slots. They let a repeated commit recognise the writes of the first.

@@ -11,6 +11,8 @@ Pages are slow to write. So `save` keeps the latest edits of pages in the body, 
 its edits whenever it is read (like the delta records of the Bw-tree, Levandoski et al. 2013). If there are too many
 edits, `save` writes all edited pages, and splits those that have grown too large.
 
+Decoding is most of the cost of a small command. So a tree may begin with the nodes that an earlier tree has `Decoded`.
+
 Nodes are never merged: a page is freed with its last item (Johnson and Shasha, "B-trees with inserts and deletes: why
 free-at-empty is better than merge-at-half", 1993).
 
@@ -41,6 +43,20 @@ Item = tuple[bytes, bytes]
 T = TypeVar("T")
 
 
+class Decoded(msgspec.Struct):
+    """The decoded parts of a tree. They stand for `body`, which is None while they have changes that are not saved."""
+
+    body: bytes | None
+    top: Node
+    #: Has an entry for each edited page, and for each page above it.
+    edits: dict[int, list[Edit]]
+    #: The pages that were read, with their edits applied.
+    nodes: dict[int, Node] = {}
+    #: The children of all branches that were read. `Tree._check` refuses a page with two parents, because a writer
+    #: could use shared pages to make a few stored bytes unfold into a huge tree.
+    named: set[int] = set()
+
+
 class Pages(Protocol):
     """The pages of one value. `get` and `prefetch` may raise to have pages loaded; the tree is then thrown away."""
 
@@ -55,6 +71,12 @@ class Pages(Protocol):
 
     def free(self, number: int, /) -> None:
         """Delete a page."""
+
+    def take_decoded(self) -> Decoded | None:
+        """Return the parts of an earlier tree of this value that nobody uses any more, or None."""
+
+    def leave_decoded(self, parts: Decoded, /) -> None:
+        """Keep the parts of a tree for `take_decoded`, but give them out only after the tree's last use."""
 
 
 def decoded(decoder: msgspec.msgpack.Decoder[T], data: bytes) -> T:
@@ -78,13 +100,14 @@ class Tree:
 
     def __init__(self, pages: Pages, body: bytes = b"") -> None:
         self._pages = pages
-        self._nodes: dict[int, Node] = {}
-        #: The children of all branches that were read. `_check` refuses a page with two parents, because a writer could
-        #: use shared pages to make a few stored bytes unfold into a huge tree.
-        self._named: set[int] = set()
-        #: `_edits` has an entry for each edited page, and for each page above it.
-        self._top, self._edits = decoded(_BODY, body) if body else (Node(), {})
-        self._check(self._top)
+        earlier = parts = pages.take_decoded()
+        if parts is None or parts.body != body:
+            parts = Decoded(body, *decoded(_BODY, body)) if body else Decoded(body, Node(), {})
+        self._parts = parts
+        self._top, self._edits, self._nodes, self._named = parts.top, parts.edits, parts.nodes, parts.named
+        if parts is not earlier:
+            self._check(self._top)
+        pages.leave_decoded(parts)
         self._count = self._top.count()
 
     def __len__(self) -> int:
@@ -139,7 +162,7 @@ class Tree:
 
     def save(self) -> bytes:
         """Return the body for the caller to store, or b"" if the tree is empty. May write pages."""
-        top = self._top
+        top, self._parts.body = self._top, None
         while len(top.children) == 1 and (only := self._child(top, 0)).fits():
             self._free(top.children[0])
             top = only
@@ -155,8 +178,9 @@ class Tree:
             parent = Node(top.height + 1, children=[0], counts=[self._count])
             self._write(parent, 0, top)
             top = parent
-        self._top = top
-        return msgspec.msgpack.encode((top, edits)) if self._count else b""
+        self._top = self._parts.top = top
+        self._parts.body = body = msgspec.msgpack.encode((top, edits)) if self._count else b""
+        return body
 
     def _check(self, node: Node) -> None:
         expected = len(self._named) + len(node.children)
@@ -192,6 +216,7 @@ class Tree:
         return level
 
     def _edit(self, page: int, node: Node, edit: Edit) -> None:
+        self._parts.body = None
         node.apply(edit)
         if page != _TOP:
             self._edits.setdefault(page, []).append(edit)

@@ -78,6 +78,24 @@ def test_a_list_behaves_like_a_list_and_leaks_no_page(small_pages: None, seed: i
     assert not pages.stored
 
 
+@pytest.mark.parametrize("seed", range(4))
+def test_a_tree_that_reuses_decoded_nodes_does_the_same_as_a_fresh_one(small_pages: None, seed: int) -> None:
+    """Some commands only read, and some fail before they save. Their changes must not reach the next command."""
+    draw, body = random.Random(seed), b""
+    fresh, reusing = MemoryPages(moving=True), MemoryPages(moving=True, reusing=True)
+    for _ in range(600):
+        key, value, way = b"%d" % draw.randrange(150), draw.randbytes(draw.choice((3, 30))), draw.randrange(6)
+        trees = [PagedMap(pages, body) for pages in (fresh, reusing)]
+        assert trees[0].items() == trees[1].items()
+        if way < 4:  # Ways 0 to 2 save the change, and way 3 drops it.
+            assert len({each.put(key, value) for each in trees}) == 1
+        elif way == 4:
+            assert len({each.pop(key) for each in trees}) == 1
+        if way != 3:
+            (body,) = {each.save() for each in trees}
+            assert fresh.stored == reusing.stored
+
+
 def test_a_large_list_is_read_a_level_at_a_time_and_few_pushes_write_pages() -> None:
     pages = MemoryPages()
     paged = PagedList(pages)
