@@ -306,14 +306,11 @@ class Engine:
         core.flush_transactions(at_us)
         reads, writes, exact = core.ready_counts()
         if reads and not self._reads.holds(reads):
-            core.flush_reads(self.statistics.sending("read", reads, core.ready_read))
-            self._reads.sent(core.latest_reads)
+            self._reads.sent(core.flush_reads(self.statistics.sending("read", reads, core.ready_read)))
         if writes and not self._writes.holds(writes):
-            core.flush_writes(self.statistics.sending("write", writes, core.ready_write))
-            self._writes.sent(core.latest_writes)
+            self._writes.sent(core.flush_writes(self.statistics.sending("write", writes, core.ready_write)))
         if exact and not self._exact.holds(exact):
-            core.flush_exact(self.statistics.sending("compare_and_set", exact, core.ready_exact))
-            self._exact.sent(core.latest_exact)
+            self._exact.sent(core.flush_exact(self.statistics.sending("compare_and_set", exact, core.ready_exact)))
         core.flush_scans(at_us)
         self._after_step()
 

@@ -11,14 +11,33 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Final, Protocol
 
 
 class Batch(Protocol):
-    """A batch that was sent. `finished` is set when all its operations have ended."""
+    """A batch that was sent."""
 
-    finished: bool
+    @property
+    def finished(self) -> bool:
+        """Whether all its operations have ended."""
+
+
+class _Several:
+    """Batches that were sent at the same time, usually to different groups. They count as one.
+
+    If the callers of each batch went on by themselves, their next operations would be split among the groups again, and
+    the batches would get smaller each time.
+    """
+
+    def __init__(self, batches: Sequence[Batch]) -> None:
+        self._open = list(batches)
+
+    @property
+    def finished(self) -> bool:
+        while self._open and self._open[-1].finished:
+            self._open.pop()
+        return not self._open
 
 
 #: This many queued operations are sent without waiting, because a larger batch would save little.
@@ -69,9 +88,11 @@ class Pace:
             self.is_holding = True
         return True
 
-    def sent(self, latest: Batch | None) -> None:
-        """Record that the queued operations were sent. `latest` is the last of their batches."""
-        self._latest = latest
+    def sent(self, batches: Sequence[Batch]) -> None:
+        """Record that the queued operations were sent in `batches`. Later operations wait for all of them."""
+        if batches:
+            self._latest = batches[0] if len(batches) == 1 else _Several(batches)
+        latest = self._latest
         self._sent_s = self._loop.time()
         # A batch of an ended epoch never finishes, so a measurement has a time limit.
         if (

@@ -51,10 +51,6 @@ class Context(WriteQueue):
         self.clock = ClusterClock(configuration.q, guess_us)
         #: The requests to send, each with its nodes. The driver empties the list.
         self.outbox: list[tuple[tuple[int, ...], m.Request]] = []
-        #: The last operation of each kind that was started. The driver uses them to pace its batches.
-        self.latest_reads: Operation | None = None
-        self.latest_writes: Operation | None = None
-        self.latest_exact: Operation | None = None
         #: An optional callback of the driver: `on_full(slot, size_bytes, node_count)`. It is called if nodes claim to
         #: have no room for an exact value. If it returns True, the driver makes room and the write keeps trying. The
         #: callback must be quick and must not raise.

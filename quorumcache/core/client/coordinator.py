@@ -164,9 +164,10 @@ class Coordinator(Context):
             self.flush_reads(now_us)
             self._swaps.flush(now_us)
 
-    def flush_reads(self, now_us: int) -> None:
-        """Send the reads that are queued."""
+    def flush_reads(self, now_us: int) -> list[Operation]:
+        """Send the reads that are queued. Return the batches of fast reads, so that the driver can pace the next."""
         self.ranking.fade(now_us)
+        batches: list[Operation] = []
         if self._reads:
             reads, self._reads = self._reads, {}
             if self._primary.takes_any(reads):
@@ -176,13 +177,14 @@ class Coordinator(Context):
                     part = slots[at : at + m.READ_SLOTS_MAX]
                     batch = ReadBatch(self, self.settle, group, part, [reads[slot] for slot in part], now_us)
                     self.schedule(batch)
-                    self.latest_reads = batch
+                    batches.append(batch)
         if self._full_reads:
             full_reads, self._full_reads = self._full_reads, {}
             if self._primary.takes_any(full_reads):
                 full_reads = self._primary.reads(full_reads, True, now_us)
             for group, slots in self._by_group(full_reads):
                 self.settle(group, slots, [full_reads[slot] for slot in slots], now_us, now_us)
+        return batches
 
     def flush_scans(self, now_us: int) -> None:
         """Send the listings that are queued."""
@@ -191,17 +193,17 @@ class Coordinator(Context):
             for namespace, prefix, start, count, token in scans:
                 self.schedule(ScanPart(self, namespace, prefix, start, count, token, now_us))
 
-    def flush_exact(self, now_us: int) -> None:
-        """Start the queued compare-and-sets whose slots are free."""
-        if self._exact.has_ready():
-            self._exact.flush(now_us)
+    def flush_exact(self, now_us: int) -> list[Operation]:
+        """Start the queued compare-and-sets whose slots are free. Return their batches."""
+        return self._exact.flush(now_us) if self._exact.has_ready() else []
 
-    def flush_writes(self, now_us: int) -> None:
-        """Send the writes that are queued."""
-        if self._ready:
-            ready, self._ready = self._ready, {}
-            self._in_flight.update(ready)
-            self._route(ready, now_us)
+    def flush_writes(self, now_us: int) -> list[Operation]:
+        """Send the writes that are queued. Return their batches."""
+        if not self._ready:
+            return []
+        ready, self._ready = self._ready, {}
+        self._in_flight.update(ready)
+        return self._route(ready, now_us)
 
     def ready_counts(self) -> tuple[int, int, int]:
         """Return the numbers of queued reads, writes and compare-and-sets.
@@ -463,14 +465,13 @@ class Coordinator(Context):
             for reading, outcome in done:
                 reading.take(self, outcome, now_us)
 
-    def _propose_units(self, units: list[list[PendingWrite]], now_us: int) -> None:
-        """Propose writes in batches. The writes of one unit stay in the same batch."""
+    def _propose_units(self, units: list[list[PendingWrite]], now_us: int) -> list[Operation]:
+        """Propose writes in batches, and return those. The writes of one unit stay in the same batch."""
         groups: dict[bytes, tuple[Group, list[list[PendingWrite]]]] = {}
         for unit in units:
             group = self.configuration.group_of(unit[0].slot)
             groups.setdefault(group.id, (group, []))[1].append(unit)
-        for group, of_group in groups.values():
-            self._propose(group, of_group, now_us)
+        return [batch for group, of_group in groups.values() for batch in self._propose(group, of_group, now_us)]
 
     # --- helpers ---
 
@@ -499,28 +500,32 @@ class Coordinator(Context):
                 found[1].append(slot)
         return list(groups.values())
 
-    def _route(self, writes: dict[bytes, PendingWrite], now_us: int) -> None:
+    def _route(self, writes: dict[bytes, PendingWrite], now_us: int) -> list[Operation]:
         if self._primary.takes_any(writes):
             writes = self._primary.writes(writes, now_us)
         if self.has_keyed(writes):
-            self._propose_units(self.generations.route(list(writes.values()), now_us), now_us)
-            return
+            return self._propose_units(self.generations.route(list(writes.values()), now_us), now_us)
+        batches: list[Operation] = []
         for group, slots in self._by_group(writes):
-            self._propose(group, [[writes[slot]] for slot in slots], now_us)
+            batches += self._propose(group, [[writes[slot]] for slot in slots], now_us)
+        return batches
 
-    def _propose(self, group: Group, units: list[list[PendingWrite]], now_us: int) -> None:
+    def _propose(self, group: Group, units: list[list[PendingWrite]], now_us: int) -> list[Operation]:
+        batches: list[Operation] = []
         batch: list[PendingWrite] = []
         size = 0
         for unit in units:
             cost = unit[0].size() if len(unit) == 1 else sum(map(PendingWrite.size, unit))
             if batch and (len(batch) + len(unit) > BATCH_COUNT_MAX or size + cost > m.BATCH_BYTES_MAX):
-                self._schedule_write(group, batch, now_us)
+                batches.append(self._schedule_write(group, batch, now_us))
                 batch, size = [], 0
             batch += unit
             size += cost
         if batch:
-            self._schedule_write(group, batch, now_us)
+            batches.append(self._schedule_write(group, batch, now_us))
+        return batches
 
-    def _schedule_write(self, group: Group, batch: list[PendingWrite], now_us: int) -> None:
-        self.latest_writes = operation = WriteBatch(self, self.generations, group, batch, now_us)
+    def _schedule_write(self, group: Group, batch: list[PendingWrite], now_us: int) -> Operation:
+        operation = WriteBatch(self, self.generations, group, batch, now_us)
         self.schedule(operation)
+        return operation

@@ -98,7 +98,7 @@ class _Waiting(Operation):
 class Generations:
     """The bases that a client knows, and the writes that wait for one. `propose(units, now_us)` starts writes."""
 
-    def __init__(self, context: Context, propose: Callable[[list[list[PendingWrite]], int], None]) -> None:
+    def __init__(self, context: Context, propose: Callable[[list[list[PendingWrite]], int], object]) -> None:
         self._propose = propose
         self._context = context
         self._known: OrderedDict[bytes, Entry] = OrderedDict()  # base slot -> base

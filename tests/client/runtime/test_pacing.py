@@ -13,6 +13,7 @@ import pytest
 
 from quorumcache.client import Client
 from quorumcache.client.runtime.pacing import FULL_BATCH, GATHER_TURNS, Pace
+from quorumcache.core.client.operation import Operation
 
 
 class _Timer:
@@ -67,14 +68,14 @@ def test_a_single_operation_does_not_wait() -> None:
     paced = _Paced()
     assert not paced.pace.holds(1)
     batch = _Batch()
-    paced.pace.sent(batch)
+    paced.pace.sent([batch])
     batch.finished = True
     assert not paced.pace.holds(1)
 
 
 def test_operations_wait_until_the_running_batch_ends() -> None:
     paced, batch = _Paced(), _Batch()
-    paced.pace.sent(batch)
+    paced.pace.sent([batch])
     paced.loop.go_on(0.0002)
     assert paced.pace.holds(1)
     paced.pace.release()  # Another operation has ended.
@@ -96,7 +97,7 @@ def test_operations_wait_until_the_running_batch_ends() -> None:
 
 def test_the_wait_ends_a_fixed_time_after_the_previous_batch_was_sent() -> None:
     paced = _Paced()
-    paced.pace.sent(_Batch())
+    paced.pace.sent([_Batch()])
     paced.loop.go_on(0.0008)
     assert paced.pace.holds(1)
     paced.loop.go_on(0.0001)
@@ -105,7 +106,7 @@ def test_the_wait_ends_a_fixed_time_after_the_previous_batch_was_sent() -> None:
     paced.loop.go_on(0.0002)
     assert paced.wakes == 1
     assert not paced.pace.holds(2), "it must not be held again"
-    paced.pace.sent(_Batch())
+    paced.pace.sent([_Batch()])
     paced.loop.go_on(0.002)
     assert not paced.pace.holds(1), "a later operation must not wait at all"
 
@@ -122,18 +123,29 @@ def test_the_wait_ends_a_fixed_time_after_the_previous_batch_was_sent() -> None:
 def test_the_wait_follows_the_load_of_the_nodes_and_not_their_distance(durations_s: list[float], held_s: float) -> None:
     paced = _Paced()
     for duration_s in durations_s:
-        paced.pace.sent(batch := _Batch())
+        paced.pace.sent([batch := _Batch()])
         paced.loop.go_on(duration_s)
         batch.finished = True
         paced.pace.release()
-    paced.pace.sent(_Batch())
+    paced.pace.sent([_Batch()])
     assert paced.pace.holds(1)
     assert paced.loop.timers[0].at_s - paced.loop.now_s == pytest.approx(held_s, rel=0.01)
 
 
+@pytest.mark.parametrize("slow", range(3))
+def test_operations_wait_for_the_batches_of_all_groups(slow: int) -> None:
+    paced, batches = _Paced(), [_Batch() for _ in range(3)]
+    paced.pace.sent(batches)
+    for number, batch in enumerate(batches):
+        batch.finished = number != slow
+    assert paced.pace.holds(1)
+    batches[slow].finished = True
+    assert not paced.pace.holds(1)
+
+
 def test_a_full_batch_does_not_wait() -> None:
     paced = _Paced()
-    paced.pace.sent(_Batch())
+    paced.pace.sent([_Batch()])
     assert paced.pace.holds(FULL_BATCH - 1)
     assert not paced.pace.holds(FULL_BATCH)
 
@@ -141,7 +153,7 @@ def test_a_full_batch_does_not_wait() -> None:
 @pytest.mark.parametrize("has_ended", [False, True], ids=["during the batch", "just after it"])
 def test_stopping_cancels_the_timer(has_ended: bool) -> None:
     paced, batch = _Paced(), _Batch()
-    paced.pace.sent(batch)
+    paced.pace.sent([batch])
     assert paced.pace.holds(1)
     batch.finished = has_ended
     paced.pace.release()
@@ -158,10 +170,10 @@ async def test_tasks_that_ask_at_different_times_come_to_share_their_batches(cli
     client._engine._reads._hold_s = 5.0  # Otherwise the wait could end too early on a slow machine.
     flush_reads = core.flush_reads
 
-    def counted(now_us: int) -> None:
+    def counted(now_us: int) -> list[Operation]:
         nonlocal batches
         batches += 1
-        flush_reads(now_us)
+        return flush_reads(now_us)
 
     core.flush_reads = counted  # type: ignore[method-assign]
 

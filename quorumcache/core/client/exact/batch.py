@@ -87,8 +87,8 @@ class ExactBatch(Operation):
         items: list[Item],
         now_us: int,
         ended: Callable[[Item, Outcome, int], None],
-        alone: Callable[[Item, bool, int], None],
-        after: Callable[[int], None],
+        alone: Callable[[Item, bool, int], object],
+        after: Callable[[int], object],
     ) -> None:
         super().__init__(now_us, min(item.end_us for item in items))
         self._context = context

@@ -17,6 +17,7 @@ from quorumcache.core.client.exact.draft import Asked, Changer, Item, Swap
 from quorumcache.core.client.exact.last_entries import LastEntries
 from quorumcache.core.client.exact.write import ExactWrite
 from quorumcache.core.client.failures import of_write
+from quorumcache.core.client.operation import Operation
 from quorumcache.core.client.outcome import NO_PERMISSION, UNAVAILABLE, Decided, Failed, Outcome, Unchanged
 from quorumcache.core.config import Group
 from quorumcache.core.messages.exact import OLD_TOGETHER_COUNT_MAX, TOGETHER_COUNT_MAX
@@ -77,8 +78,8 @@ class ExactQueue:
         slot, _, token = self._ready[index]
         return slot, [token]
 
-    def flush(self, now_us: int) -> None:
-        """Start the queued changes whose slots are free. The others wait for their slots."""
+    def flush(self, now_us: int) -> list[Operation]:
+        """Start the queued changes whose slots are free, and return their batches. The others wait for their slots."""
         ready, self._ready = self._ready, []
         end_us = now_us + self._context.configuration.op_time_us
         free, self._unmarked = self._unmarked, []
@@ -94,7 +95,7 @@ class ExactQueue:
                 waiting.append((change, token, end_us))
         for slot in free:
             self._next(slot, now_us)
-        self._start(now_us)
+        return self._start(now_us)
 
     def _next(self, slot: bytes, now_us: int, known: tuple[bytes, bytes] | None = None) -> None:
         """Prepare the next item of `slot` for `_start`.
@@ -130,13 +131,14 @@ class ExactQueue:
         if known is not None:
             self._last.put(slot, known, now_us)
 
-    def _start(self, now_us: int) -> None:
-        """Start the prepared items, in batches by group."""
+    def _start(self, now_us: int) -> list[Operation]:
+        """Start the prepared items, in batches by group. Return the batches, and the items that run alone."""
         starting, self._starting = self._starting, []
+        started: list[Operation] = []
         groups: dict[bytes, tuple[Group, list[Item]]] = {}
         for item in starting:
             if self._apart_us and self._is_apart(item.slot, now_us):
-                self._alone(item, False, now_us)
+                started.append(self._alone(item, False, now_us))
             else:
                 group = self._context.configuration.group_of(item.slot)
                 groups.setdefault(group.id, (group, []))[1].append(item)
@@ -146,8 +148,9 @@ class ExactQueue:
             for at in range(0, len(items), count_max):
                 some = items[at : at + count_max]
                 batch = ExactBatch(context, group, some, now_us, self._ended_together, self._alone, self._start)
-                context.latest_exact = batch
                 context.schedule(batch)
+                started.append(batch)
+        return started
 
     def _is_apart(self, slot: bytes, now_us: int) -> bool:
         until_us = self._apart_us.get(slot, 0)
@@ -155,7 +158,7 @@ class ExactQueue:
             del self._apart_us[slot]
         return until_us > now_us
 
-    def _alone(self, item: Item, is_contended: bool, now_us: int) -> None:
+    def _alone(self, item: Item, is_contended: bool, now_us: int) -> Operation:
         """Run `item` outside a batch."""
         context = self._context
         if is_contended:
@@ -164,8 +167,9 @@ class ExactQueue:
             if len(self._apart_us) >= _APART_MAX:
                 del self._apart_us[next(iter(self._apart_us))]
             self._apart_us[item.slot] = now_us + context.configuration.op_time_us // _APART_PART
-        context.latest_exact = operation = ExactWrite(context, item, now_us, self._ended_alone)
+        operation = ExactWrite(context, item, now_us, self._ended_alone)
         context.schedule(operation)
+        return operation
 
     def _ended_together(self, item: Item, outcome: Outcome, now_us: int) -> None:
         # The slot's next change can start from the decided entry, without a read. `_ended_alone` does not allow that,
