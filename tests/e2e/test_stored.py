@@ -12,10 +12,11 @@ import pytest
 
 from quorumcache.client import Client
 from quorumcache.client.database import WriteBehind
+from quorumcache.core.proofs.certificate import Verifier
 from quorumcache.node import RunningNode
 from quorumcache.storage import SqliteStorage
 from quorumcache.wire.founding import node_key_path, read_cluster_file, writer_key_path
-from quorumcache.wire.keys import read_key_file
+from quorumcache.wire.keys import read_key_file, verify
 from quorumcache.wire.sealrecord import SealRecord, record_beside
 from tests.support.stores import FakeStore
 
@@ -49,6 +50,8 @@ async def test_a_cluster_goes_on_with_what_an_earlier_version_stored(sample: Pat
         await start()  # The first start converts an older format. The second has to accept the result.
         await stop()
         await start()
+        for _, held in nodes[0].node.slots:
+            Verifier(verify, [configuration]).check_entry(held.entry())
         client = await stack.enter_async_context(
             await Client.connect(place / "cluster.toml", key=writer_key_path(place, "default"))
         )

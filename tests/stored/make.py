@@ -48,6 +48,7 @@ def fill(cluster: Path) -> dict[str, Any]:
             exact.incr("visits")
         exact.add("swapped", b"first")
         exact.cas("swapped", b"first", b"second")
+        exact.set_many({f"together {i}": b"%d" % i for i in range(5)})
         client.counter("hits").add(7)
         client.set_("tags").add("red", "green")
         client.set_("tags").remove("red")
@@ -65,7 +66,7 @@ def fill(cluster: Path) -> dict[str, Any]:
             behind.close(timeout=0.5)
     return {
         "registers": {f"key {i}": str(i) * i for i in range(20)} | {"ключ": "значение"},
-        "exact": {"visits": "5", "swapped": "second"},
+        "exact": {"visits": "5", "swapped": "second"} | {f"together {i}": str(i) for i in range(5)},
         "counter": 7,
         "set": ["green"],
         "map": {"name": "Ada"},
