@@ -26,6 +26,8 @@ def main(cluster: str, name: str) -> None:
         exact, epoch = client.within("exact"), client.configuration.epoch
         try:
             assert exact.incr(name) == number
+            if number % 10 == 0:  # Old nodes take only 32 of these in one request.
+                exact.set_many({f"{name} together {i}": b"v" for i in range(70)})
         except quorumcache.OutcomeUnknown:
             assert client.configuration.epoch > epoch, "only the end of an epoch leaves an outcome open"
             exact.set(name, b"%d" % number)
