@@ -30,9 +30,7 @@ from quorumcache.core.node.store.held import Held
 from quorumcache.core.node.store.journal import Journal
 from quorumcache.core.node.store.slots import Slots
 from quorumcache.core.node.store.values import Values
-from quorumcache.core.proofs.ballots import tails_of
-from quorumcache.core.proofs.certificate import Batch, certified_together
-from quorumcache.core.proofs.lineage import FIRST
+from quorumcache.core.proofs.certificate import Batch
 from quorumcache.storage import Identity, SqliteStorage
 from tests.support.cluster import START_US, configuration_of
 
@@ -92,24 +90,6 @@ def test_in_memory_what_is_counted_is_what_is_allocated(size: int, alone: bool) 
         slots = new_slots()
         for number in range(ENTRIES // size):
             put(slots, number, size, alone=alone)
-        return slots
-
-    allocated, counted = grown_of(make)
-    assert allocated * 0.85 < counted < allocated * 1.15, f"{allocated:.0f} bytes allocated, {counted:.0f} counted"
-
-
-@pytest.mark.parametrize("size", [2, 32])
-def test_what_is_counted_for_exact_entries_that_share_a_batch_is_what_is_allocated(size: int) -> None:
-    def make() -> Slots:
-        slots, draw = new_slots(), _random.randbytes
-        for number in range(ENTRIES // size):
-            grants = tuple(Grant(i, b"\x01", draw(64)) for i in range(3))
-            batch = certified_together(draw(32), draw(16), draw(32 * size), grants)
-            for position, tail in enumerate(tails_of(batch.leaves)):
-                slot = slot_of(b"test", b"key-%08d" % (number * size + position))
-                header = encode_header(slot, stamp_of(START_US, draw(32), 1), 0, draw(32), 128, 0, FIRST)
-                held = Held(digest_of(header), header, draw(144), batch, position, draw(64) + tail)
-                assert slots.store(slot, held, 0)
         return slots
 
     allocated, counted = grown_of(make)

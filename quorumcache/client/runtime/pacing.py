@@ -54,7 +54,7 @@ TIMED_S_MAX: Final = 1.0
 class Pace:
     """Paces one kind of batch. It calls `wake` when held operations may be sent.
 
-    `hold_s` is the longest wait while nodes are idle.
+    `hold_s` is the longest wait for a batch while nodes are idle. `GATHER_TURNS` may follow it.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop, hold_s: float, wake: Callable[[], None]) -> None:
@@ -68,8 +68,9 @@ class Pace:
         #: Runs while operations wait: for the end of the batch, or afterwards for `GATHER_TURNS`.
         self._timer: asyncio.Handle | None = None
         self._is_gathering = False
-        #: The batch whose duration is being measured, and when it was sent.
-        self._timed: tuple[Batch, float] | None = None
+        #: Batches that were sent together, and when. The time until the first of them ends is being measured. If the
+        #: last one counted, one slow group would prolong the wait for all groups.
+        self._timed: tuple[Sequence[Batch], float] | None = None
         #: The duration of the fastest batch, and how much longer recent batches took on average.
         self._fastest_s = math.inf
         self._delay_s = 0.0
@@ -90,22 +91,17 @@ class Pace:
 
     def sent(self, batches: Sequence[Batch]) -> None:
         """Record that the queued operations were sent in `batches`. Later operations wait for all of them."""
+        self._sent_s = self._loop.time()
         if batches:
             self._latest = batches[0] if len(batches) == 1 else _Several(batches)
-        latest = self._latest
-        self._sent_s = self._loop.time()
-        # A batch of an ended epoch never finishes, so a measurement has a time limit.
-        if (
-            latest is not None
-            and not latest.finished
-            and (self._timed is None or self._sent_s - self._timed[1] > TIMED_S_MAX)
-        ):
-            self._timed = latest, self._sent_s
+            # A batch of an ended epoch never finishes, so a measurement has a time limit.
+            if self._timed is None or self._sent_s - self._timed[1] > TIMED_S_MAX:
+                self._timed = batches, self._sent_s
         self.stop()
 
     def release(self) -> None:
         """Call `wake` soon if operations wait for a batch that has finished. Call this whenever operations end."""
-        if self._timed is not None and self._timed[0].finished:
+        if self._timed is not None and any(batch.finished for batch in self._timed[0]):
             took_s, self._timed = self._loop.time() - self._timed[1], None
             self._fastest_s = min(self._fastest_s, took_s)
             self._delay_s += (took_s - self._fastest_s - self._delay_s) / 8

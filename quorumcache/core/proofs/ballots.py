@@ -6,7 +6,6 @@ Each then gets a *proof*: the signature and its path in the tree.
 
 from __future__ import annotations
 
-import struct
 from collections.abc import Sequence
 from hashlib import blake2b
 from typing import Final
@@ -17,7 +16,6 @@ from quorumcache.core.model import Grant, Sign
 SIGNATURE_BYTES: Final = 64
 #: The most messages under one signature.
 TOGETHER_MAX: Final = 256
-_COUNT_AND_PLACE: Final = struct.Struct(">HH")
 _PATH_FROM: Final = SIGNATURE_BYTES + 4
 #: A signature, the count of leaves, the place among them, and a path of at most 8 levels.
 PROOF_BYTES_MAX: Final = _PATH_FROM + 32 * 8
@@ -41,27 +39,21 @@ def string_under(message: bytes, proof: bytes) -> bytes | None:
     """Return the string that the signature in `proof` must cover to prove `message`. None if the proof is malformed."""
     if not _PATH_FROM < len(proof) <= PROOF_BYTES_MAX:
         return None
-    count, place = _COUNT_AND_PLACE.unpack_from(proof, SIGNATURE_BYTES)
+    count = int.from_bytes(proof[SIGNATURE_BYTES : SIGNATURE_BYTES + 2], "big")
+    place = int.from_bytes(proof[SIGNATURE_BYTES + 2 : _PATH_FROM], "big")
     if not 2 <= count <= TOGETHER_MAX:
         return None
     root = merkle.root_from_path(leaf_of(message), place, count, proof[_PATH_FROM:])
     return None if root is None else ballots_string(root)
 
 
-def tail_of(count: int, place: int, path: bytes) -> bytes:
-    """Return the part of a proof that follows the signature, for the leaf at `place` among `count` leaves.
-
-    A single leaf has an empty tail, because its message is signed directly.
-    """
-    return b"" if count == 1 else _COUNT_AND_PLACE.pack(count, place) + path
-
-
 def tails_of(leaves: bytes) -> list[bytes]:
-    """Return `tail_of` for each leaf. This is quicker than one call for each."""
-    count, pack = len(leaves) >> 5, _COUNT_AND_PLACE.pack
+    """Return for each leaf the part of its proof that follows the signature."""
+    count = len(leaves) >> 5
     if count == 1:
         return [b""]
-    return [pack(count, place) + path for place, path in enumerate(merkle.paths_of(leaves))]
+    head = count.to_bytes(2, "big")
+    return [head + place.to_bytes(2, "big") + path for place, path in enumerate(merkle.paths_of(leaves))]
 
 
 def proofs_of(signed: Sequence[Grant], leaves: bytes) -> list[tuple[Grant, ...]]:

@@ -25,9 +25,7 @@ from quorumcache.core.model import (
     Malformed,
     Verify,
     digest_of,
-    header_stamp,
     header_value_hash,
-    header_writer,
     parse_header,
     value_hash_of,
 )
@@ -43,8 +41,6 @@ _ONE: Final = b"\x01"
 #: A lock of compare-and-set can be finished for this many epochs. Afterwards nobody can verify the lock, and it blocks
 #: its key. The limit bounds the work for a bad signature, which is tried against each of these epochs.
 EPOCHS_BACK: Final = 64
-#: Stands for the ballots of a `Batch` that `certified_together` made. No valid certificate has a ballot of this length.
-OWN_STAMPS: Final = b"*"
 
 
 def intent_string(configuration: bytes, group: bytes, root: bytes) -> bytes:
@@ -69,7 +65,7 @@ def exact_grant_string(configuration: bytes, group: bytes, root: bytes, ballot: 
 
 
 class Batch(msgspec.Struct, eq=False):
-    """A verified certificate, shared by the entries of its batch. See `certified_together` for exact entries."""
+    """A verified certificate, shared by the entries of its batch."""
 
     certificate: Certificate
     #: The digests of the batch's headers, joined. Empty if the node does not know them: then it can make no paths.
@@ -88,27 +84,6 @@ class Batch(msgspec.Struct, eq=False):
         if not self.upper:
             self.upper = merkle.upper_of(self.leaves)
         return merkle.path_in(self.leaves, self.upper, position)
-
-    def certificate_of(self, header: bytes, position: int, intent: bytes) -> Certificate:
-        """Return the certificate of one entry in a batch that `certified_together` made.
-
-        `intent` is the writer's signature or proof for the header.
-        """
-        shared = self.certificate
-        tail = ballots.tail_of(shared.count, position, self.path_of(position))
-        grants = tuple([Grant(each.node, each.bitmap, each.signature + tail) for each in shared.grants])
-        root, writer = merkle.root_of(digest_of(header)), header_writer(header)
-        return Certificate(shared.configuration, shared.group, root, 1, writer, intent, grants, header_stamp(header))
-
-
-def certified_together(configuration: bytes, group: bytes, leaves: bytes, grants: tuple[Grant, ...]) -> Batch:
-    """Return one batch for exact entries whose grants were signed together, each in the ballot that equals its stamp.
-
-    `leaves` are those of the grants. The batch's `certificate` has only the parts that the entries have in
-    common, and is never sent. `Batch.certificate_of` makes an entry's own certificate when somebody asks for it. That
-    saves more than half of the memory of a small entry.
-    """
-    return Batch(Certificate(configuration, group, b"", len(leaves) >> 5, b"", b"", grants, OWN_STAMPS), leaves, b"")
 
 
 class Verifier:

@@ -143,6 +143,19 @@ def test_operations_wait_for_the_batches_of_all_groups(slow: int) -> None:
     assert not paced.pace.holds(1)
 
 
+def test_one_slow_group_does_not_prolong_the_wait() -> None:
+    paced = _Paced()
+    for slow_s in [0.0] + [0.1] * 30:
+        paced.pace.sent(batches := [_Batch(), _Batch()])
+        for batch, duration_s in zip(batches, (0.002, slow_s), strict=True):
+            paced.loop.go_on(duration_s)
+            batch.finished = True
+            paced.pace.release()
+    paced.pace.sent([_Batch()])
+    assert paced.pace.holds(1)
+    assert paced.loop.timers[0].at_s - paced.loop.now_s == pytest.approx(0.001, rel=0.01)
+
+
 def test_a_full_batch_does_not_wait() -> None:
     paced = _Paced()
     paced.pace.sent([_Batch()])

@@ -23,7 +23,7 @@ from quorumcache.core.model import BATCH_COUNT_MAX, HEADER_BYTES_MAX, Certificat
 from quorumcache.core.node.store.eviction import USES_MAX, Place, Policy
 from quorumcache.core.node.store.held import Promise
 from quorumcache.core.proofs.ballots import SIGNATURE_BYTES
-from quorumcache.core.proofs.certificate import OWN_STAMPS, Batch
+from quorumcache.core.proofs.certificate import Batch
 
 #: Cost of one entry beside its value, its salt and its header. The header's bytes count twice, because the node keeps
 #: the slot, which is a part of the header, as a separate object too.
@@ -34,8 +34,6 @@ PATH_OVERHEAD_BYTES: Final = 33
 REAP_OVERHEAD_BYTES: Final = 240
 #: Cost of the objects, digests and keys of a batch's certificate. `batch_cost` adds the parts whose size varies.
 BATCH_OVERHEAD_BYTES: Final = 640
-#: The part of that cost for root, writer and signature. A batch that exact entries share has none of the three.
-_OWN_PARTS_BYTES: Final = 240
 #: Cost of one grant beside its bitmap, which has one bit for each header of the batch.
 GRANT_OVERHEAD_BYTES: Final = 208
 #: Cost of one promise beside its parsed header, which counts as three times the header's bytes.
@@ -355,9 +353,7 @@ def batch_cost(batch: Batch) -> int:
     if leaves:
         # Count the inner hashes even if they are not computed yet. A batch's cost must not change while it is held.
         cost += len(leaves) + (merkle.upper_bytes(len(leaves) >> 5) if certificate.count > 1 else 0)
-    if certificate.ballot == OWN_STAMPS:
-        cost -= _OWN_PARTS_BYTES
-    elif certificate.ballot:
+    if certificate.ballot:
         # In exact namespaces, the writer's signature and each grant's may include a Merkle path. Count these bytes too.
         cost += len(certificate.signature) - SIGNATURE_BYTES
         for grant in grants:
