@@ -21,7 +21,7 @@ from quorumcache.core.node.store.slots import Slots
 from quorumcache.core.proofs.certificate import Batch
 from quorumcache.storage.interface import Identity
 
-#: Format 2 has the column `gone` in the table `shards`, and exact entries may share a batch (`certified_together`).
+#: Format 2 has the column `gone` in the table `shards`, and exact entries may share a batch (`granted_together`).
 #: `upgrade` converts older databases.
 DATABASE_FORMAT: Final = 2
 #: Queries for values are padded to one of these sizes, so that only a few statements have to be prepared.

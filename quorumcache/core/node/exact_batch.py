@@ -16,12 +16,11 @@ from quorumcache.core.config import Group
 from quorumcache.core.model import Grant, Header, Malformed, parse_header
 from quorumcache.core.node import commit, exact
 from quorumcache.core.node.state import NodeState
-from quorumcache.core.node.store.held import Held
+from quorumcache.core.node.store.held import Held, granted_together
 from quorumcache.core.node.store.instances import Instances
-from quorumcache.core.proofs.ballots import SignedTogether, ballots_string, leaf_of, proofs_of
+from quorumcache.core.proofs.ballots import SignedTogether, ballots_string, leaf_of, proofs_of, tails_of
 from quorumcache.core.proofs.certificate import (
     Batch,
-    certified_together,
     check_value_of,
     exact_grant_string,
     intent_string,
@@ -109,13 +108,13 @@ def commit_all(node: NodeState, request: m.CommitAll, now_us: int) -> m.Reply:
         _check_signed(node, group, ballots_string(merkle.root_of(leaves)), request.grants)
     elif named[0] is not None:
         _check_signed(node, group, named[0].grant, request.grants)
-    batch = certified_together(request.configuration, request.group, leaves, request.grants)
+    batch = granted_together(request.configuration, request.group, request.grants)
     codes, floors = bytearray(), [0] * count
-    for place, each in enumerate(named):
+    for place, (each, tail) in enumerate(zip(named, tails_of(leaves), strict=True)):
         if each is None or each.locked is None:
             codes.append(m.NOT_LOCKED if each is None else m.OK)
             continue
-        code = commit.store(node, each.header, _held(each.header, each.locked, batch, place), now_us)
+        code = commit.store(node, each.header, _held(each.header, each.locked, batch, tail), now_us)
         codes.append(code)
         if code == m.EVICTED:
             floors[place] = node.slots.shard(each.header.slot).floor_us
@@ -139,11 +138,12 @@ def _named(node: NodeState, instances: Instances, request: m.CommitAll, place: i
     return None
 
 
-def _held(header: Header, locked: m.Locked, batch: Batch, place: int) -> Held:
-    """Return the entry to store. It shares `batch` with the others of its request, if that is possible."""
-    if batch.certificate.count > 1 and locked.ballot == header.stamp:
-        return Held(header.digest, header.raw, locked.salted, batch, place, locked.signature)
-    own = msgspec.structs.replace(batch.certificate_of(header.raw, place, locked.signature), ballot=locked.ballot)
+def _held(header: Header, locked: m.Locked, batch: Batch, tail: bytes) -> Held:
+    """Return the entry to store. It shares `batch`, unless it is alone in its request or has a later ballot."""
+    held = Held(header.digest, header.raw, locked.salted, batch, len(locked.signature), locked.signature + tail)
+    if tail and locked.ballot == header.stamp:
+        return held
+    own = msgspec.structs.replace(held.entry().certificate, ballot=locked.ballot)
     return Held(header.digest, header.raw, locked.salted, Batch(own, b"", b""), 0, b"")
 
 

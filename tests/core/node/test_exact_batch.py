@@ -13,15 +13,15 @@ import pytest
 
 from quorumcache.core import merkle
 from quorumcache.core import messages as m
+from quorumcache.core.client.exact.draft import Changer
 from quorumcache.core.client.outcome import UNAVAILABLE, Decided, Failed, Unchanged
 from quorumcache.core.model import Entry, Grant, Malformed, digest_of, header_slot, header_stamp
-from quorumcache.core.node.store.memory import batch_cost
 from quorumcache.core.proofs.ballots import SignedTogether
 from quorumcache.core.proofs.certificate import Verifier, exact_grant_string, intent_string, vote_string
 from quorumcache.wire.keys import verify
 from sim.world.split_requests import asked_in, told_in
 from tests.support.cluster import START_US, Client, Cluster, key_of
-from tests.support.exact import COMMITS, LOCKS, VOTES, Hand, add, ask, exact_configuration, lock_slot, plus, put
+from tests.support.exact import COMMITS, LOCKS, VOTES, Hand, add, ask, delete, exact_configuration, lock_slot, plus, put
 
 FEW = 5
 
@@ -136,20 +136,22 @@ def test_entries_that_share_a_batch_keep_their_own_writer_and_ballot(count: int)
     assert len({held.batch for held in slots.current.values()}) == 1 + count // 3
 
 
-def test_a_shared_batch_costs_memory_until_its_last_entry_is_gone() -> None:
-    """Otherwise a writer could keep one entry of each batch, and fill more memory than the node counts."""
+@pytest.mark.parametrize("change", [delete(), put(b"w")], ids=["deleted", "replaced"])
+def test_entries_that_share_a_batch_leave_room_to_be_changed_one_by_one(change: Changer) -> None:
+    """A change that comes alone has a whole certificate. If it needed more room, a full node would refuse it."""
     cluster = cluster_of()
     client, slots = cluster.client(), cluster.nodes[0].slots
-    for i in range(FEW):
+    for i in range(32):
         ask(client, put(b"v"), f"k{i}")
     client.run()
-    *others, last = slots.current
-    for slot in others:
+    assert len({held.batch for _, held in slots}) == 1
+    for i in range(32):
+        before_bytes, token = slots.memory.bytes_used, ask(client, change, f"k{i}")
+        client.run()
+        assert isinstance(client.outcomes[token], Decided)
+        assert slots.memory.bytes_used <= before_bytes
+    for slot in list(slots.current):
         slots.drop(slot)
-    held = slots.current[last]
-    assert len(held.batch.leaves) == 32 * FEW
-    assert slots.memory.bytes_used == slots.cost_of(held) + batch_cost(held.batch)
-    slots.drop(last)
     assert slots.memory.bytes_used == 0
 
 
@@ -160,7 +162,7 @@ def test_the_common_certificate_of_a_shared_batch_proves_nothing() -> None:
         ask(client, put(b"v"), f"k{i}")
     client.run()
     held = cluster.nodes[0].slots.current[lock_slot("k0")]
-    entry = Entry(held.header, held.salted, held.batch.certificate, 0, held.batch.path_of(0))
+    entry = Entry(held.header, held.salted, held.batch.certificate, 0, b"")
     with pytest.raises(Malformed):
         Verifier(verify, [cluster.configuration]).check_entry(entry)
 

@@ -11,7 +11,8 @@ Pages are slow to write. So `save` keeps the latest edits of pages in the body, 
 its edits whenever it is read (like the delta records of the Bw-tree, Levandoski et al. 2013). If there are too many
 edits, `save` writes all edited pages, and splits those that have grown too large.
 
-Decoding is most of the cost of a small command. So a tree may begin with the nodes that an earlier tree has `Decoded`.
+Decoding is most of the cost of a small command. So a tree reuses the nodes of the previous tree, if both have the same
+body (see `Decoded`).
 
 Nodes are never merged: a page is freed with its last item (Johnson and Shasha, "B-trees with inserts and deletes: why
 free-at-empty is better than merge-at-half", 1993).
@@ -58,7 +59,7 @@ class Decoded(msgspec.Struct):
 
 
 class Pages(Protocol):
-    """The pages of one value. `get` and `prefetch` may raise to have pages loaded; the tree is then thrown away."""
+    """The pages of one value. `get` and `prefetch` may raise to have pages loaded. The command then runs again."""
 
     def get(self, number: int, /) -> bytes:
         """Return a page."""

@@ -79,7 +79,7 @@ class ExactQueue:
         return slot, [token]
 
     def flush(self, now_us: int) -> list[Operation]:
-        """Start the queued changes whose slots are free, and return their batches. The others wait for their slots."""
+        """Start the queued changes whose slots are free, and return their operations. The others wait."""
         ready, self._ready = self._ready, []
         end_us = now_us + self._context.configuration.op_time_us
         free, self._unmarked = self._unmarked, []
@@ -132,7 +132,7 @@ class ExactQueue:
             self._last.put(slot, known, now_us)
 
     def _start(self, now_us: int) -> list[Operation]:
-        """Start the prepared items, in batches by group. Return the batches, and the items that run alone."""
+        """Start the prepared items, in batches by group. Return their operations: batches, and single writes."""
         starting, self._starting = self._starting, []
         started: list[Operation] = []
         groups: dict[bytes, tuple[Group, list[Item]]] = {}

@@ -2,11 +2,36 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 import msgspec
 
+from quorumcache.core import merkle
 from quorumcache.core.messages.exact import Locked
-from quorumcache.core.model import STAMP_AT, TIME_AT, Entry, Header, header_salted_bytes
-from quorumcache.core.proofs.certificate import OWN_STAMPS, Batch
+from quorumcache.core.model import (
+    STAMP_AT,
+    TIME_AT,
+    Certificate,
+    Entry,
+    Grant,
+    Header,
+    header_salted_bytes,
+    header_writer,
+)
+from quorumcache.core.proofs.certificate import Batch
+
+#: The ballot of a batch from `granted_together`. It means that each entry's ballot is its own stamp. No valid
+#: certificate has a ballot of this length.
+OWN_STAMPS: Final = b"*"
+
+
+def granted_together(configuration: bytes, group: bytes, grants: tuple[Grant, ...]) -> Batch:
+    """Return one batch for exact entries whose `grants` were signed together (proofs/ballots.py).
+
+    Its certificate has only the parts that the entries have in common, and is never sent. To build a whole certificate
+    for each entry would take time and memory, and few entries are ever asked for theirs.
+    """
+    return Batch(Certificate(configuration, group, b"", 1, b"", b"", grants, OWN_STAMPS), b"", b"")
 
 
 class Held(msgspec.Struct, eq=False, gc=False):
@@ -15,8 +40,8 @@ class Held(msgspec.Struct, eq=False, gc=False):
     `path` is None if it can be computed from the batch's leaves. `row` is the entry's number in storage, or 0. `salted`
     is empty if the value is only on disk.
 
-    Exact entries may share a batch too (`certified_together` in proofs/certificate.py). `path` is then the writer's
-    signature or proof, and only `entry` and `ballot` tell the entry's own certificate.
+    In a batch from `granted_together`, `path` has the parts of the certificate that are the entry's own: the writer's
+    proof, and from byte `position` on the tail of the grants' proofs. Use `entry` and `ballot` to get its certificate.
     """
 
     digest: bytes
@@ -53,8 +78,14 @@ class Held(msgspec.Struct, eq=False, gc=False):
         batch, salted = self.batch, self.salted if with_value else b""
         path = batch.path_of(self.position) if self.path is None else self.path
         if batch.certificate.ballot == OWN_STAMPS:
-            return Entry(self.header, salted, batch.certificate_of(self.header, self.position, path), 0, b"")
+            return Entry(self.header, salted, self._own_certificate(path), 0, b"")
         return Entry(self.header, salted, batch.certificate, self.position, path)
+
+    def _own_certificate(self, proofs: bytes) -> Certificate:
+        common, intent, tail = self.batch.certificate, proofs[: self.position], proofs[self.position :]
+        grants = tuple([Grant(each.node, each.bitmap, each.signature + tail) for each in common.grants])
+        root, writer = merkle.root_of(self.digest), header_writer(self.header)
+        return Certificate(common.configuration, common.group, root, 1, writer, intent, grants, self.stamp)
 
 
 class Promise(msgspec.Struct, eq=False, gc=False):

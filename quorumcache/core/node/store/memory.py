@@ -21,7 +21,7 @@ from quorumcache.core import merkle
 from quorumcache.core.config import Configuration
 from quorumcache.core.model import BATCH_COUNT_MAX, HEADER_BYTES_MAX, Certificate, header_writer
 from quorumcache.core.node.store.eviction import USES_MAX, Place, Policy
-from quorumcache.core.node.store.held import Promise
+from quorumcache.core.node.store.held import OWN_STAMPS, Promise
 from quorumcache.core.proofs.ballots import SIGNATURE_BYTES
 from quorumcache.core.proofs.certificate import Batch
 
@@ -347,6 +347,8 @@ def batch_cost(batch: Batch) -> int:
     It counts because one small entry can keep the 1,024 leaves and wide bitmaps of its batch in memory.
     """
     certificate, leaves = batch.certificate, batch.leaves
+    if certificate.ballot == OWN_STAMPS:
+        return 0  # Each of its entries pays `own_certificate_cost`, which is more.
     grants = certificate.grants
     each = GRANT_OVERHEAD_BYTES + (len(grants[0].bitmap) if grants else 0)
     cost = BATCH_OVERHEAD_BYTES + len(batch.counts) + len(grants) * each
@@ -359,6 +361,15 @@ def batch_cost(batch: Batch) -> int:
         for grant in grants:
             cost += len(grant.signature) - SIGNATURE_BYTES
     return cost
+
+
+def own_certificate_cost(batch: Batch) -> int:
+    """Return the cost of a whole certificate, which each exact entry pays even if it shares `batch` with others.
+
+    The write that deletes or replaces the entry may come alone. A node evicts nothing from exact namespaces, so without
+    this room a full node could not even delete the entry.
+    """
+    return BATCH_OVERHEAD_BYTES + len(batch.certificate.grants) * (GRANT_OVERHEAD_BYTES + 1)
 
 
 def entry_cost(header_bytes: int, salted_bytes: int, *, needs_reaping: bool) -> int:

@@ -24,11 +24,17 @@ from quorumcache.core.model import (
     header_slot,
 )
 from quorumcache.core.node.store.feed import Feed
-from quorumcache.core.node.store.held import Held, Shard
+from quorumcache.core.node.store.held import OWN_STAMPS, Held, Shard
 from quorumcache.core.node.store.instances import Instances
 from quorumcache.core.node.store.journal import Journal
 from quorumcache.core.node.store.keys import Key, digest_of_range
-from quorumcache.core.node.store.memory import ENTRY_OVERHEAD_BYTES, PATH_OVERHEAD_BYTES, REAP_OVERHEAD_BYTES, Pool
+from quorumcache.core.node.store.memory import (
+    ENTRY_OVERHEAD_BYTES,
+    PATH_OVERHEAD_BYTES,
+    REAP_OVERHEAD_BYTES,
+    Pool,
+    own_certificate_cost,
+)
 from quorumcache.core.node.store.promises import Promises
 from quorumcache.core.node.store.values import HOT_OVERHEAD_BYTES, Values
 from quorumcache.core.types.base import base_slot_of, generation_of, is_base_slot
@@ -532,6 +538,8 @@ class Slots(Promises):
         cost = ENTRY_OVERHEAD_BYTES + 2 * len(header) + len(salted)
         if path := held.path:
             cost += PATH_OVERHEAD_BYTES + len(path)
+            if held.batch.certificate.ballot == OWN_STAMPS:
+                cost += own_certificate_cost(held.batch)
         if header[KIND_AT] == DELETE or header[EXPIRY_AT] != NO_EXPIRY:
             cost += REAP_OVERHEAD_BYTES
         return cost + HOT_OVERHEAD_BYTES if self.values is not None and self.values.may_leave(held) else cost
