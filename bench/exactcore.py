@@ -77,6 +77,7 @@ class Parties:
             first_id=1,
             guess_us=START_US,
         )
+        self.client.upgraded.update(range(4))
         for i in range(4):
             self.client.clock.report(i, START_US + self.now_us, self.now_us)
 
