@@ -95,7 +95,8 @@ class Pace:
         if batches:
             self._latest = batches[0] if len(batches) == 1 else _Several(batches)
             # A batch of an ended epoch never finishes, so a measurement has a time limit.
-            if self._timed is None or self._sent_s - self._timed[1] > TIMED_S_MAX:
+            is_free = self._timed is None or self._sent_s - self._timed[1] > TIMED_S_MAX
+            if is_free and not any(batch.finished for batch in batches):
                 self._timed = batches, self._sent_s
         self.stop()
 

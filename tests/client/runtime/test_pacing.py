@@ -156,6 +156,21 @@ def test_one_slow_group_does_not_prolong_the_wait() -> None:
     assert paced.loop.timers[0].at_s - paced.loop.now_s == pytest.approx(0.001, rel=0.01)
 
 
+def test_a_batch_that_ends_before_it_is_sent_does_not_count_as_the_fastest() -> None:
+    """Otherwise the distance of the nodes would look like load from then on."""
+    paced = _Paced()
+    for duration_s in [0.0] + [0.080] * 30:
+        batch = _Batch()
+        batch.finished = not duration_s
+        paced.pace.sent([batch])
+        paced.loop.go_on(duration_s)
+        batch.finished = True
+        paced.pace.release()
+    paced.pace.sent([_Batch()])
+    assert paced.pace.holds(1)
+    assert paced.loop.timers[0].at_s - paced.loop.now_s == pytest.approx(0.001, rel=0.01)
+
+
 def test_a_full_batch_does_not_wait() -> None:
     paced = _Paced()
     paced.pace.sent([_Batch()])

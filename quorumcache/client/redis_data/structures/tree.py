@@ -11,7 +11,7 @@ Pages are slow to write. So `save` keeps the latest edits of pages in the body, 
 its edits whenever it is read (like the delta records of the Bw-tree, Levandoski et al. 2013). If there are too many
 edits, `save` writes all edited pages, and splits those that have grown too large.
 
-Decoding is most of the cost of a small command. So a tree reuses the nodes of the previous tree, if both have the same
+Decoding is much of the cost of a small command. So a tree reuses the nodes of the previous tree, if both have the same
 body (see `Decoded`).
 
 Nodes are never merged: a page is freed with its last item (Johnson and Shasha, "B-trees with inserts and deletes: why
