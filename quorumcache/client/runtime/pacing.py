@@ -16,28 +16,9 @@ from typing import Final, Protocol
 
 
 class Batch(Protocol):
-    """A batch that was sent."""
+    """A batch that was sent. `finished` is set when all its operations have ended."""
 
-    @property
-    def finished(self) -> bool:
-        """Whether all its operations have ended."""
-
-
-class _Several:
-    """Batches that were sent at the same time, usually to different groups. They count as one.
-
-    If the callers of each batch went on by themselves, their next operations would be split among the groups again, and
-    the batches would get smaller each time.
-    """
-
-    def __init__(self, batches: Sequence[Batch]) -> None:
-        self._open = list(batches)
-
-    @property
-    def finished(self) -> bool:
-        while self._open and self._open[-1].finished:
-            self._open.pop()
-        return not self._open
+    finished: bool
 
 
 #: This many queued operations are sent without waiting, because a larger batch would save little.
@@ -63,7 +44,9 @@ class Pace:
         self._loop = loop
         self._hold_s = hold_s
         self._wake = wake
-        self._latest: Batch | None = None
+        #: The batches that were sent last, usually one for each group. Operations wait for all of them. Otherwise the
+        #: callers of one batch would go on alone and be split among the groups again, in ever smaller batches.
+        self._latest: Sequence[Batch] = ()
         self._sent_s = 0.0
         #: Runs while operations wait: for the end of the batch, or afterwards for `GATHER_TURNS`.
         self._timer: asyncio.Handle | None = None
@@ -77,9 +60,10 @@ class Pace:
 
     def holds(self, count: int) -> bool:
         """Return whether `count` queued operations have to wait. If so, `wake` will be called."""
-        latest = self._latest
-        if latest is None or latest.finished or count >= FULL_BATCH:
-            return self._is_gathering and count < FULL_BATCH
+        if count >= FULL_BATCH:
+            return False
+        if self._has_latest_ended():
+            return self._is_gathering
         if self._timer is None:
             hold_s = min(self._hold_s + 2 * self._delay_s, STRETCH_MAX * self._hold_s)
             left_s = self._sent_s + hold_s - self._loop.time()
@@ -93,7 +77,7 @@ class Pace:
         """Record that the queued operations were sent in `batches`. Later operations wait for all of them."""
         self._sent_s = self._loop.time()
         if batches:
-            self._latest = batches[0] if len(batches) == 1 else _Several(batches)
+            self._latest = batches
             # A batch of an ended epoch never finishes, so a measurement has a time limit.
             is_free = self._timed is None or self._sent_s - self._timed[1] > TIMED_S_MAX
             if is_free and not any(batch.finished for batch in batches):
@@ -106,7 +90,10 @@ class Pace:
             took_s, self._timed = self._loop.time() - self._timed[1], None
             self._fastest_s = min(self._fastest_s, took_s)
             self._delay_s += (took_s - self._fastest_s - self._delay_s) / 8
-        if self._timer is not None and not self._is_gathering and (self._latest is None or self._latest.finished):
+        if not self._has_latest_ended():
+            return
+        self._latest = ()  # The batches hold values, which may be large.
+        if self._timer is not None and not self._is_gathering:
             self._timer.cancel()
             self._is_gathering = True
             self._gather(GATHER_TURNS)
@@ -117,6 +104,9 @@ class Pace:
             self._timer.cancel()
             self._timer, self.is_holding, self._is_gathering = None, False, False
 
+    def _has_latest_ended(self) -> bool:
+        return not self._latest or all(batch.finished for batch in self._latest)
+
     def _gather(self, turns: int) -> None:
         if turns:
             self._timer = self._loop.call_soon(self._gather, turns - 1)
@@ -125,5 +115,5 @@ class Pace:
 
     def _expire(self) -> None:
         self.stop()
-        self._latest = None
+        self._latest = ()
         self._wake()

@@ -60,6 +60,12 @@ class _Paced:
         self.wakes = 0
         self.pace = Pace(cast(asyncio.AbstractEventLoop, self.loop), hold_s, self._wake)
 
+    def next_wait_s(self) -> float:
+        """Send a batch, and return how long the next operation waits for it at most."""
+        self.pace.sent([_Batch()])
+        assert self.pace.holds(1)
+        return self.loop.timers[0].at_s - self.loop.now_s
+
     def _wake(self) -> None:
         self.wakes += 1
 
@@ -127,9 +133,7 @@ def test_the_wait_follows_the_load_of_the_nodes_and_not_their_distance(durations
         paced.loop.go_on(duration_s)
         batch.finished = True
         paced.pace.release()
-    paced.pace.sent([_Batch()])
-    assert paced.pace.holds(1)
-    assert paced.loop.timers[0].at_s - paced.loop.now_s == pytest.approx(held_s, rel=0.01)
+    assert paced.next_wait_s() == pytest.approx(held_s, rel=0.01)
 
 
 @pytest.mark.parametrize("slow", range(3))
@@ -151,9 +155,7 @@ def test_one_slow_group_does_not_prolong_the_wait() -> None:
             paced.loop.go_on(duration_s)
             batch.finished = True
             paced.pace.release()
-    paced.pace.sent([_Batch()])
-    assert paced.pace.holds(1)
-    assert paced.loop.timers[0].at_s - paced.loop.now_s == pytest.approx(0.001, rel=0.01)
+    assert paced.next_wait_s() == pytest.approx(0.001, rel=0.01)
 
 
 def test_a_batch_that_ends_before_it_is_sent_does_not_count_as_the_fastest() -> None:
@@ -166,9 +168,7 @@ def test_a_batch_that_ends_before_it_is_sent_does_not_count_as_the_fastest() -> 
         paced.loop.go_on(duration_s)
         batch.finished = True
         paced.pace.release()
-    paced.pace.sent([_Batch()])
-    assert paced.pace.holds(1)
-    assert paced.loop.timers[0].at_s - paced.loop.now_s == pytest.approx(0.001, rel=0.01)
+    assert paced.next_wait_s() == pytest.approx(0.001, rel=0.01)
 
 
 def test_a_full_batch_does_not_wait() -> None:
