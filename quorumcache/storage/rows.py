@@ -14,7 +14,7 @@ from zlib import crc32
 import msgspec
 
 from quorumcache.core.model import Certificate, digest_of, header_slot, header_value_hash, parse_header, value_hash_of
-from quorumcache.core.node.store.held import Held, Instance, Promise, Shard
+from quorumcache.core.node.store.held import Held, Instance, Promise
 from quorumcache.core.node.store.instances import NONE
 from quorumcache.core.node.store.journal import Journal
 from quorumcache.core.node.store.slots import Slots
@@ -181,7 +181,7 @@ class Change:
         self._fresh: list[Held | Promise | Batch] = []
         released = dict.fromkeys(journal.released)
         self._released = [batch for batch in released if batch.row and not batch.held_count and batch not in kept]
-        self._shards = [_shard_row(shard, slots.state_of(shard)) for shard in journal.shards.values()]
+        self._shards = [_shard_row(number, *slots.to_store(shard)) for number, shard in journal.shards.items()]
         self._entries: list[tuple[Any, ...]] = []
         self._entries_gone: list[tuple[int]] = []
         self._batches: list[tuple[Any, ...]] = []
@@ -342,11 +342,9 @@ def forget(database: sqlite3.Connection, entries: Sequence[Held], batches: Seque
     return totals
 
 
-def _shard_row(shard: Shard, state: int) -> tuple[int, int, int, int, bytes | None]:
-    numbers = (shard.number, shard.floor_us, state)
-    # State 0 means that the shard has recovered. Nothing reads `gone` then.
-    gone = _encode(shard.gone) if state and shard.gone else None
-    return (*numbers, _shard_crc(numbers, gone), gone)
+def _shard_row(number: int, floor_us: int, state: int, gone: dict[bytes, int]) -> tuple[Any, ...]:
+    numbers, raw = (number, floor_us, state), _encode(gone) if gone else None
+    return (*numbers, _shard_crc(numbers, raw), raw)
 
 
 def _promised(promises: dict[Promise, None]) -> Promised:

@@ -241,9 +241,8 @@ class SqliteStorage:
         shards = list(rows.read_shards(database))
         if [number for number, *_ in shards] != list(range(len(slots.shards))):
             raise Damaged("floors are missing")
-        for number, floor_us, state, gone in shards:
-            slots.put_back_shard(number, floor_us, state)
-            slots.shards[number].gone = gone
+        for shard in shards:
+            slots.put_back_shard(*shard)
         crcs = [prepare.crc for prepare in self._prepares.values()]
         for slot, instance, crc in rows.read_instances(database):
             if slots.instances is None:

@@ -12,28 +12,21 @@ from typing import Final
 
 from quorumcache.core.model import SALT_BYTES
 from quorumcache.core.node.node import Node
-from quorumcache.core.node.store.held import Held, Instance, Promise, Shard
+from quorumcache.core.node.store.held import Held, Instance, Promise
 from quorumcache.core.node.store.instances import NONE
 from quorumcache.core.node.store.journal import Journal
-from quorumcache.core.node.store.slots import Slots
+from quorumcache.core.node.store.slots import Slots, StoredShard
 from quorumcache.core.node.store.values import Values
 
 #: A power failure loses at most this many of the last writes.
 LOST_MAX: Final = 32
 _VALUES_SLACK: Final = 1024
-#: A shard's floor, its state, and its `gone`.
-_StoredShard = tuple[int, int, dict[bytes, int]]
 _Before = tuple[
     dict[bytes, Held | None],
     dict[bytes, tuple[Promise, ...]],
-    dict[int, _StoredShard],
+    dict[int, StoredShard],
     dict[bytes, Instance | None],
 ]
-
-
-def _stored(shard: Shard, slots: Slots) -> _StoredShard:
-    state = slots.state_of(shard)
-    return shard.floor_us, state, shard.gone.copy() if state else {}
 
 
 class Disk:
@@ -46,7 +39,7 @@ class Disk:
         self._rows = 0
         self.promises: dict[bytes, tuple[Promise, ...]] = {}
         self.instances: dict[bytes, Instance | None] = {}
-        self.shards = {shard.number: _stored(shard, slots) for shard in slots.shards}
+        self.shards = {shard.number: slots.to_store(shard) for shard in slots.shards}
         self._before: deque[_Before] = deque(maxlen=LOST_MAX)
 
     def write(self, journal: Journal, slots: Slots) -> None:
@@ -67,7 +60,7 @@ class Disk:
         for slot in journal.promises:
             self.promises[slot] = tuple(open_.get(slot, ()))
         for number, shard in journal.shards.items():
-            shards[number] = _stored(shard, slots)
+            shards[number] = slots.to_store(shard)
         for slot in journal.instances:
             instance = NONE if slots.instances is None else slots.instances.get(slot)
             self.instances[slot] = None if instance is NONE else instance
@@ -91,9 +84,8 @@ class Disk:
             slots.put_back_promises(slot, self.promises[slot])
         # Sort promises by age, because nodes drop the oldest first.
         slots.promises = OrderedDict.fromkeys(sorted(slots.promises, key=lambda promise: promise.recorded_us))
-        for number, (floor_us, state, gone) in self.shards.items():
-            slots.put_back_shard(number, floor_us, state)
-            slots.shards[number].gone = gone.copy()
+        for number, stored in self.shards.items():
+            slots.put_back_shard(number, *stored)
         for slot, instance in self.instances.items():
             if slots.instances is not None:
                 slots.instances.put_back(slot, instance)

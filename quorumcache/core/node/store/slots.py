@@ -8,7 +8,7 @@ Promises and floors are in promises.py. The rules are in node/prepare.py and nod
 from __future__ import annotations
 
 import heapq
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import Final
 
 from quorumcache.core.config import Configuration
@@ -46,6 +46,9 @@ _REAP_SLACK: Final = 1024
 #: Eviction looks at this many keys that must stay before it gives up, and then pauses for this time.
 _EVICT_LOOKS_MAX: Final = 64
 _EVICT_PAUSE_US: Final = 10_000
+
+#: A shard's floor, its state (see `Slots.state_of`), and its `gone`.
+StoredShard = tuple[int, int, dict[bytes, int]]
 
 
 class Slots(Promises):
@@ -353,6 +356,12 @@ class Slots(Promises):
             return int(shard.recovering)
         return shard.recovering + 2 * instances.is_unsure(number) + 4 * (number in instances.joining)
 
+    def to_store(self, shard: Shard) -> StoredShard:
+        """Return all that storage keeps of a shard beside its entries. `put_back_shard` takes it again."""
+        state = self.state_of(shard)
+        # State 0 means that the shard has recovered. Nothing reads `gone` then.
+        return shard.floor_us, state, shard.gone.copy() if state else {}
+
     def is_behind(self, number: int) -> bool:
         """Return whether the node still has to recover a shard's entries, or the earlier votes of a joined shard."""
         return self.shards[number].recovering or (self.instances is not None and number in self.instances.joining)
@@ -405,9 +414,10 @@ class Slots(Promises):
             for promise in self.promises:
                 self.allowances.promised(promise.header, 1)
 
-    def put_back_shard(self, number: int, floor_us: int, state: int) -> None:
-        """Raise a shard's floor to `floor_us`, and set its state, in the form that `state_of` returns."""
+    def put_back_shard(self, number: int, floor_us: int, state: int, gone: Mapping[bytes, int] | None = None) -> None:
+        """Raise a shard's floor to `floor_us`, and set its state and `gone`, in the form that `to_store` returns."""
         shard = self.shards[number]
+        shard.gone.update(gone or {})
         shard.floor_us = max(shard.floor_us, floor_us)
         shard.recovering = bool(state & 1)
         if state & 2 and self.instances is not None:
