@@ -308,13 +308,17 @@ def report(node: NodeState, request: m.ExactReport, now_us: int) -> m.Reply:
     size = 0
     for slot in names[: m.REPORT_ENTRIES_MAX]:
         held, locked = slots.current.get(slot), instances.get(slot).locked
+        entry = None
         if held is not None:
-            size += held.size + signed_bytes(held.entry().certificate.grants)
+            entry = held.entry()
+            size += held.size + signed_bytes(entry.certificate.grants)
         if locked is not None:
             size += len(locked.header) + len(locked.salted) + signed_bytes(locked.votes)
         if items and size > m.REPLY_VALUES_BYTES_MAX:
             break
-        items.append(m.ExactHeld(None if held is None else slots.entry_of(held), locked))
+        if held is not None:
+            slots.value_of(held)  # Load the value only if the entry is on this page.
+        items.append(m.ExactHeld(entry, locked))
     return m.ExactReportReply(request.id, now_us, shard.floor_us, items, len(items) < len(names))
 
 
