@@ -19,8 +19,10 @@ from typing import Any
 
 from quorumcache import Change, InvalidValue, Store, StoreFailed, SyncClient, SyncWriteBehind
 
-#: These ports are stored in the sample, so no other test may use them.
+#: The ports are stored in the sample, so no other test may use them. The samples are tested at the same time, so each
+#: gets its own: `PORTS_EACH` more than the previous one.
 BASE_PORT = 11_411
+PORTS_EACH = 10
 
 
 class Away(Store):
@@ -77,9 +79,11 @@ def fill(cluster: Path) -> dict[str, Any]:
 def main(name: str) -> None:
     """Run a small cluster, fill it, end its nodes, and pack its directory."""
     quorumcache = [sys.executable, "-m", "quorumcache.cli"]
+    sample = Path(__file__).with_name(f"{name}.tar.xz")
+    base_port = BASE_PORT + PORTS_EACH * sum(other != sample for other in sample.parent.glob("*.tar.xz"))
     with tempfile.TemporaryDirectory() as directory:
         cluster = Path(directory) / "cluster"
-        options = ["--shards", "4", "--base-port", str(BASE_PORT), "--max-skew-ms", "100"]
+        options = ["--shards", "4", "--base-port", str(base_port), "--max-skew-ms", "100"]
         subprocess.run([*quorumcache, "init", str(cluster), *options], check=True)
         storage = ["--storage", "sqlite", "--durability", "power", "--data-dir"]
         nodes = [
@@ -106,7 +110,7 @@ def main(name: str) -> None:
         (cluster / "expected.json").write_text(json.dumps(expected), encoding="utf-8")
         for passing in cluster.glob("data/*/*-shm"):
             passing.unlink()  # SQLite creates this file again.
-        with tarfile.open(Path(__file__).with_name(f"{name}.tar.xz"), "w:xz", preset=9) as archive:
+        with tarfile.open(sample, "w:xz", preset=9) as archive:
             archive.add(cluster, "cluster")
 
 
