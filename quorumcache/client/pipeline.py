@@ -13,6 +13,7 @@ from quorumcache.client.runtime.bulk import Many, Part, Receiver, run_many
 from quorumcache.client.runtime.engine import Engine, Token
 from quorumcache.client.runtime.window import EXACT_BYTES
 from quorumcache.core.client.exact.draft import Changer
+from quorumcache.core.client.failures import CLOSED
 from quorumcache.core.client.outcome import Outcome
 
 
@@ -84,6 +85,35 @@ def begin_pipeline(space: Operations, parts: Sequence[Operation], receiver: Rece
             engine.window.leave(len(parts) - begun)
         engine.kick()
     return many.outcomes
+
+
+def line_up_pipeline(space: Operations, parts: Sequence[Operation], receiver: Receiver) -> list[Outcome | None] | None:
+    """Do the same as `begin_pipeline`, but let operations wait in line if the window lacks room. This needs no task."""
+    outcomes, engine = begin_pipeline(space, parts, receiver), space.connection.engine
+    if outcomes is not None or not engine.is_ready:
+        return outcomes
+    many = Many(receiver, len(parts), [None] * len(parts))
+    for index, part in enumerate(parts):
+        engine.window.line_up(_InLine(engine, part, Part(many, index)))
+    return many.outcomes
+
+
+class _InLine(NamedTuple):
+    """An operation that waits for its place in the window (`Waiter` in runtime/window.py)."""
+
+    engine: Engine
+    part: Operation
+    token: Token
+
+    def done(self) -> bool:
+        return self.token.done()
+
+    def set_result(self, result: None, /) -> None:
+        if self.engine.window.is_closed:
+            self.token.set_result(CLOSED)
+        else:
+            _queue(self.engine, self.part, self.token)
+            self.engine.kick()
 
 
 def begin_reads(space: Operations, slots: Sequence[bytes], receiver: Receiver) -> bool:

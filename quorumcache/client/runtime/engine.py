@@ -261,9 +261,9 @@ class Engine:
         await self.loads.stop()
         self._stop_timers()
         # No more replies will come, so each open operation gets its outcome here.
+        self.window.close()  # First, or the places of the abandoned operations would let further ones begin.
         self.core.abandon(now_us())
         self._collect()
-        self.window.close()
         if self._witness is not None:
             await self._witness.stop(self.core, self.links.values(), now_us())
         await asyncio.gather(*(link.stop() for link in self.links.values()), *self._leaving)

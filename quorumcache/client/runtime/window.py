@@ -11,7 +11,7 @@ import math
 import time
 from collections import deque
 from collections.abc import Collection
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 from quorumcache.errors import Misuse
 
@@ -28,6 +28,16 @@ TURN_S_MAX: Final = 1.0
 SHARE_MIN: Final = 1 / 16
 
 
+class Waiter(Protocol):
+    """Waits in line for a place: a future, or an object that begins its operation at once."""
+
+    def done(self) -> bool:
+        """Return whether the caller has stopped waiting."""
+
+    def set_result(self, result: None, /) -> None:
+        """Take the place, unless the window `is_closed`. Must not raise."""
+
+
 class Window:
     """The operations that one client has in flight, and those that wait for a place."""
 
@@ -35,8 +45,8 @@ class Window:
         self._count = 0
         self._cost_bytes = 0
         self._costs: dict[Any, int] = {}  # Token -> cost, for operations above SMALL_BYTES.
-        self._waiting: deque[asyncio.Future[None]] = deque()
-        self._is_closed = False
+        self._waiting: deque[Waiter] = deque()
+        self.is_closed = False
         #: The fraction of both limits that applies. It is adjusted after each turn, while operations wait. A turn ends
         #: when as many operations have ended as were in flight at its start.
         self._share = 1.0
@@ -92,8 +102,15 @@ class Window:
             if not place.cancelled():
                 self.leave(1)  # The place was granted in the same turn of the loop.
             raise
-        if self._is_closed:
+        if self.is_closed:
             raise Misuse("this client is closed")
+
+    def line_up(self, waiter: Waiter) -> None:
+        """Give `waiter` a place: at once if one is free, and otherwise when it is its turn."""
+        if self.take():
+            waiter.set_result(None)
+        else:
+            self._waiting.append(waiter)
 
     def weigh(self, token: Any, cost_bytes: int) -> None:
         """Count `cost_bytes` against the limit until the operation of `token` ends."""
@@ -136,8 +153,8 @@ class Window:
         self._turn_left, self._turn_began_s = self._count - ended, now_s
 
     def close(self) -> None:
-        """Make all waiting operations raise Misuse."""
-        self._is_closed = True
+        """End the wait of all operations. `wait` raises Misuse."""
+        self.is_closed = True
         while self._waiting:
             place = self._waiting.popleft()
             if not place.done():

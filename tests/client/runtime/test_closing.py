@@ -11,7 +11,9 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from quorumcache.client import Client, SyncClient
+from quorumcache.client.pipeline import ReadSlot, line_up_pipeline
 from quorumcache.client.runtime import window
+from quorumcache.core.client.failures import CLOSED
 from quorumcache.errors import Misuse, QuorumCacheError, Unavailable
 from quorumcache.testing import LocalCluster
 
@@ -84,6 +86,15 @@ async def test_closing_ends_operations_that_wait_for_the_window(
     async with asyncio.timeout(5):
         ended = await asyncio.gather(*calls, return_exceptions=True)
     assert all(isinstance(error, Misuse | Unavailable) for error in ended)
+
+
+async def test_closing_ends_operations_that_wait_in_line_without_a_task(client: Client) -> None:
+    space, ended = client._operations, asyncio.get_running_loop().create_future()
+    await client.get("connected")
+    line_up_pipeline(space, [ReadSlot(space.slot(str(i))) for i in range(2 * window.COUNT_MAX)], ended)
+    assert space.engine.window.waiting_count == window.COUNT_MAX
+    await client.close()
+    assert ended.result()[-1] == CLOSED
 
 
 async def test_a_cancelled_close_still_ends_all_sessions(client: Client) -> None:

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from quorumcache.client.namespace.operations import Operations
-from quorumcache.client.pipeline import ChangeSlot, Operation, ReadSlot, begin_pipeline, run_pipeline
+from quorumcache.client.pipeline import ChangeSlot, ReadSlot, line_up_pipeline
 from quorumcache.client.redis_data.errors import Fault, fault_of
 from quorumcache.client.redis_data.executor.attempt import Attempt
 from quorumcache.client.redis_data.executor.commits import (
@@ -123,22 +123,11 @@ class Batch:
             first = ChangeSlot(slot, Unconditional(self._change)) if is_write else ReadSlot(slot)
             # A recently used key is probably in the exact namespace, so do not look in those of type map and set.
             probes = database.probes(key) if services.eviction.idle_s(slot) is None else ()
-            self._outcomes = begin_pipeline(services.space, [first, *probes], self)
-            if self._outcomes is None:
-                services.spawn(self._begin_when_free([first, *probes]))
-        else:
+            self._outcomes = line_up_pipeline(services.space, [first, *probes], self)
+        if self._outcomes is None:
             services.spawn(self._run(()))
 
     # --- one key, without a task ---
-
-    async def _begin_when_free(self, operations: list[Operation]) -> None:
-        """Send the operations of `start` as soon as the client's window has room for them."""
-        try:
-            outcomes = await run_pipeline(self._services.space, operations)
-        except QuorumCacheError as error:
-            self._answer_all(fault_of(error))
-        else:
-            self.set_result(outcomes)
 
     def _change(self, header: bytes, salted: bytes, now_us: int) -> Change | None:
         view = self._try_alone(record_of(header, salted), now_us)

@@ -270,6 +270,22 @@ async def test_a_full_window_causes_no_second_read_of_the_key(
     assert await two.a.incr("crowded") == 2
 
 
+async def test_commands_wait_for_the_window_without_a_task_each(
+    two: Two, client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    keys, window = [f"in line {number}" for number in range(30)], client._operations.engine.window
+    await two.a.mset(dict.fromkeys(keys, 1))
+    monkeypatch.setattr(window, "_cost_bytes_max", 1)  # One compare-and-set fills the window.
+    monkeypatch.setattr(window, "_measure", lambda ended: None)
+    tasks_count, pipeline = len(asyncio.all_tasks()), two.a.pipeline(transaction=False)
+    for key in keys:
+        pipeline.incr(key)
+    running = asyncio.create_task(pipeline.execute())
+    await until(lambda: window.waiting_count > 10 or running.done())
+    assert len(asyncio.all_tasks()) < tasks_count + 10
+    assert await running == [2] * len(keys)
+
+
 async def test_strings_of_the_largest_size_can_be_renamed(two: Two) -> None:
     assert await two.a.mset({"huge": bytes(1 << 20), "small": 1})
     assert (await two.a.rename("huge", "small"), await two.a.strlen("small"), await two.a.delete("huge", "small")) == (
