@@ -49,6 +49,7 @@ def real(server: str) -> Iterator[Connection]:
 @pytest.fixture(autouse=True)
 def small_pages(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(node, "PAGE_BYTES", 100)
+    monkeypatch.setattr(tree, "TOP_BYTES", 66)
     monkeypatch.setattr(tree, "EDITS_MAX", 20)
 
 

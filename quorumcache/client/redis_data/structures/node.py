@@ -12,8 +12,8 @@ import msgspec
 
 from quorumcache.client.redis_data.errors import DAMAGED, Fault
 
-#: A larger node is split, if it has enough items.
-PAGE_BYTES = 4096
+#: A larger node is split, if it has enough items. Each write has a high fixed cost, which small pages would pay often.
+PAGE_BYTES = 8192
 ITEMS_MAX: Final = 1 << 24
 _HEIGHT_MAX: Final = 64
 #: About how much an item or a child adds to the encoded node, besides its key and value.
@@ -53,9 +53,9 @@ class Node(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
     def count(self) -> int:
         return sum(self.counts) if self.height else len(self.values)
 
-    def fits(self) -> bool:
+    def size_bytes(self) -> int:
         overhead = len(self.values) * _ITEM_BYTES + len(self.children) * _CHILD_BYTES
-        return overhead + len(b"".join(self.keys)) + len(b"".join(self.values)) <= PAGE_BYTES
+        return overhead + len(b"".join(self.keys)) + len(b"".join(self.values))
 
     def is_well_formed(self) -> bool:
         if self.height:
@@ -88,7 +88,7 @@ class Node(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
 
 def split(node: Node) -> tuple[list[Node], list[bytes]]:
     """Halve `node` until each part fits a page or is too short to halve. Return the parts and the keys between them."""
-    if (len(node.values) < 2 and len(node.children) < 4) or node.fits():
+    if (len(node.values) < 2 and len(node.children) < 4) or node.size_bytes() <= PAGE_BYTES:
         return [node], []
     keys = node.keys
     if node.height:

@@ -32,9 +32,11 @@ import msgspec
 from quorumcache.client.redis_data.errors import DAMAGED, Fault
 from quorumcache.client.redis_data.structures.node import ITEMS_MAX, Edit, Node, PageNumber, split
 
-#: The limits for the edits in a body.
-EDITS_MAX = 128
-_EDITS_BYTES_MAX: Final = 4096
+#: The limits for the top node and the edits in a body. Each command reads the body from the nodes, but gateways cache
+#: pages.
+TOP_BYTES = 4096
+EDITS_MAX = 256
+_EDITS_BYTES_MAX: Final = 16384
 #: A page has at most 1 MiB. It must hold the largest nodes that cannot be split: one item, or a branch with two keys.
 ITEM_BYTES_MAX: Final = 1023 << 10
 ITEM_KEY_BYTES_MAX: Final = 511 << 10
@@ -164,24 +166,26 @@ class Tree:
     def save(self) -> bytes:
         """Return the body for the caller to store, or b"" if the tree is empty. May write pages."""
         top, self._parts.body = self._top, None
-        while len(top.children) == 1 and (only := self._child(top, 0)).fits():
+        while len(top.children) == 1 and (only := self._child(top, 0)).size_bytes() <= TOP_BYTES:
             self._free(top.children[0])
             top = only
-        edits = self._edits
-        if edits and (
-            sum(map(len, edits.values())) > EDITS_MAX
-            or len(msgspec.msgpack.encode(edits)) > _EDITS_BYTES_MAX
-            or not top.fits()
-        ):
-            self._prefetch(edits)
-            self._write_edited(top)
-        while not top.fits():
+        edits, encoded = self._edits, msgspec.msgpack.encode(self._edits)
+        if len(encoded) > _EDITS_BYTES_MAX or sum(map(len, edits.values())) > EDITS_MAX or top.size_bytes() > TOP_BYTES:
+            top = self._without_edits(top)
+            encoded = msgspec.msgpack.encode(edits)
+        self._top = self._parts.top = top
+        self._parts.body = body = msgspec.msgpack.encode((top, msgspec.Raw(encoded))) if self._count else b""
+        return body
+
+    def _without_edits(self, top: Node) -> Node:
+        """Write all edited pages, and `top` too if it is large. Return the new top node."""
+        self._prefetch(self._edits)
+        self._write_edited(top)
+        while top.size_bytes() > TOP_BYTES:
             parent = Node(top.height + 1, children=[0], counts=[self._count])
             self._write(parent, 0, top)
             top = parent
-        self._top = self._parts.top = top
-        self._parts.body = body = msgspec.msgpack.encode((top, edits)) if self._count else b""
-        return body
+        return top
 
     def _check(self, node: Node) -> None:
         expected = len(self._named) + len(node.children)

@@ -18,6 +18,7 @@ from tests.support.pages import MemoryPages
 @pytest.fixture
 def small_pages(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(node, "PAGE_BYTES", 80)
+    monkeypatch.setattr(tree, "TOP_BYTES", 53)
     monkeypatch.setattr(tree, "EDITS_MAX", 30)
 
 
@@ -118,7 +119,7 @@ def test_the_largest_items_fit_pages_of_one_mib_and_larger_ones_are_refused() ->
     paged = PagedMap(pages)
     for last in range(5):
         paged.put(bytes(ITEM_KEY_BYTES_MAX - 1) + bytes([last]), bytes(ITEM_BYTES_MAX - ITEM_KEY_BYTES_MAX))
-        assert len(paged.save()) < node.PAGE_BYTES
+        assert len(paged.save()) < tree.TOP_BYTES
         assert max(map(len, pages.stored.values())) < (1 << 20) - 512
     with pytest.raises(Fault, match="at most 511 KiB"):
         paged.put(bytes(ITEM_KEY_BYTES_MAX + 1))

@@ -9,7 +9,7 @@ import pytest
 
 from quorumcache.core import messages as m
 from quorumcache.core.client.exact.draft import Change, Changer
-from quorumcache.core.client.exact.last_entries import ENTRIES_MAX, SALTED_BYTES_MAX, LastEntries
+from quorumcache.core.client.exact.last_entries import ALL_BYTES_MAX, ENTRIES_MAX, SALTED_BYTES_MAX, LastEntries
 from quorumcache.core.client.outcome import Decided, Outcome, Unchanged
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.core.model import PUT
@@ -98,6 +98,13 @@ def test_the_memory_for_guesses_has_a_bound() -> None:
         last.put(b"%d" % number, (b"header", b"salted"), 1)
     last.put(b"large", (b"header", bytes(SALTED_BYTES_MAX + 1)), 1)
     assert [last.take(slot, 1) for slot in (b"0", b"large", b"1", b"1")] == [None, None, (b"header", b"salted"), None]
+
+
+def test_large_guesses_push_out_the_oldest_ones() -> None:
+    last, entry, count = LastEntries(5_000_000), (b"header", bytes(SALTED_BYTES_MAX)), ALL_BYTES_MAX // SALTED_BYTES_MAX
+    for number in (*range(count + 1), count, count):  # A slot that is written again counts once.
+        last.put(b"%d" % number, entry, 1)
+    assert [last.take(slot, 1) for slot in (b"0", b"1")] == [None, entry]
 
 
 def test_the_exhaustive_search_catches_a_client_that_trusts_its_guess() -> None:

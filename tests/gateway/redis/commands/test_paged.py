@@ -30,7 +30,7 @@ def test_large_keys_answer_by_position_and_most_additions_write_only_the_root(co
     assert (redis.run("llen", "list"), redis.run("lindex", "list", middle)) == (count, b"%d" % middle)
     assert (redis.run("zcard", "zset"), redis.run("zrank", "zset", f"member {middle}")) == (count, middle)
     with_pages = 0
-    for number in range(100):
+    for number in range(200):
         for words in (("lpush", "list", number), ("zadd", "zset", draw.random() * count, f"member {number}!")):
             assert redis.run(*words) > 0
             with_pages += bool(redis.view.pages)
@@ -68,6 +68,7 @@ def test_every_command_has_a_reply_for_bytes_of_a_lying_writer(
     monkeypatch: pytest.MonkeyPatch, group: str, rounds: int
 ) -> None:
     monkeypatch.setattr(node, "PAGE_BYTES", 60)
+    monkeypatch.setattr(tree, "TOP_BYTES", 40)
     monkeypatch.setattr(tree, "EDITS_MAX", 10)
     honest, lying, draw, choices = InMemory(), InMemory(), Random(1), templates([group], is_redis_8=True)
     out: list[bytes] = []
