@@ -112,7 +112,7 @@ class ByzantineNode(Liar):
                 self._complete()
         elif type(message) is m.Vote:
             self.conspiracy.saw_vote(message)
-        elif type(message) is m.VoteAll:
+        elif type(message) is m.VoteAll and message.salted:
             for vote in asked_in(message):
                 assert isinstance(vote, m.Vote)
                 self.conspiracy.saw_vote(vote)

@@ -92,7 +92,8 @@ class Exactness(Checker):
         slot = header_slot(request.header)
         state = self._slots.setdefault(slot, _Slot())
         digest, epoch = digest_of(request.header), request.configuration
-        self._values.setdefault(digest, request.salted[16:])
+        if request.salted:
+            self._values.setdefault(digest, request.salted[16:])
         if isinstance(request, m.Vote):
             votes = state.votes.setdefault(request.ballot, {})
             votes.setdefault((epoch, digest), set()).add(node.number)

@@ -95,6 +95,7 @@ class ClientProcess:
         if self.core.nonce % 2:
             # Real clients ask only q nodes after many smooth reads, which short runs seldom reach.
             self.core.ranking.smooth_count_min = 1
+        self._choose_protocol()
         if isinstance(self.network, Port) and self.core.epoch_watcher.lacks_history:
             self.core.epoch_watcher.ask_for_next_epoch(self.stopwatch.read_us())
             self._flush_soon()
@@ -103,6 +104,11 @@ class ClientProcess:
         if self.core.types:
             writer = self.key.public if self.key is not None else b""
             self.keyed = KeyedClient(self.core, self.world.random(f"keyed {self.number} {self._life}"), writer)
+
+    def _choose_protocol(self) -> None:
+        """Let every second client speak the latest protocol. The others treat all nodes as old ones."""
+        if self.number % 2:
+            self.core.upgraded = {info.index for info in self.configuration.nodes}
 
     def crash(self) -> None:
         """Lose all state and start again. Open operations stay pending for ever."""
@@ -120,6 +126,7 @@ class ClientProcess:
         old = self.core
         self.core = move_to_epoch(old, old.epoch_watcher.chain, self.stopwatch.read_us())
         self.configuration = self.core.configuration
+        self._choose_protocol()
         self.chain = list(self.core.verifier.chain.values())
         self.known = list(self.core.epoch_watcher.known)
         self.moved_us.append(self.world.now_us)

@@ -34,12 +34,16 @@ def slots_in(request: m.Commit | m.CommitAll) -> list[bytes]:
 
 
 def asked_in(request: m.VoteAll | m.LockAll) -> list[m.Vote | m.Lock]:
-    """Return one `Vote` or `Lock` for each header. Each shared signature gets that header's Merkle path."""
+    """Return one `Vote` or `Lock` for each header. Each shared signature gets that header's Merkle path.
+
+    If a `VoteAll` has no values, each `Vote` has an empty `salted`.
+    """
+    values = request.salted or [b""] * len(request.headers)
     intents = SignedTogether(_strings(request, intent_string, ballots=False)).tails()
     found: list[m.Vote | m.Lock] = []
     if isinstance(request, m.LockAll):
         votes = SignedTogether(_strings(request, vote_string)).tails()
-    for i, (header, salted) in enumerate(zip(request.headers, request.salted, strict=True)):
+    for i, (header, salted) in enumerate(zip(request.headers, values, strict=True)):
         head = (request.id, request.configuration, request.group, header, salted, request.signature + intents[i])
         if isinstance(request, m.LockAll):
             proofs = tuple(Grant(each.node, each.bitmap, each.signature + votes[i]) for each in request.votes)

@@ -82,6 +82,10 @@ class Context(WriteQueue):
             "denied": 0,
         }
 
+    def is_upgraded(self, group: Group) -> bool:
+        """Return whether all members of `group` speak this client's latest protocol."""
+        return self.upgraded.issuperset(group.members)
+
     def send(self, nodes: tuple[int, ...], request: m.Request) -> None:
         """Send a request to some nodes."""
         if nodes:

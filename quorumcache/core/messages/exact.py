@@ -99,12 +99,13 @@ class BallotReply(Reply, tag=38):
 class VoteAll(Request, tag=42):
     """Ask for votes for headers of one writer, each with its own stamp as the ballot.
 
-    `signature` covers all intents.
+    `signature` covers all intents. `salted` may be empty, because a node keeps a value only with its lock. Nodes of
+    protocol 1 need the values anyway.
     """
 
     group: GroupId
     headers: Annotated[list[HeaderBytes], Meta(min_length=1, max_length=TOGETHER_COUNT_MAX)]
-    salted: Annotated[list[SaltedBytes], Meta(min_length=1, max_length=TOGETHER_COUNT_MAX)]
+    salted: Annotated[list[SaltedBytes], Meta(max_length=TOGETHER_COUNT_MAX)]
     signature: Signature
 
 

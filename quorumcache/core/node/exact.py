@@ -54,16 +54,18 @@ def take_vote(
     client: bytes | None,
     *,
     unlocks: bool,
+    takes_turns: bool = True,
 ) -> m.BallotReply | None:
     """Vote for a well-formed `header` and return None, or return the refusal without the current entry.
 
-    `unlocks` says that the caller has verified a lock of the header in `request.lock_ballot`.
+    `unlocks` says that the caller has verified a lock of the header in `request.lock_ballot`. Without `takes_turns`,
+    the ballot has no ticket.
     """
     ballot = request.ballot
     slot, turns = header.slot, instances.turns
     if (denied := _denied(node, request, header, now_us, client, is_locked=unlocks)) is not None:
         return denied
-    wait_us = turns.wait_us(slot, ballot, now_us)
+    wait_us = turns.wait_us(slot, ballot, now_us) if takes_turns else 0
     if (refusal := _refused(node, instances, request, header, now_us)) is not None:
         return refusal
     instance = instances.get(slot)
@@ -82,7 +84,8 @@ def take_vote(
     if not (unlocks or instance.voted == header.digest) and (over := _over_limits(node, request, header, now_us)):
         return over
     instances.put(slot, Instance(ballot, header.digest, locked))
-    turns.voted(slot, ballot, now_us)
+    if takes_turns:
+        turns.voted(slot, ballot, now_us)
     return None
 
 

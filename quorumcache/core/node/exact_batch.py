@@ -64,13 +64,13 @@ def vote_all(node: NodeState, request: m.VoteAll, now_us: int, client: bytes | N
     if not _signed_intents(node, request, proposals):
         return m.Reject(request.id, now_us, m.BAD_SIGNATURE, exact.NOT_SIGNED)
     codes, signed = bytearray(), list[_Statement]()
-    for proposal, salted in zip(proposals, request.salted, strict=True):
+    for proposal in proposals:
         header = proposal.header
         if instances.turns.is_waited_for(header.slot, now_us):
             codes.append(m.BUSY)
             continue
-        asked = m.Vote(request.id, request.configuration, request.group, header.raw, salted, b"", header.stamp)
-        refusal = exact.take_vote(node, instances, asked, header, now_us, client, unlocks=False)
+        asked = m.Vote(request.id, request.configuration, request.group, header.raw, b"", b"", header.stamp)
+        refusal = exact.take_vote(node, instances, asked, header, now_us, client, unlocks=False, takes_turns=False)
         codes.append(0 if refusal is None else refusal.code)
         if refusal is None:
             signed.append(proposal.vote)
@@ -181,15 +181,17 @@ def _proposals(node: NodeState, request: m.VoteAll | m.LockAll) -> tuple[Instanc
     instances, group = exact.instances_of(node), node.served_group(request.group)
     proposals = [_proposal_of(request.configuration, request.group, raw) for raw in request.headers]
     headers = [each.header for each in proposals]
-    if len(request.salted) != len(headers) or len({header.slot for header in headers}) != len(headers):
+    has_values = bool(request.salted) or type(request) is m.LockAll
+    if (has_values and len(request.salted) != len(headers)) or len({each.slot for each in headers}) != len(headers):
         raise Malformed("a request needs as many values as headers, and each slot once")
     if sum([header.size for header in headers]) > m.TOGETHER_BYTES_MAX:
         raise Malformed("too many bytes of values for one request")  # Hashing them delays other clients.
     writer = headers[0].writer
-    for header, salted in zip(headers, request.salted, strict=True):
+    for header in headers:
         if header.writer != writer:
             raise Malformed("headers of several writers cannot share a signature")
         exact.check_slot(node, group, header.slot)
+    for header, salted in zip(headers, request.salted, strict=has_values):
         check_value_of(header, salted)
     return instances, group, proposals
 

@@ -190,6 +190,51 @@ def test_a_malformed_request_is_rejected(spoil: Callable[[m.VoteAll], object], w
     assert not cluster.nodes[0].slots.instances
 
 
+def test_votes_need_no_values_but_locks_do() -> None:
+    """A client that finds a lock needs the value to finish the header. So a node grants no header without it."""
+    cluster = cluster_of()
+    proposals = [Hand(cluster.configuration, START_US, key=f"k{i}", value=b"%d" % i) for i in range(FEW)]
+    asked = vote_all(proposals)
+    locking = lock_all(asked, signed_by(cluster, msgspec.structs.replace(asked, salted=[])))
+    for salted, why in (([], "as many values"), (asked.salted[::-1], "not the one that its header names")):
+        assert rejected(cluster, msgspec.structs.replace(locking, salted=salted), why)
+    assert len(signed_by(cluster, locking)) == 3
+
+
+@pytest.mark.parametrize(("upgraded", "with_votes"), [({0, 1, 2, 3}, 0), ({0, 1, 2}, FEW)])
+def test_values_travel_once_unless_a_node_is_old(upgraded: set[int], with_votes: int) -> None:
+    cluster = cluster_of()
+    client = cluster.client()
+    client.core.upgraded = upgraded
+    for i in range(FEW):
+        ask(client, put(b"v"), f"k{i}")
+    counts = {}
+    while sent := client.take():
+        for node, request in sent:
+            if isinstance(request, m.VoteAll | m.LockAll):
+                counts[type(request)] = len(request.salted)
+            client.deliver(node, request)
+    assert counts == {m.VoteAll: with_votes, m.LockAll: FEW}
+    assert values_of(client) == [b"v"] * FEW
+
+
+@pytest.mark.parametrize("later_us", [0, 999])
+def test_a_stored_entry_replaces_the_promise_of_its_first_ballot(later_us: int) -> None:
+    """Vote rule 2 refuses all that such a promise would refuse. A higher promise has to stay."""
+    cluster = cluster_of()
+    (one,) = hands(cluster, 1)
+    ballot, slots = one.ballot(START_US + later_us) if later_us else one.stamp, cluster.nodes[0].slots
+    for request in (one.lock(ballot), commit_all(cluster, [one], [ballot])):
+        cluster.answer(0, request)
+    assert slots.instances is not None
+    assert slots.instances.get(lock_slot("k0")).promised == (ballot if later_us else b"")
+    assert bool(slots.memory.promises_bytes) == bool(later_us)
+    for time_us, code in ((START_US, m.BELOW_FLOOR), (START_US + 1, m.BUSY if later_us else 0)):
+        reply = cluster.answer(0, vote_all([Hand(cluster.configuration, time_us, key="k0", after=one.header)]))
+        assert isinstance(reply, m.BallotsReply)
+        assert reply.codes[0] == code
+
+
 def test_the_bytes_of_values_in_one_request_are_bounded() -> None:
     """A request's values are limited to far less than a frame's size, because hashing them delays other clients."""
     cluster = cluster_of()

@@ -299,7 +299,7 @@ def test_a_lock_with_proofs_is_shown_and_verified() -> None:
 
 
 def test_paths_count_as_memory() -> None:
-    """The Merkle paths in locks and certificates count as memory, which is released with them."""
+    """The Merkle paths in certificates count as memory. A lock always pays for the longest paths, until it goes."""
     cluster = Shared()
     proposed = hands(cluster, 2)
     signed = votes(cluster, proposed)
@@ -311,7 +311,7 @@ def test_paths_count_as_memory() -> None:
         before = memory.promises_bytes
         assert isinstance(cluster.answer(node, request), m.BallotReply)
         costs.append(memory.promises_bytes - before)
-    assert costs[1] - costs[0] == extra
+    assert costs[1] == costs[0] > 4 * PROOF_BYTES_MAX
     table = cluster.nodes[1].slots.instances
     assert isinstance(table, Instances)
     for slot, _ in table.items():
@@ -330,15 +330,6 @@ def test_the_path_of_an_intent_counts_as_memory() -> None:
     one, other = hands(cluster, 2)
     intents = [intent_string(each.configuration.digest, each.group.id, each.root) for each in (one, other)]
     proof = signed_together(intents, key_of("w1").sign)[0][0]
-    costs = []
-    for node, signature in ((0, one.signature), (1, proof)):
-        memory = cluster.nodes[node].slots.memory
-        request = msgspec.structs.replace(one.lock(), signature=signature)
-        reply = cluster.answer(node, request)
-        assert isinstance(reply, m.BallotReply)
-        assert reply.code == 0
-        costs.append(memory.promises_bytes)
-    assert costs[1] - costs[0] == len(proof) - 64 == 36
     batch = cluster.nodes[0].verifier.batch_of(one.entry())
     longer = msgspec.structs.replace(batch.certificate, signature=proof)
     assert batch_cost(type(batch)(longer, b"", b"")) - batch_cost(batch) == 36

@@ -324,7 +324,8 @@ class ExactBatch(Operation):
         for item, (header, salted), root, tail in zip(self._items, drafts, roots, intents.tails(), strict=True):
             item.proposal = Proposal(header, salted, signature + tail, root, context.writer)
         self._to_sign = self._strings(_VOTE_PHASE)
-        headers, values = [header for header, _ in drafts], [salted for _, salted in drafts]
+        headers = [header for header, _ in drafts]
+        values = [] if context.is_upgraded(self._group) else [salted for _, salted in drafts]
         self._begin(_VOTE_PHASE, m.VoteAll(context.new_id(self), digest, group, headers, values, signature), now_us)
 
     def _take_signed(self, node: int, reply: m.Reply, now_us: int) -> None:
@@ -373,9 +374,8 @@ class ExactBatch(Operation):
         assert isinstance(voted, m.VoteAll)
         context.forget(voted.id)
         head = (context.new_id(self), voted.configuration, voted.group)
-        request = m.LockAll(
-            *head, voted.headers, voted.salted, voted.signature, grants_of(self._signatures, self._tally.needed)
-        )
+        values, votes = [each.salted for each in self._proposals()], grants_of(self._signatures, self._tally.needed)
+        request = m.LockAll(*head, voted.headers, values, voted.signature, votes)
         self._to_sign = self._strings(_LOCK_PHASE)
         self._begin(_LOCK_PHASE, request, now_us)
 

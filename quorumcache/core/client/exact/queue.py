@@ -144,7 +144,7 @@ class ExactQueue:
                 groups.setdefault(group.id, (group, []))[1].append(item)
         context = self._context
         for group, items in groups.values():
-            count_max = TOGETHER_COUNT_MAX if context.upgraded.issuperset(group.members) else OLD_TOGETHER_COUNT_MAX
+            count_max = TOGETHER_COUNT_MAX if context.is_upgraded(group) else OLD_TOGETHER_COUNT_MAX
             for at in range(0, len(items), count_max):
                 some = items[at : at + count_max]
                 batch = ExactBatch(context, group, some, now_us, self._ended_together, self._alone, self._start)

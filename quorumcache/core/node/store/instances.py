@@ -14,13 +14,14 @@ from quorumcache.core.model import header_stamp, stamp_time
 from quorumcache.core.node.store.held import Instance, Shard
 from quorumcache.core.node.store.memory import BALLOTS
 from quorumcache.core.node.store.promises import Promises
-from quorumcache.core.proofs.ballots import SIGNATURE_BYTES
+from quorumcache.core.proofs.ballots import PROOF_BYTES_MAX
 from quorumcache.core.turns import Turns
 
-#: The memory cost of an instance without its lock, of a lock, and of each vote in a lock.
+#: The memory cost of an instance without its lock, of a lock, and of each vote in a lock. Each signature counts as the
+#: longest proof.
 _INSTANCE_BYTES: Final = 900
-_LOCK_BYTES: Final = 600
-_VOTE_BYTES: Final = 240
+_LOCK_BYTES: Final = 540 + PROOF_BYTES_MAX
+_VOTE_BYTES: Final = 180 + PROOF_BYTES_MAX
 
 
 NONE: Final = Instance()
@@ -96,10 +97,10 @@ class Instances:
 
     def has_room(self, slot: bytes, lock: Locked | None = None) -> bool:
         """Return whether the slot's instance, with `lock`, fits into the memory for promises."""
-        cost = 0 if slot in self._table else _INSTANCE_BYTES + 2 * len(slot)
+        before = self._table.get(slot)
+        cost = _INSTANCE_BYTES + 2 * len(slot) if before is None else 0
         if lock is not None:
-            before = self.get(slot).locked
-            cost += _lock_cost(lock) - (0 if before is None else _lock_cost(before))
+            cost += _lock_cost(lock) - (0 if before is None or before.locked is None else _lock_cost(before.locked))
         return cost <= 0 or self._slots.memory.fits_promise(BALLOTS, cost)
 
     def put(self, slot: bytes, instance: Instance) -> None:
@@ -154,8 +155,10 @@ class Instances:
         if locked is not None and (locked.ballot <= ballot or header_stamp(locked.header) <= stamp):
             locked = None
         promised = max(before.promised, ballot)
-        voted = before.voted if promised == before.promised else b""
-        self.put(slot, Instance(promised, voted, locked))
+        if locked is None and promised == stamp:
+            self.put(slot, NONE)  # Only later headers may replace the entry, and no ballot is below its header's stamp.
+        else:
+            self.put(slot, Instance(promised, before.voted if promised == before.promised else b"", locked))
 
     def due_us(self, slot: bytes) -> int:
         """Return when the node may forget everything about `slot`.
@@ -204,10 +207,7 @@ class Instances:
 
 
 def _lock_cost(locked: Locked) -> int:
-    cost = _LOCK_BYTES + len(locked.header) + len(locked.salted) + len(locked.signature) - SIGNATURE_BYTES
-    for vote in locked.votes:
-        cost += _VOTE_BYTES + len(vote.signature) - SIGNATURE_BYTES
-    return cost
+    return _LOCK_BYTES + len(locked.header) + len(locked.salted) + len(locked.votes) * _VOTE_BYTES
 
 
 def _cost(slot: bytes, instance: Instance | None) -> int:
