@@ -109,6 +109,11 @@ class _InLine(NamedTuple):
         return self.token.done()
 
     def set_result(self, result: None, /) -> None:
+        # Begin in the next turn, as a task would. If the cost counted at once, this would keep the line from emptying.
+        # A call with many operations would then have to go through the whole line for each of them (`run_many`).
+        self.engine.loop.call_soon(self._begin)
+
+    def _begin(self) -> None:
         if self.engine.window.is_closed:
             self.token.set_result(CLOSED)
         else:

@@ -162,6 +162,8 @@ class Model:
         voted = node.voted if promised == node.promised else NO_ENTRY
         keep = node.lock_ballot > b and self.time_of(node.locked) > at
         locked, lock_ballot = (node.locked, node.lock_ballot) if keep else (NO_ENTRY, 0)
+        if promised == at and not keep:
+            promised, voted = 0, NO_ENTRY
         return Node(h, promised, voted, locked, lock_ballot, b, node.floor, node.start), True
 
     def recovered(self, state: State, who: int, clock: int) -> Iterator[Node]:

@@ -13,6 +13,8 @@ class MemoryPages:
     With `reusing`, each tree is offered the decoded parts of the previous one.
     """
 
+    record_bytes_max = 1 << 20
+
     def __init__(self, *, moving: bool = False, reusing: bool = False) -> None:
         self._reusing = reusing
         self._left: Decoded | None = None

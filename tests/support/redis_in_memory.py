@@ -27,6 +27,7 @@ class InMemory:
             slot=lambda key: slot_of(b"exact", key),
             type="exact",
             value_bytes_max=VALUE_BYTES_MAX,
+            own_bytes_max=VALUE_BYTES_MAX,
             expires_at=lambda ttl: 0,
             namespace="exact",
             cluster_us=lambda: 0,

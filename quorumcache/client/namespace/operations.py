@@ -289,6 +289,13 @@ class Operations:
             self._read_limits()
         return self._value_bytes_max
 
+    @property
+    def own_bytes_max(self) -> int:
+        """The same as `value_bytes_max`, or the limit of this client's writer if that is lower."""
+        if self._limited_by is not self.connection.engine.configuration:
+            self._read_limits()
+        return self._own_bytes_max
+
     def _read_limits(self) -> None:
         """Take the namespace's limits from the configuration of the current epoch. There, 0 means no limit."""
         self._limited_by = self.configuration
@@ -296,6 +303,8 @@ class Operations:
         size_max, self._ttl_s_max = (0, 0) if info is None else (info.value_bytes_max, info.ttl_s_max)
         more = Encryption.bytes_more if self._encryption is not None else 0
         self._value_bytes_max = min(size_max or VALUE_BYTES_MAX, VALUE_BYTES_MAX) - more
+        own_max = next((each.limits.value_bytes_max for each in self._limited_by.writers if each.key == self.writer), 0)
+        self._own_bytes_max = min(self._value_bytes_max, (own_max or VALUE_BYTES_MAX) - more)
 
     # --- times ---
 

@@ -29,7 +29,7 @@ SHARE_MIN: Final = 1 / 16
 
 
 class Waiter(Protocol):
-    """Waits in line for a place: a future, or an object that begins its operation at once."""
+    """Waits in line for a place: a future, or an object that begins its operation without a task."""
 
     def done(self) -> bool:
         """Return whether the caller has stopped waiting."""

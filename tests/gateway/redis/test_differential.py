@@ -14,7 +14,7 @@ from random import Random
 import pytest
 
 from quorumcache.client.redis_data.keyspace.keys import Blocked
-from quorumcache.client.redis_data.structures import node, tree
+from quorumcache.client.redis_data.structures import tree
 from quorumcache.gateway.redis import RedisGateway
 from quorumcache.gateway.redis.protocol.encoding import encode
 from tests.support.real_redis import SERVER, Connection, Reply, read_reply, real_redis
@@ -48,7 +48,7 @@ def real(server: str) -> Iterator[Connection]:
 
 @pytest.fixture(autouse=True)
 def small_pages(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(node, "PAGE_BYTES", 100)
+    monkeypatch.setattr(tree, "PAGE_BYTES", 100)
     monkeypatch.setattr(tree, "TOP_BYTES", 66)
     monkeypatch.setattr(tree, "EDITS_MAX", 20)
 

@@ -78,6 +78,7 @@ class Services:
     #: Takes a key, and the seconds until one of its fields expires. The key then changes without a write.
     will_change: Callable[[bytes, float], None]
     spawn: Callable[[Coroutine[Any, Any, None]], None]
+    is_stopped: Callable[[], bool]
 
 
 class Batch:
@@ -174,8 +175,8 @@ class Batch:
         return is_existing and not any(job.is_abandoned for job in self._jobs)
 
     def done(self) -> bool:
-        """Return False: the batch always waits for its outcomes (`Receiver` in client/runtime/bulk.py)."""
-        return False
+        """Return whether the batch was abandoned (`Receiver` in client/runtime/bulk.py)."""
+        return self._services.is_stopped()
 
     def set_result(self, outcomes: list[Outcome], /) -> None:
         """Take the outcomes of `start`. End the batch if nothing is left to do."""

@@ -90,6 +90,7 @@ class Executor:
             committed,
             will_change,
             self._spawn,
+            lambda: self._is_stopped,
         )
         #: Each connection has a bounded number of jobs here (the gateway's `CALLS_MAX`).
         self._queue: list[Job] = []

@@ -25,6 +25,11 @@ class Pages:
         self._added: dict[int, bytes] = {}
         self._freed: list[int] = []
 
+    @property
+    def record_bytes_max(self) -> int:
+        """The size of the largest page or root that the nodes take from this gateway."""
+        return self._database.strings.own_bytes_max
+
     def get(self, number: int) -> bytes:
         """Return the content of a page. Raises NotLoaded, and Fault if the page does not exist."""
         if number in self._added:

@@ -12,8 +12,6 @@ import msgspec
 
 from quorumcache.client.redis_data.errors import DAMAGED, Fault
 
-#: A larger node is split, if it has enough items. Each write has a high fixed cost, which small pages would pay often.
-PAGE_BYTES = 8192
 ITEMS_MAX: Final = 1 << 24
 _HEIGHT_MAX: Final = 64
 #: About how much an item or a child adds to the encoded node, besides its key and value.
@@ -86,9 +84,9 @@ class Node(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
             yield index, max(start - first, 0), min(stop, ends[index]) - first
 
 
-def split(node: Node) -> tuple[list[Node], list[bytes]]:
+def split(node: Node, page_bytes: int) -> tuple[list[Node], list[bytes]]:
     """Halve `node` until each part fits a page or is too short to halve. Return the parts and the keys between them."""
-    if (len(node.values) < 2 and len(node.children) < 4) or node.size_bytes() <= PAGE_BYTES:
+    if (len(node.values) < 2 and len(node.children) < 4) or node.size_bytes() <= page_bytes:
         return [node], []
     keys = node.keys
     if node.height:
@@ -103,5 +101,5 @@ def split(node: Node) -> tuple[list[Node], list[bytes]]:
         at = max(bisect_right(ends, ends[-1] // 2), 1)
         left, right = Node(0, keys[:at], node.values[:at]), Node(0, keys[at:], node.values[at:])
         separator = keys[at][: len(commonprefix([keys[at - 1], keys[at]])) + 1]  # noqa: RUF071
-    (left_parts, left_keys), (right_parts, right_keys) = split(left), split(right)
+    (left_parts, left_keys), (right_parts, right_keys) = split(left, page_bytes), split(right, page_bytes)
     return left_parts + right_parts, [*left_keys, separator, *right_keys]

@@ -32,11 +32,16 @@ import msgspec
 from quorumcache.client.redis_data.errors import DAMAGED, Fault
 from quorumcache.client.redis_data.structures.node import ITEMS_MAX, Edit, Node, PageNumber, split
 
+#: A larger node is split, if it has enough items. Each write has a high fixed cost, which small pages would pay often.
+PAGE_BYTES = 8192
 #: The limits for the top node and the edits in a body. Each command reads the body from the nodes, but gateways cache
 #: pages.
 TOP_BYTES = 4096
 EDITS_MAX = 256
 _EDITS_BYTES_MAX: Final = 16384
+#: A page, and the edits, take at most this part of the largest record, or `TOP_BYTES` if that is more. A transaction
+#: stores two bodies in one record.
+_RECORD_PART: Final = 8
 #: A page has at most 1 MiB. It must hold the largest nodes that cannot be split: one item, or a branch with two keys.
 ITEM_BYTES_MAX: Final = 1023 << 10
 ITEM_KEY_BYTES_MAX: Final = 511 << 10
@@ -62,6 +67,10 @@ class Decoded(msgspec.Struct):
 
 class Pages(Protocol):
     """The pages of one value. `get` and `prefetch` may raise to have pages loaded. The command then runs again."""
+
+    @property
+    def record_bytes_max(self) -> int:
+        """The size limit of a page or body."""
 
     def get(self, number: int, /) -> bytes:
         """Return a page."""
@@ -170,12 +179,16 @@ class Tree:
             self._free(top.children[0])
             top = only
         edits, encoded = self._edits, msgspec.msgpack.encode(self._edits)
-        if len(encoded) > _EDITS_BYTES_MAX or sum(map(len, edits.values())) > EDITS_MAX or top.size_bytes() > TOP_BYTES:
+        is_full = len(encoded) > self._limited(_EDITS_BYTES_MAX) or sum(map(len, edits.values())) > EDITS_MAX
+        if is_full or top.size_bytes() > TOP_BYTES:
             top = self._without_edits(top)
             encoded = msgspec.msgpack.encode(edits)
         self._top = self._parts.top = top
         self._parts.body = body = msgspec.msgpack.encode((top, msgspec.Raw(encoded))) if self._count else b""
         return body
+
+    def _limited(self, size_bytes: int) -> int:
+        return min(size_bytes, max(TOP_BYTES, self._pages.record_bytes_max // _RECORD_PART))
 
     def _without_edits(self, top: Node) -> Node:
         """Write all edited pages, and `top` too if it is large. Return the new top node."""
@@ -264,7 +277,7 @@ class Tree:
 
     def _write(self, branch: Node, index: int, child: Node) -> None:
         """Store `child` at `index` of `branch`, in as many pages as it needs."""
-        parts, separators = split(child)
+        parts, separators = split(child, self._limited(PAGE_BYTES))
         old = [branch.children[index]] + [0] * len(separators)
         pages = [self._pages.put(page, msgspec.msgpack.encode(part)) for page, part in zip(old, parts, strict=True)]
         self._nodes.update(zip(pages, parts, strict=True))

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections import Counter
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import ExitStack, contextmanager
 from typing import Any, NamedTuple
 
 import msgspec
@@ -18,6 +20,8 @@ from quorumcache.client.redis_data.executor import batch, executor, priority, tu
 from quorumcache.client.redis_data.executor.job import Job
 from quorumcache.client.redis_data.keyspace.view import names_of
 from quorumcache.client.redis_data.records import PAGE_PREFIX, head_of, page_key
+from quorumcache.client.runtime.window import EXACT_BYTES
+from quorumcache.core.config import Limits, NamespaceInfo
 from quorumcache.core.model import PUT
 from quorumcache.gateway.redis import RedisGateway, Settings
 from quorumcache.testing import LocalCluster
@@ -270,20 +274,75 @@ async def test_a_full_window_causes_no_second_read_of_the_key(
     assert await two.a.incr("crowded") == 2
 
 
-async def test_commands_wait_for_the_window_without_a_task_each(
+@contextmanager
+def without_room(client: Client) -> Iterator[None]:
+    """Make all operations of `client` wait for its window."""
+    window = client._operations.engine.window
+    window._count_max = 0
+    try:
+        yield
+    finally:
+        window._resize(1.0)
+        window.leave(0)
+
+
+async def test_commands_wait_for_the_window_without_a_task_each(two: Two, client: Client) -> None:
+    commands = two.gateways[0].executor
+    with without_room(client):
+        replies = asyncio.gather(*(two.a.incr(f"in line {number}") for number in range(30)))
+        await until(lambda: len(commands._busy) == 30)
+        assert len(commands._tasks) < 15
+    assert await replies == [1] * 30
+
+
+async def test_a_command_with_many_pages_does_not_wait_for_the_whole_line_at_each_page(
     two: Two, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    keys, window = [f"in line {number}" for number in range(30)], client._operations.engine.window
-    await two.a.mset(dict.fromkeys(keys, 1))
-    monkeypatch.setattr(window, "_cost_bytes_max", 1)  # One compare-and-set fills the window.
+    window, rounds = client._operations.engine.window, Counter[int]()
+    monkeypatch.setattr(window, "_cost_bytes_max", 4 * EXACT_BYTES)
     monkeypatch.setattr(window, "_measure", lambda ended: None)
-    tasks_count, pipeline = len(asyncio.all_tasks()), two.a.pipeline(transaction=False)
-    for key in keys:
-        pipeline.incr(key)
-    running = asyncio.create_task(pipeline.execute())
-    await until(lambda: window.waiting_count > 10 or running.done())
-    assert len(asyncio.all_tasks()) < tasks_count + 10
-    assert await running == [2] * len(keys)
+    pushing = asyncio.create_task(two.a.rpush("many pages", *[bytes(5000)] * 60))
+
+    async def keep_the_line_full(number: int) -> None:
+        while not pushing.done():
+            pipeline = two.a.pipeline(transaction=False)
+            for key in range(4):
+                pipeline.set(f"crowd {number} {key}", 1)
+            await pipeline.execute()
+            rounds[number] += 1
+
+    await asyncio.gather(*map(keep_the_line_full, range(6)))
+    assert await pushing == 60
+    assert max(rounds.values()) < 30
+
+
+async def test_a_stopped_gateway_begins_no_command_that_waited_for_the_window(cluster: LocalCluster) -> None:
+    client = await cluster.client()
+    with ExitStack() as full:
+        async with serving(client) as gateway:
+            full.enter_context(without_room(client))
+            connection = await Raw.open(gateway.port)
+            await connection.ask(words(b"SET", b"too late", b"1"), b"")
+            await until(lambda: gateway.executor._busy)
+    await connection.close()
+    await client.namespace("exact").set("after the gateway", b"1")
+    assert await client.namespace("exact").get("too late") is None
+
+
+@pytest.mark.parametrize("of_writer", [False, True])
+async def test_a_large_list_keeps_within_a_small_limit_on_values(of_writer: bool) -> None:
+    """If the edits in a root could outgrow the limit, every further command would fail, even LPOP."""
+    most = 9 << 10
+    spaces = [NamespaceInfo("exact", type="exact", value_bytes_max=(1 << 20) if of_writer else most)]
+    limits = {"default": Limits(value_bytes_max=most)} if of_writer else {}
+    async with (
+        LocalCluster(namespaces=spaces, limits=limits, tls=False) as cluster,
+        serving(await cluster.client()) as gateway,
+        Redis(port=gateway.port) as r,
+    ):
+        for count in range(1, 40):
+            assert await r.rpush("list", bytes(900)) == count
+        assert await r.lpop("list", 50) == [bytes(900)] * 39
 
 
 async def test_strings_of_the_largest_size_can_be_renamed(two: Two) -> None:

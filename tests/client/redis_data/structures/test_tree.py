@@ -10,14 +10,14 @@ import pytest
 from msgspec.msgpack import encode
 
 from quorumcache.client.redis_data.errors import Fault
-from quorumcache.client.redis_data.structures import node, tree
+from quorumcache.client.redis_data.structures import tree
 from quorumcache.client.redis_data.structures.tree import ITEM_BYTES_MAX, ITEM_KEY_BYTES_MAX, PagedList, PagedMap
 from tests.support.pages import MemoryPages
 
 
 @pytest.fixture
 def small_pages(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(node, "PAGE_BYTES", 80)
+    monkeypatch.setattr(tree, "PAGE_BYTES", 80)
     monkeypatch.setattr(tree, "TOP_BYTES", 53)
     monkeypatch.setattr(tree, "EDITS_MAX", 30)
 

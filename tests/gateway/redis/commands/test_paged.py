@@ -8,7 +8,7 @@ import pytest
 
 from quorumcache.client.redis_data.errors import Fault
 from quorumcache.client.redis_data.keyspace.keys import Blocked
-from quorumcache.client.redis_data.structures import node, tree
+from quorumcache.client.redis_data.structures import tree
 from quorumcache.gateway.redis.protocol.encoding import encode
 from tests.support.redis_grammar import draw_command, templates
 from tests.support.redis_in_memory import InMemory
@@ -67,7 +67,7 @@ def flipped(data: bytes, draw: Random) -> bytes:
 def test_every_command_has_a_reply_for_bytes_of_a_lying_writer(
     monkeypatch: pytest.MonkeyPatch, group: str, rounds: int
 ) -> None:
-    monkeypatch.setattr(node, "PAGE_BYTES", 60)
+    monkeypatch.setattr(tree, "PAGE_BYTES", 60)
     monkeypatch.setattr(tree, "TOP_BYTES", 40)
     monkeypatch.setattr(tree, "EDITS_MAX", 10)
     honest, lying, draw, choices = InMemory(), InMemory(), Random(1), templates([group], is_redis_8=True)
