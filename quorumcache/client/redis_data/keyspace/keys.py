@@ -101,7 +101,10 @@ class Keys:
 
     def record(self, key: bytes) -> Record:
         """Return the stored form of a key."""
-        record = self.view.root(self.slot(key))
+        return self._record_in(self.slot(key))
+
+    def _record_in(self, slot: bytes) -> Record:
+        record = self.view.root(slot)
         if record.data and record.data[:4] == envelope.MAGIC:
             # A loader's value stays stored after it turns stale, in case the loader fails. Hide a stale value.
             return NO_RECORD if 0 < envelope.parse(record.data).fresh_until_us <= self.view.now_us else record
@@ -177,13 +180,13 @@ class Keys:
     def find(self, key: bytes, kind: str) -> Value | None:
         """Return the value of a key, or None if it does not exist. Each call returns an object of its own."""
         view, slot = self.view, self.slot(key)
-        record = self.record(key)
-        found = _kind_of(record)
+        record = self._record_in(slot)
+        head = head_of(record.data)
+        found = _kind_of(record) if head is None else head.kind
         if found is None:
             return None
         if found != kind:
             raise Fault(WRONG_TYPE)
-        head = head_of(record.data)
         pages = Pages(view, view.names[slot].database, head or Head(kind))
         value = Value(key, kind, b"", pages, record.expires_at_us)
         if record.data is None:

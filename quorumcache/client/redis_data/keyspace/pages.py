@@ -34,8 +34,10 @@ class Pages:
         """Return the content of a page. Raises NotLoaded, and Fault if the page does not exist."""
         if number in self._added:
             return self._added[number]
-        self.prefetch([number])
-        content = self._view.page(self._slot(number))
+        slot = self._slot(number)
+        if not self._view.has_page(slot, self._database):
+            raise NotLoaded
+        content = self._view.page(slot)
         if content is None:
             raise Fault(DAMAGED)
         return content
