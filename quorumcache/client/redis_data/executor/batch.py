@@ -123,7 +123,7 @@ class Batch:
             is_write = any(job.is_write for job in self._jobs)
             first = ChangeSlot(slot, Unconditional(self._change)) if is_write else ReadSlot(slot)
             # A recently used key is probably in the exact namespace, so do not look in those of type map and set.
-            probes = database.probes(key) if services.eviction.idle_s(slot) is None else ()
+            probes = () if services.eviction.was_used(slot) else database.probes(key)
             self._outcomes = line_up_pipeline(services.space, [first, *probes], self)
         if self._outcomes is None:
             services.spawn(self._run(()))

@@ -105,6 +105,10 @@ class Eviction:
             elif slot not in view.inspected:
                 self.use(slot)
 
+    def was_used(self, slot: bytes) -> bool:
+        """Return whether a client of this gateway has used the key recently. It then probably exists."""
+        return hash(slot) in self._used
+
     def idle_s(self, slot: bytes) -> float | None:
         """Return how long ago a client of this gateway used a key, or None if that is unknown."""
         used_s = self._used.get(hash(slot))

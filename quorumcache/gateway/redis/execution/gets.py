@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from quorumcache.client.pipeline import begin_reads
 from quorumcache.client.redis_data.errors import Fault
+from quorumcache.client.redis_data.executor.store import are_all_absent
 from quorumcache.core.client.outcome import Found, Outcome
 from quorumcache.core.model import SALT_BYTES
 from quorumcache.gateway.redis.execution.steps import RunningSteps
@@ -44,10 +45,14 @@ class RunningGets:
         if not database.is_exact or database.routes or gateway.loop.time() < gateway.replies.careful_until_s:
             return False
         try:
-            self._slots = [database.string_slot(key) for _, key in self._requests]
+            self._slots = slots = [database.string_slot(key) for _, key in self._requests]
         except Fault:
             return False
-        return begin_reads(gateway.operations, self._slots, self)
+        if len(slots) == 1 and not gateway.executor.eviction.was_used(slots[0]):
+            # The key was not used recently, so it may be missing. A miss needs the probes, to rule out WRONGTYPE.
+            # Sending them at once saves a round trip.
+            slots += [probe.slot for probe in database.probes(self._requests[0][1])]
+        return begin_reads(gateway.operations, slots, self)
 
     def stop(self) -> None:
         """Abandon the commands."""
@@ -65,6 +70,11 @@ class RunningGets:
             return
         session, rest = self._session, []
         gateway, memory = session.gateway, session.memory
+        if len(outcomes) > len(self._requests):
+            if are_all_absent(gateway.operations, outcomes):
+                self._ended(None)  # The reply is None already.
+                return
+            outcomes = outcomes[:1]
         memory.took(outcomes)
         for number, outcome in enumerate(outcomes):
             # A value that begins with 0xC1 may be a root or have an envelope, so the normal GET has to decode it.
