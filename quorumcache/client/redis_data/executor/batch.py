@@ -254,8 +254,9 @@ class Batch:
             return versions
         is_rename = len(self._jobs) == 1 and self._jobs[0].is_rename
         names, pause_s, began_s = self._names, _CONFLICT_PAUSE_S, time.monotonic()
+        is_known = None if any(job.is_write for job in self._jobs) else self._services.eviction.was_used
         while True:
-            await loader.load_roots(names)
+            await loader.load_roots(names, is_known)
             view = await self._complete_view(loader, earlier)
             has_turn = self._services.priority.yielded.isdisjoint(view.roots)
             if (

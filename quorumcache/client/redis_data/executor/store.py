@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from quorumcache.client.exact.transaction import read_versions
@@ -98,12 +98,24 @@ class Loader:
         for listing in set(view.missing_listings):
             snapshot.listings[listing] = await all_keys(*listing)
 
-    async def load_roots(self, names: dict[bytes, Name]) -> None:
-        """Load the keys among `names` that the snapshot lacks."""
-        wanted = [(slot, name) for slot, name in names.items() if slot not in self._snapshot.roots]
-        outcomes = await self._read([[ReadSlot(slot), *database.probes(key)] for slot, (database, key) in wanted])
-        for (slot, name), (outcome, *probed) in zip(wanted, outcomes, strict=True):
-            await self.add_root(slot, name, await self._record(name.database, slot, outcome), probed)
+    async def load_roots(self, names: dict[bytes, Name], is_known: Callable[[bytes], bool] | None = None) -> None:
+        """Load the keys among `names` that the snapshot lacks.
+
+        If `is_known(slot)`, the key probably exists in the exact namespace. Its probes are then sent only if it does
+        not. That suits commands that only read: a write needs the probes anyway (`write_outside` in commits.py).
+        """
+        roots = self._snapshot.roots
+        wanted = [(slot, name) for slot, name in names.items() if slot not in roots]
+        known = {slot for slot, _ in wanted if is_known(slot)} if is_known else ()
+        rows = [[ReadSlot(slot), *(() if slot in known else part.probes(key))] for slot, (part, key) in wanted]
+        for (slot, name), (outcome, *probed) in zip(wanted, await self._read(rows), strict=True):
+            record = await self._record(name.database, slot, outcome)
+            if slot not in known:
+                await self.add_root(slot, name, record, probed)
+            elif record.data is not None:
+                roots[slot] = record
+        if any(slot not in roots for slot in known):
+            await self.load_roots(names)
 
     async def add_root(self, slot: bytes, name: Name, record: Record, probed: Sequence[Outcome]) -> None:
         """Add a key that was read. `probed` has the outcomes of its `Database.probes`, or nothing if none were sent."""

@@ -15,7 +15,7 @@ from redis.asyncio import Redis
 from redis.exceptions import WatchError
 
 from quorumcache.client import Client
-from quorumcache.client.redis_data.database import DatabaseNames
+from quorumcache.client.redis_data.database import Database, DatabaseNames
 from quorumcache.client.redis_data.executor import batch, executor, priority, turns
 from quorumcache.client.redis_data.executor.job import Job
 from quorumcache.client.redis_data.keyspace.view import names_of
@@ -343,6 +343,19 @@ async def test_a_large_list_keeps_within_a_small_limit_on_values(of_writer: bool
         for count in range(1, 40):
             assert await r.rpush("list", bytes(900)) == count
         assert await r.lpop("list", 50) == [bytes(900)] * 39
+
+
+async def test_a_read_of_known_keys_looks_in_other_namespaces_only_for_those_that_are_gone(
+    two: Two, client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await two.a.mset({"known 1": 1, "known 2": 2})
+    probed, probes = list[bytes](), Database.probes
+    monkeypatch.setattr(Database, "probes", lambda self, key: probed.append(key) or probes(self, key))
+    assert (await two.a.mget("known 1", "known 2"), probed) == ([b"1", b"2"], [])
+    await client.namespace("exact").delete("known 2")
+    await client.map_("known 2").set("field", b"value")
+    probed.clear()
+    assert (await two.a.exists("known 1", "known 2"), probed) == (2, [b"known 2"])
 
 
 async def test_strings_of_the_largest_size_can_be_renamed(two: Two) -> None:
