@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
 from typing import Any, Final
 
@@ -29,7 +30,7 @@ def are_gets(requests: list[list[bytes]]) -> bool:
 class RunningGets:
     """Reads the keys of GET `requests`. Any outcome other than a string goes to the normal GET (steps.py)."""
 
-    __slots__ = ("_database", "_ended", "_replies", "_requests", "_rest", "_session", "_slots")
+    __slots__ = ("_database", "_ended", "_probed", "_replies", "_requests", "_rest", "_session", "_slots")
 
     def __init__(self, session: Session, requests: list[list[bytes]], replies: list[Any], ended: Ended) -> None:
         self._session = session
@@ -38,6 +39,7 @@ class RunningGets:
         self._replies = replies
         self._ended = ended
         self._rest: RunningSteps | None = None
+        self._probed: asyncio.Future[list[Outcome]] | None = None
 
     def start(self) -> bool:
         """Send the reads. Return False, and send nothing, if the commands cannot use the fast path."""
@@ -49,10 +51,19 @@ class RunningGets:
         except Fault:
             return False
         if len(slots) == 1 and not gateway.executor.eviction.was_used(slots[0]):
-            # The key was not used recently, so it may be missing. A miss needs the probes, to rule out WRONGTYPE.
-            # Sending them at once saves a round trip.
-            slots += [probe.slot for probe in database.probes(self._requests[0][1])]
+            self._send_probes()
         return begin_reads(gateway.operations, slots, self)
+
+    def _send_probes(self) -> None:
+        """Look for the only key among the maps and sets, as a miss has to before it can rule out WRONGTYPE.
+
+        If the probes end before the read of the key, that saves a round trip. Nothing waits for them, because they may
+        go to other groups of nodes.
+        """
+        gateway = self._session.gateway
+        if probes := [probe.slot for probe in self._database.probes(self._requests[0][1])]:
+            self._probed = gateway.loop.create_future()
+            begin_reads(gateway.operations, probes, self._probed)
 
     def stop(self) -> None:
         """Abandon the commands."""
@@ -70,11 +81,10 @@ class RunningGets:
             return
         session, rest = self._session, []
         gateway, memory = session.gateway, session.memory
-        if len(outcomes) > len(self._requests):
-            if are_all_absent(gateway.operations, outcomes):
-                self._ended(None)  # The reply is None already.
-                return
-            outcomes = outcomes[:1]
+        probed = self._probed
+        if probed is not None and probed.done() and are_all_absent(gateway.operations, outcomes + probed.result()):
+            self._ended(None)  # The reply is None already.
+            return
         memory.took(outcomes)
         for number, outcome in enumerate(outcomes):
             # A value that begins with 0xC1 may be a root or have an envelope, so the normal GET has to decode it.

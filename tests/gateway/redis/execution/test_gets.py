@@ -31,7 +31,17 @@ async def test_misses_and_hits_take_one_round_trip_and_known_keys_one_read(
     await client.namespace("exact").set("from python", b"v")
     async with Redis(port=gateway.port) as r:
         assert [await r.get(key) for key in ("missing", "from python", "from python")] == [None, b"v", b"v"]
-    assert counts == [3, 3, 1]
+    assert counts == [2, 1, 2, 1, 1]
+
+
+async def test_no_reply_waits_for_the_early_probes(
+    gateway: RedisGateway, client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The probes may go to a group that does not answer."""
+    monkeypatch.setattr(gets, "begin_reads", lambda space, slots, to: len(slots) > 1 or begin_reads(space, slots, to))
+    await client.namespace("exact").set("cold", b"v")
+    async with Redis(port=gateway.port) as r:
+        assert [await r.get(key) for key in ("cold", "missing")] == [b"v", None]
 
 
 async def test_a_map_of_the_python_client_is_no_miss(gateway: RedisGateway, client: Client) -> None:
