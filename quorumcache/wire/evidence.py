@@ -159,10 +159,9 @@ class AnswerCodec:
 
 def name_of(configuration: Configuration, verdict: Verdict) -> str:
     """Return the configuration's name for the convicted node or writer, or "unknown" if it does not list the key."""
-    if verdict.role == "node":
-        node = configuration.node_by_key(verdict.key)
-        return "unknown" if node is None else node.name
-    return next((w.name for w in configuration.writers if w.key == verdict.key), "unknown")
+    key = verdict.key
+    convicted = configuration.node_by_key(key) if verdict.role == "node" else configuration.writer_by_key(key)
+    return "unknown" if convicted is None else convicted.name
 
 
 def signed_headers(proof: Proof) -> tuple[bytes, bytes]:

@@ -132,7 +132,7 @@ def check_proof(
         raise InvalidProof(f"the entry in the proof is not valid: {fault}") from None
     if configuration.namespace(namespace) is None:
         raise InvalidProof("the configuration in the proof has no such namespace")
-    writer = next((w for w in configuration.writers if w.key == header.writer), None)
+    writer = configuration.writer_by_key(header.writer)
     if writer is None:
         raise InvalidProof("the configuration in the proof does not list the writer")
     return ProvenWrite(

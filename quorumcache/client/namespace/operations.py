@@ -303,7 +303,8 @@ class Operations:
         size_max, self._ttl_s_max = (0, 0) if info is None else (info.value_bytes_max, info.ttl_s_max)
         more = Encryption.bytes_more if self._encryption is not None else 0
         self._value_bytes_max = min(size_max or VALUE_BYTES_MAX, VALUE_BYTES_MAX) - more
-        own_max = next((each.limits.value_bytes_max for each in self._limited_by.writers if each.key == self.writer), 0)
+        writer = self._limited_by.writer_by_key(self.writer or b"")
+        own_max = 0 if writer is None else writer.limits.value_bytes_max
         self._own_bytes_max = min(self._value_bytes_max, (own_max or VALUE_BYTES_MAX) - more)
 
     # --- times ---

@@ -197,12 +197,16 @@ class Configuration:
         return self._nodes_by_key.get(key)
 
     @cached_property
-    def _clients(self) -> frozenset[bytes]:
-        return frozenset(writer.key for writer in self.writers) | frozenset(self._nodes_by_key)
+    def _writers_by_key(self) -> dict[bytes, WriterInfo]:
+        return {writer.key: writer for writer in self.writers}
+
+    def writer_by_key(self, key: bytes) -> WriterInfo | None:
+        """Return the writer that has this public key, of any status, or None."""
+        return self._writers_by_key.get(key)
 
     def is_client(self, key: bytes) -> bool:
         """Return whether a session may be opened with this key: it is a node's or a writer's, of any status."""
-        return key in self._clients
+        return key in self._writers_by_key or key in self._nodes_by_key
 
     def namespace(self, name: bytes) -> NamespaceInfo | None:
         """Return the namespace of this name, or None."""
