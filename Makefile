@@ -16,7 +16,7 @@ endif
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help demo up test test-lowest test-postgres test-programs test-like-redis test-deploy attack fuzz check bench sim notebooks notebooks-save
+.PHONY: help demo up test test-thorough test-lowest test-postgres test-programs test-like-redis test-deploy attack fuzz check bench sim notebooks notebooks-save
 
 help:  ## Show this list.
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  make \1\t\2/' | expand -t 22
@@ -28,8 +28,11 @@ up: $(READY)  ## Run a local 4-node cluster until Ctrl-C.
 	$(PY) -m quorumcache.cli up $(ARGS)
 
 # Many tests wait for timers, so four workers keep two cores busy. Without root certificates, processes start faster.
-test: $(READY)  ## Run the tests, except those marked slow.
-	SSL_CERT_FILE=/dev/null $(PY) -m pytest -q -m "not slow" -n 4 --dist worksteal -p no:nbmake $(ARGS)
+test: $(READY)  ## Run the tests, except those marked slow or thorough.
+	SSL_CERT_FILE=/dev/null $(PY) -m pytest -q -m "not slow and not thorough" -n 4 --dist worksteal -p no:nbmake $(ARGS)
+
+test-thorough: $(READY)  ## Run the tests marked thorough: more seeds, mutants and searches. CI runs them too.
+	$(PY) -m pytest -q -m "thorough and not slow" -n 2 --dist worksteal -p no:nbmake $(ARGS)
 
 test-lowest: $(READY)  ## Test with the lowest versions of the dependencies, and each extra by itself.
 	.ci/lowest $(PY) $(ARGS)

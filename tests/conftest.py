@@ -12,10 +12,12 @@ Tests of attacks, of restarts and of the command line use TLS. So does one test 
 import gc
 import os
 from collections.abc import Generator, Iterator
+from functools import lru_cache
 
 import pytest
 import pytest_timeout
 from hypothesis import HealthCheck, settings
+from nacl.bindings import crypto_sign_open
 
 from tests.support.forked import Forked
 from tests.support.standstill import Watch, is_excused
@@ -37,6 +39,14 @@ def _fork_nodes(request: pytest.FixtureRequest) -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
         if request.path.parent.name != "testing":
             patch.setattr("quorumcache.testing.local._run_module", Forked.run_module)
+        yield
+
+
+@pytest.fixture(autouse=True, scope="session")
+def _verify_each_signature_once() -> Iterator[None]:
+    """Let the nodes and clients of this process share valid signatures. A bad one raises, so it is never cached."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("quorumcache.wire.keys.crypto_sign_open", lru_cache(maxsize=2048)(crypto_sign_open))
         yield
 
 

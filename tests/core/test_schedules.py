@@ -243,7 +243,7 @@ class Schedule:
 
 @pytest.mark.parametrize("wild", [False, True], ids=["steady", "evictions-and-restarts"])
 @pytest.mark.parametrize("f", [1, 2])
-@pytest.mark.parametrize("block", range(4))
+@pytest.mark.parametrize("block", [0, *(pytest.param(n, marks=pytest.mark.thorough) for n in (1, 2, 3))])
 def test_no_stale_read(block: int, f: int, wild: bool) -> None:
     """Protocol 5.1 to 5.3 and 5.6: Values are genuine, no stamp has two, no read is stale, and all operations end."""
     found = 0

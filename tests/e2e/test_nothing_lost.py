@@ -8,6 +8,8 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 
+import pytest
+
 from quorumcache.client import Client
 from quorumcache.core.config import NamespaceInfo, amend
 from quorumcache.errors import OutcomeUnknown, Unavailable
@@ -28,6 +30,7 @@ async def replace(cluster: Live, name: str, place: int) -> None:
     await cluster.running.pop(left.key).stop()
 
 
+@pytest.mark.thorough
 async def test_keys_written_once_survive_two_changes_of_nodes(tmp_path: Path) -> None:
     """Keys that are written once survive two changes of nodes.
 

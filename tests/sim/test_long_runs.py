@@ -29,6 +29,7 @@ def test_operations_that_are_over_are_forgotten_and_counted() -> None:
     assert [op.id for op in found.ops] == sorted(op.id for op in found.ops)
 
 
+@pytest.mark.thorough
 def test_forgetting_does_not_change_what_happens() -> None:
     """Forgetting changes only the digest, because a long run hashes forgotten operations in another order."""
     whole, short = run(LONG.but(operations_kept=100_000), 3), run(LONG, 3)

@@ -33,6 +33,7 @@ def test_seeds_that_fail_without_the_mutant_catch_nothing(monkeypatch: pytest.Mo
     assert hunt_one("votes-while-it-recovers", 3)[:3] == ("votes-while-it-recovers", 3, "")
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("name", [name for name, each in MUTANTS.items() if each.fast and "scenario" not in each.aim])
 def test_a_seed_catches_each_fast_mutant(name: str) -> None:
     """Mutants that need a script are left out, because tests/sim/test_scripts.py covers them."""

@@ -25,24 +25,36 @@ SCRIPTED_MUTANTS = [name for name, mutant in MUTANTS.items() if "scenario" in mu
 
 
 @pytest.mark.parametrize("name", SCRIPTS)
-def test_the_core_passes(name: str) -> None:
-    """The runs pass. They are the same with real signatures, and if every message is encoded and decoded."""
-    config = scenarios.load(name)
-    runs = [run(config, seed) for seed in SEEDS]
+@pytest.mark.parametrize("seeds", [SEEDS[:1], pytest.param(SEEDS[1:], marks=pytest.mark.thorough)], ids=str)
+def test_the_core_passes(name: str, seeds: range) -> None:
+    runs = [run(scenarios.load(name), seed) for seed in seeds]
     assert not [each.violations for each in runs if each.violations]
-    assert not run(config.but(nodes=7, f=2), 0).violations
-    assert run(config.but(crypto="real", wire=True), SEEDS[0]).digest == runs[0].digest
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("name", SCRIPTS)
+def test_the_core_passes_with_seven_nodes(name: str) -> None:
+    assert not run(scenarios.load(name).but(nodes=7, f=2), 0).violations
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("name", SCRIPTS)
+def test_real_signatures_and_encoded_messages_change_no_run(name: str) -> None:
+    config = scenarios.load(name)
+    assert run(config.but(crypto="real", wire=True), 0).digest == run(config, 0).digest
 
 
 def test_the_settings_know_every_script() -> None:
     assert list(SCRIPT_NEEDS) == list(SCRIPTS)
 
 
+@pytest.mark.thorough
 def test_the_core_passes_any_script_among_other_faults() -> None:
     config = scenarios.load("dramas")
     assert not any(run(config, seed).violations for seed in range(6))
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("name", SCRIPTED_MUTANTS)
 def test_a_script_catches_its_mutant(name: str) -> None:
     """Most seeds of a script catch its mutant. `test_the_core_passes` runs the same seeds without it."""

@@ -35,12 +35,14 @@ def test_the_first_seeds_pass(seeds: range) -> None:
     assert not [result for result in results_of(SimConfig(), seeds) if result.checker]
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("scenario", ["transactions", "expiring_transactions"])
 def test_transaction_seeds_pass(scenario: str) -> None:
     config = scenarios.load(scenario).but(operations=120)
     assert not [result for result in results_of(config, range(3)) if result.checker]
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("entry", KEPT, ids=lambda entry: str(entry["seed"]))
 def test_a_seed_that_found_a_bug_passes(entry: dict[str, Any]) -> None:
     config = scenarios.load(entry["scenario"]) if "scenario" in entry else SimConfig()
@@ -57,12 +59,14 @@ def test_a_seed_that_found_a_bug_passes(entry: dict[str, Any]) -> None:
         pytest.xfail(entry["found"])
 
 
+@pytest.mark.thorough
 def test_crypto_and_codec_change_nothing() -> None:
     """Runs are the same with real signatures, and if every message is encoded and decoded."""
     for seed in (1, 7):
         assert sim.run(SimConfig(crypto="real", wire=True), seed).digest == sim.run(SimConfig(), seed).digest
 
 
+@pytest.mark.thorough
 def test_one_seed_gives_one_digest_whatever_the_hash_seed_and_the_jobs() -> None:
     # Seed 5017 reads sets. The order in which Python prints a set depends on the hash seed.
     outputs = set()
@@ -94,6 +98,7 @@ def test_a_failing_run_is_shrunk_and_described_on_one_page() -> None:
     assert small.violations[0].checker in told
 
 
+@pytest.mark.thorough
 def test_every_scenario_loads_and_runs() -> None:
     """Scenarios with a script are left out, because tests/sim/test_scripts.py runs them."""
     for name in sorted(set(scenarios.names()) - set(SCRIPT_NEEDS)):

@@ -67,6 +67,7 @@ def test_seeds_leave_out_features_that_conflict_with_epochs() -> None:
         assert "epochs" not in plan_of(SimConfig(drama="two_reports"), seed).features
 
 
+@pytest.mark.thorough
 def test_compare_and_set_works_while_nodes_join_and_leave() -> None:
     """Protocol 17, "Epochs": compare-and-set still succeeds after nodes were added and removed."""
     lengths, decided, changed = [], 0, 0

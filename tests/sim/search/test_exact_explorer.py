@@ -33,6 +33,7 @@ def test_one_deviation_breaks_no_invariant(hasty: bool) -> None:
     assert result.states > 5000
 
 
+@pytest.mark.thorough
 def test_votes_that_ignore_the_current_entry_are_found(monkeypatch: pytest.MonkeyPatch) -> None:
     """Protocol 17, vote rule 1: without the check of `after`, two headers replace the same entry."""
     refused = exact._refused

@@ -7,6 +7,7 @@ import pytest
 from sim.search.exact_model import EXPLORED, MODEL_MUTANTS, WALKED, explore, walk
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("name", ["two headers and a successor, two ballots, no time", "one restart"])
 def test_all_states_keep_the_invariants(name: str) -> None:
     found = explore(EXPLORED[name])
@@ -19,6 +20,7 @@ def test_random_walks_keep_the_invariants(name: str) -> None:
     assert walk(WALKED[name], 200).fault == ""
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("name", MODEL_MUTANTS)
 def test_each_rule_is_needed(name: str) -> None:
     found = explore(replace(MODEL_MUTANTS[name], without=frozenset([name])), 200_000)

@@ -6,7 +6,7 @@ from quorumcache.core.node.store.slots import Slots
 from sim.__main__ import main
 from sim.mutants import applied
 from sim.search.copying import clone, fingerprint
-from sim.search.explorer import TOLD_EACH, Bounds, Explorer, Result
+from sim.search.explorer import Bounds, Explorer, Result
 
 SMALL = Bounds(writers=2, reads=1, deviations=1, restarts=0, evictions=0, releases=0, ticks=0, plans=1)
 
@@ -59,10 +59,11 @@ def test_bounds_out_of_range_are_refused_with_what_is_allowed(capsys: pytest.Cap
     assert "--writers is 9; 1 to 2 are allowed" in capsys.readouterr().err
 
 
-def test_a_search_ends_when_it_is_told_to() -> None:
+def test_a_search_ends_when_it_is_told_to(monkeypatch: pytest.MonkeyPatch) -> None:
     """A search that is stopped early reports its results, and that it is not complete."""
+    monkeypatch.setattr("sim.search.explorer.TOLD_EACH", 500)
     result = Explorer(Bounds(deviations=2, plans=1), told=lambda states, level: True).run()
-    assert result.states == TOLD_EACH
+    assert result.states == 500
     assert result.exhausted <= 2
     assert result.violation is None
     assert main(["explore", "--seconds", "0"]) == 2

@@ -34,11 +34,13 @@ def test_rows_come_in_the_order_of_the_grid_and_have_their_settings(plain: Any) 
     assert plain["available"].between(0, 1).all()
 
 
+@pytest.mark.thorough
 def test_processes_give_the_same_rows(plain: Any) -> None:
     there = sim.sweep(GRID, range(2), base=BASE, jobs=2, progress=False)
     assert there.drop(columns="wall_s").equals(plain.drop(columns="wall_s"))
 
 
+@pytest.mark.thorough
 def test_a_dask_cluster_gives_the_same_rows_by_address_client_and_cluster(plain: Any) -> None:
     import distributed  # Only here, because the import takes a second.
 
