@@ -130,12 +130,12 @@ async def rows(options: Any) -> AsyncIterator[Row]:
                             yield Row(f"us of a set, nodes: {count}{name}", cost, plain_set, goal, is_cost=True)
 
 
-async def compare(options: Any) -> None:
+async def compare(comparisons: AsyncIterator[Row], rounds_count: int, json_path: Path | None) -> None:
     """Measure and print each row. The JSON file is written after each, so that an interrupted run keeps its results."""
     figures = {}
     print(f"{'':36}{'ours':>10}{'peer':>11}{'ratio':>9}{'range':>17}   goal")
-    async for row in rows(options):
-        _warm_up, *rounds = [(await row.ours(), await row.peer()) for _ in range(1 + options.rounds)]
+    async for row in comparisons:
+        _warm_up, *rounds = [(await row.ours(), await row.peer()) for _ in range(1 + rounds_count)]
         ours, peer = map(median, zip(*rounds, strict=True))
         ratios = [one / other for one, other in rounds]
         ratio = median(ratios)
@@ -144,7 +144,7 @@ async def compare(options: Any) -> None:
         spread = f"{min(ratios):.3g}-{max(ratios):.3g}"
         print(f"{row.name:36}{ours:>10,.0f}{peer:>11,.0f}{ratio:>9.3g}{spread:>17}   {goal}", flush=True)
         figures[row.name] = {"ours": ours, "peer": peer, "ratio": ratio, "ratios": ratios, "goal": row.goal}
-        write_json(options.json, figures)
+        write_json(json_path, figures)
 
 
 def main() -> None:
@@ -164,7 +164,7 @@ def main() -> None:
     needs_redis = set(options.only) != {"nodes"}
     if needs_redis and not all(map(shutil.which, ("redis-server", "redis-benchmark", "redis-cli"))):
         parser.error("Redis is not installed. On Debian: apt-get install redis-server redis-tools")
-    run_loop(compare(options))
+    run_loop(compare(rows(options), options.rounds, options.json))
 
 
 if __name__ == "__main__":
