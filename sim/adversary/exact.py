@@ -34,9 +34,9 @@ from quorumcache.core.proofs.lineage import FIRST, successor_of
 from sim.adversary.liar import Liar, Lie
 from sim.adversary.shared_knowledge import Proposal
 from sim.adversary.writers import ByzantineWriter, Scheme
-from sim.world.addresses import Port
 
-_BITMAP: Final = b"\x01"
+#: The bitmap of a vote or grant.
+BITMAP: Final = b"\x01"
 _FAR_US: Final = 1 << 61
 _KNOWN_MAX: Final = 64
 
@@ -95,7 +95,7 @@ def _false_lock(node: Liar, source: int, request: m.Request, honest: m.Reply) ->
         message = vote_string(request.configuration, request.group, root, request.ballot)
         group = node.configuration.groups.get(request.group)
         members = range(node.configuration.q) if group is None else group.members
-        votes = tuple(Grant(i, _BITMAP, node.key.sign(message)) for i in members[: node.configuration.q])
+        votes = tuple(Grant(i, BITMAP, node.key.sign(message)) for i in members[: node.configuration.q])
         locked = m.Locked(request.header, request.salted, request.signature, request.ballot, votes)
     return m.BallotReply(request.id, honest.clock_us, m.LOCKED, locked=locked)
 
@@ -197,17 +197,16 @@ class ExactProposal:
     def _of_liars(self, ballot: bytes, *, grant: bool) -> dict[int, Grant]:
         string = exact_grant_string if grant else vote_string
         message = string(self.configuration.digest, self.group.id, self.root, ballot)
+        return self.signed_by_liars(message)
+
+    def signed_by_liars(self, message: bytes) -> dict[int, Grant]:
+        """Return the signatures over `message` of the adversary's nodes in the group."""
         keys = self.writer.conspiracy.node_keys
         found = {node: keys.get(self.configuration.nodes[node].key) for node in self.group.members}
-        return {node: Grant(node, _BITMAP, key.sign(message)) for node, key in found.items() if key is not None}
+        return {node: Grant(node, BITMAP, key.sign(message)) for node, key in found.items() if key is not None}
 
     def _send(self, request: m.Request, nodes: list[int]) -> None:
-        network = self.writer.network
-        for node in nodes:
-            if isinstance(network, Port):
-                network.send_in(self.configuration, node, request)
-            else:
-                network.send(self.writer.address, node, request)
+        self.writer.send_in(self.configuration, request, nodes)
 
     def vote(self, ballot: bytes, nodes: list[int]) -> None:
         """Ask `nodes` to vote for the header in `ballot`. Include the latest earlier lock, if there is one."""
@@ -268,13 +267,12 @@ class ExactProposal:
 
     def take(self, node: int, ballot: bytes, grant: bool, reply: m.Reply) -> None:
         """Record the vote or grant in a node's reply."""
-        if isinstance(self.writer.network, Port):
-            node = self.writer.network.sender_in(self.configuration)
+        node = self.writer.sender_in(self.configuration, node)
         if not grant and ballot in self._old:
             return
         if isinstance(reply, m.BallotReply) and reply.code == 0 and node in self.group.members:
-            signed = (self.grants if grant else self.votes).setdefault(ballot, {})
-            signed.setdefault(node, Grant(node, _BITMAP, reply.signature))
+            signed = (self.grants if grant else self.votes).setdefault(ballot, self._of_liars(ballot, grant=grant))
+            signed.setdefault(node, Grant(node, BITMAP, reply.signature))
 
 
 def last_of(writer: ByzantineWriter, slot: bytes) -> bytes:
@@ -285,14 +283,17 @@ def last_of(writer: ByzantineWriter, slot: bytes) -> bytes:
     return known[-1] if writer.draw.random() < 0.8 else writer.draw.choice(known)
 
 
-def new_proposal(writer: ByzantineWriter, slot: bytes, before: bytes) -> ExactProposal:
-    """Return a new header that replaces the header `before`. Its time is close to the present."""
+def new_proposal(writer: ByzantineWriter, slot: bytes, before: bytes, *, expires: bool = False) -> ExactProposal:
+    """Return a new header that replaces the header `before`. Its time is close to the present.
+
+    With `expires`, its value is sure to have a time to live.
+    """
     draw, skew_us = writer.draw, writer.configuration.max_skew_us
     time_us = writer.world.now_us + draw.randint(-skew_us // 2, skew_us // 2)
     if before:
         time_us = max(time_us, header_time(before) + 1)
     kind = draw.choice((PUT, PUT, PUT, DELETE))
-    ttl_us = draw.choice((0, 0, 50_000, 500_000))
+    ttl_us = draw.choice((50_000, 500_000) if expires else (0, 0, 50_000, 500_000))
     return ExactProposal(writer, slot, successor_of(before), min(time_us, TIME_US_MAX), kind, ttl_us)
 
 
@@ -329,11 +330,14 @@ def _rivals(writer: ByzantineWriter) -> None:
     for _ in range(draw.choice((1, 2, 3))):
         for proposal in proposals:
             ballot = shared if draw.random() < 0.4 else ballot_for(writer, proposal, delay_us)
-            _round(writer, proposal, ballot, nodes, delay_us)
+            play_round(writer, proposal, ballot, nodes, delay_us)
         delay_us += writer.pause_us() * draw.choice((1, 3, 10))
 
 
-def _round(writer: ByzantineWriter, proposal: ExactProposal, ballot: bytes, nodes: list[int], delay_us: int) -> None:
+def play_round(
+    writer: ByzantineWriter, proposal: ExactProposal, ballot: bytes, nodes: list[int], delay_us: int
+) -> None:
+    """After `delay_us`, ask some of `nodes` for votes, some for locks, and perhaps commit at some."""
     draw, step_us = writer.draw, writer.pause_us()
     late_us = draw.choice((0, 0, step_us, writer.configuration.op_time_us, 3 * writer.configuration.op_time_us))
     after(writer, delay_us + 1, lambda: proposal.vote(ballot, writer.some(nodes, 2)))
@@ -391,7 +395,7 @@ def _made_up_line(writer: ByzantineWriter) -> None:
         metadata = bytearray(FIRST)
     proposal = ExactProposal(writer, slot, bytes(metadata), writer.world.now_us)
     nodes = list(proposal.group.members)
-    _round(writer, proposal, ballot_for(writer, proposal), nodes, 0)
+    play_round(writer, proposal, ballot_for(writer, proposal), nodes, 0)
 
 
 def _plain_write(writer: ByzantineWriter) -> None:

@@ -13,6 +13,7 @@ import msgspec
 from quorumcache.core import messages as m
 from quorumcache.core.model import DELETE, PUT, Grant
 from sim.adversary.exact import EXACT_SCHEMES
+from sim.adversary.exact_batches import BATCH_SCHEMES
 from sim.adversary.field_attacks import KEY_SCHEMES
 from sim.adversary.proofs import PROOF_SCHEMES
 from sim.adversary.shared_knowledge import Proposal, header_for
@@ -268,4 +269,4 @@ SCHEMES: Final[dict[str, Scheme]] = {
 }
 
 
-ALL_SCHEMES: Final = SCHEMES | KEY_SCHEMES | EXACT_SCHEMES | PROOF_SCHEMES
+ALL_SCHEMES: Final = SCHEMES | KEY_SCHEMES | EXACT_SCHEMES | PROOF_SCHEMES | BATCH_SCHEMES

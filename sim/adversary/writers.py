@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable
+from typing import TypeVar
 
 from quorumcache.core import messages as m
 from quorumcache.core.config import Configuration
@@ -18,6 +19,8 @@ from sim.world.crypto import Key
 from sim.world.network import Network
 
 _KEPT_PROPOSALS_MAX = 256
+
+T = TypeVar("T")
 
 
 class ByzantineWriter:
@@ -84,9 +87,9 @@ class ByzantineWriter:
             return list(self.configuration.group_of(header_slot(proposal.headers[0])).members)
         return list(proposal.group.members)
 
-    def some(self, nodes: list[int], least: int = 1) -> list[int]:
-        """Return a random selection of at least `least` of the nodes."""
-        return self.draw.sample(nodes, self.draw.randint(min(least, len(nodes)), len(nodes)))
+    def some(self, items: list[T], least: int = 1) -> list[T]:
+        """Return a random selection of at least `least` of the items."""
+        return self.draw.sample(items, self.draw.randint(min(least, len(items)), len(items)))
 
     def propose(
         self,
@@ -146,6 +149,18 @@ class ByzantineWriter:
         """Send a commit unchanged."""
         for node in nodes:
             self.network.send(self.address, node, request)
+
+    def send_in(self, configuration: Configuration, request: m.Request, nodes: list[int]) -> None:
+        """Send a request to `nodes` of `configuration`, even if the writer is in a later epoch by now."""
+        for node in nodes:
+            if isinstance(self.network, Port):
+                self.network.send_in(configuration, node, request)
+            else:
+                self.network.send(self.address, node, request)
+
+    def sender_in(self, configuration: Configuration, sender: int) -> int:
+        """Return the index that the `sender` of the present reply has in `configuration`, or -1."""
+        return self.network.sender_in(configuration) if isinstance(self.network, Port) else sender
 
     def later(self, delay_us: int, action: Callable[[Proposal], None], proposal: Proposal) -> None:
         """Run `action` on the proposal after `delay_us`, unless the attack has ended by then."""

@@ -29,6 +29,7 @@ from sim.checkers.primary_forwarding import Forwarded
 from sim.checkers.primary_freshness import PrimaryFreshness
 from sim.checkers.primary_integrity import PrimaryIntegrity
 from sim.checkers.primary_liveness import PrimaryLiveness
+from sim.checkers.provable_entries import ProvableEntries
 from sim.checkers.reported_by_nodes import LastEpoch, Listings, Progress
 from sim.checkers.revocation import Revocation
 from sim.checkers.rolling_restart import Lasting, LastingKeys
@@ -63,6 +64,7 @@ ALL: Final[tuple[type[Checker], ...]] = (
     Exactness,
     Serializability,
     NoForgedBallots,
+    ProvableEntries,
     PrimaryIntegrity,
     PrimaryDurability,
     Forwarded,

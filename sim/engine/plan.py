@@ -12,6 +12,7 @@ import msgspec
 
 from sim.adversary.epoch_lies import EPOCH_LIES
 from sim.adversary.exact import EXACT_LIES, EXACT_SCHEMES
+from sim.adversary.exact_batches import BATCH_SCHEMES
 from sim.adversary.field_attacks import KEY_SCHEMES
 from sim.adversary.field_lies import KEY_LIES
 from sim.adversary.lies import NODE_LIES
@@ -307,6 +308,9 @@ def plan_of(config: SimConfig, seed: int) -> Plan:
             lies = tuple((*some, *PROOF_LIES) for some in lies)
         if config.schemes is None and proving.random() < 0.4:
             schemes = tuple((*some, *PROOF_SCHEMES) for some in schemes)
+        batching = random.Random(f"{seed} batches")
+        if config.schemes is None and batching.random() < 0.4:
+            schemes = tuple((*some, *_some(batching, tuple(BATCH_SCHEMES))) for some in schemes)
     if needs.key_type == "exact":
         exact += 1  # The script's own key, which no step of the plan uses.
     elif needs.key_type:

@@ -52,6 +52,37 @@ def _decided_by_2f(patches: Patches) -> None:
     patches.wrap(Verifier, "check_votes", make)
 
 
+def _one_node_is_enough(method: Any) -> Any:
+    """Return a method of `ExactBatch` that takes one answer for a quorum."""
+
+    def mutant(self: ExactBatch, *arguments: Any) -> None:
+        self._tally.needed = 1
+        method(self, *arguments)
+
+    return mutant
+
+
+@add(
+    '17, "Together", rule 3: a batch relies on a read only if q answers are equal',
+    fast=True,
+    features_add=EXACT_FEATURES,
+    features_drop=("revoke",),
+)
+def _batch_reads_one_node(patches: Patches) -> None:
+    patches.wrap(ExactBatch, "_take_read", _one_node_is_enough)
+
+
+@add(
+    '17, "Together": a write of a batch succeeds when q nodes have stored it',
+    features=("exact", "loss", "lateness"),
+    byzantine_nodes=0,
+    byzantine_writers=0,
+    op_time_ms=5_000,
+)
+def _batch_stored_by_one_node(patches: Patches) -> None:
+    patches.wrap(ExactBatch, "_take_committed", _one_node_is_enough)
+
+
 @add(
     '17, "Without a read", rule 2: a client reads the slot before it reports that an operation changes nothing',
     fast=True,

@@ -1,0 +1,95 @@
+"""Mutants of the requests for many headers (protocol 17, "Together"), at nodes."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from quorumcache.core import messages as m
+from quorumcache.core.model import Malformed, parse_header
+from quorumcache.core.node import exact, exact_batch
+from quorumcache.core.node.node import Node
+from quorumcache.core.node.store.instances import Instances
+from sim.mutants.base import Catalogue, Patches
+
+catalogue = Catalogue()
+add = catalogue.add
+
+
+def _aim(scheme: str) -> dict[str, Any]:
+    """Return the settings in which a Byzantine writer uses only `scheme`."""
+    features = {"features_add": ("exact",), "features_drop": ("revoke",)}
+    return {**features, "byzantine_nodes": 1, "byzantine_writers": 1, "schemes": (scheme,)}
+
+
+def _skip_check(patches: Patches, kind: type[m.Request], name: str) -> None:
+    """Let the function `name` of exact_batch.py do nothing while a node answers a request of this `kind`."""
+
+    def make(answer: Any) -> Any:
+        def mutant(*arguments: Any) -> Any:
+            skipped = Patches()
+            skipped.set(exact_batch, name, lambda *_: None)
+            try:
+                return answer(*arguments)
+            finally:
+                skipped.undo()
+
+        return mutant
+
+    patches.wrap_answer(kind, make)
+
+
+@add('17, "Together", rule 1: all headers of a request are of one writer', fast=True, **_aim("batch_of_other_writer"))
+def _batch_of_several_writers(patches: Patches) -> None:
+    def make(checked: Any) -> Any:
+        def mutant(node: Node, request: m.VoteAll | m.LockAll) -> Any:
+            try:
+                return checked(node, request)
+            except Malformed as fault:
+                if "several writers" not in str(fault):
+                    raise
+            proposals = [exact_batch._proposal_of(request.configuration, request.group, raw) for raw in request.headers]
+            return exact.instances_of(node), node.served_group(request.group), proposals
+
+        return mutant
+
+    patches.wrap(exact_batch, "_proposals", make)
+
+
+@add('17, "Together", rule 2: the writer signs the intents', fast=True, **_aim("batch_of_other_writer"))
+def _intents_of_a_batch_not_checked(patches: Patches) -> None:
+    patches.set(
+        exact_batch,
+        "_signed_intents",
+        lambda node, request, proposals: exact_batch._together([each.intent for each in proposals]),
+    )
+
+
+@add('17, "Together", rule 4: a `LockAll` needs q votes', fast=True, **_aim("batch_with_borrowed_signatures"))
+def _votes_of_a_batch_not_checked(patches: Patches) -> None:
+    _skip_check(patches, m.LockAll, "_check_signed")
+
+
+@add('17, "Together", rule 4: a `CommitAll` needs q grants', fast=True, **_aim("batch_with_borrowed_signatures"))
+def _grants_of_a_batch_not_checked(patches: Patches) -> None:
+    _skip_check(patches, m.CommitAll, "_check_signed")
+
+
+@add('17, "Together", rule 7: a node stores a locked header only if the leaf names it', **_aim("rival_batches"))
+def _any_lock_is_committed(patches: Patches) -> None:
+    def make(named: Any) -> Any:
+        def mutant(node: Node, instances: Instances, request: m.CommitAll, place: int) -> Any:
+            found, locked = named(node, instances, request, place), instances.get(request.slots[place]).locked
+            if found is not None or locked is None or len(request.slots) == 1:
+                return found
+            return exact_batch._Named(parse_header(locked.header), b"", locked)
+
+        return mutant
+
+    patches.wrap(exact_batch, "_named", make)
+
+
+@add(
+    '17, "Together", rule 8: the values of a `LockAll` match their headers', fast=True, **_aim("batch_with_other_value")
+)
+def _values_of_a_batch_not_checked(patches: Patches) -> None:
+    _skip_check(patches, m.LockAll, "check_value_of")
