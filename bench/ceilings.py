@@ -1,4 +1,4 @@
-"""Measures how fast one task could read and write at best, if nodes did nothing but what the protocol cannot avoid.
+"""Measures how fast one task could read and write over aiohttp, if nodes did nothing but answer, verify and sign.
 
 Three *empty nodes* answer over aiohttp and TLS, as real nodes do. They decode nothing and store nothing.
 
@@ -6,7 +6,8 @@ Three *empty nodes* answer over aiohttp and TLS, as real nodes do. They decode n
 - set, one round: the client signs, and each node verifies that. This makes no certificate, so it is not a safe write.
 - set, two rounds: each node also signs a grant. In a second round, it verifies the grants of the other two.
 
-Each rate is divided by that of redis-py (asyncio) with one Redis server, as in ratios.py. Needs redis-server.
+Each rate is divided by that of redis-py (asyncio) with one Redis server without TLS, as in ratios.py. Needs
+redis-server.
 
     python bench/ceilings.py [--rounds 5] [--seconds S] [--json PATH]
 """
@@ -17,6 +18,7 @@ import argparse
 import asyncio
 import multiprocessing
 import shutil
+import signal
 import sys
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
@@ -64,6 +66,7 @@ def _node_process(port: int) -> None:
         await web.TCPSite(runner, "127.0.0.1", port, ssl_context=server_context(KEY, certificate_of(KEY))).start()
         await asyncio.Event().wait()
 
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # After Ctrl-C, the parent ends this process.
     run_loop(serve())
 
 

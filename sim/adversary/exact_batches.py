@@ -18,8 +18,11 @@ from sim.adversary.exact import BITMAP, ExactProposal, after, ballot_for, last_o
 from sim.adversary.writers import ByzantineWriter, Scheme
 from sim.world.split_requests import told_in
 
-#: Correct clients use only one or two exact keys. The adversary fills its batches with so many keys of its own.
-_OWN_KEYS: Final = 3
+#: Correct clients use only one or two exact keys. The adversary fills its batches with up to so many new keys.
+_OWN_KEYS_MAX: Final = 4
+
+#: The votes or grants of q nodes.
+Quorum = tuple[Grant, ...]
 
 
 class BatchProposal:
@@ -53,21 +56,22 @@ class BatchProposal:
         salted = self.writer.draw.choice(([], self.salted))
         self._ask(m.VoteAll(*self._head(), self.headers, salted, self.signature), nodes)
 
-    def lock(self, nodes: list[int]) -> None:
-        """Ask `nodes` to lock the headers, if there are q votes."""
+    def lock(self, nodes: list[int], change: Callable[[Quorum], Quorum] = tuple) -> None:
+        """Ask `nodes` to lock the headers, if there are q votes. `change` may falsify the votes."""
         if votes := self._quorum_of(self.votes):
-            self._ask(m.LockAll(*self._head(), self.headers, self.salted, self.signature, votes), nodes)
+            self._ask(m.LockAll(*self._head(), self.headers, self.salted, self.signature, change(votes)), nodes)
 
-    def commit(self, nodes: list[int]) -> None:
-        """Ask `nodes` to store the headers, if there are q grants."""
+    def commit(self, nodes: list[int], change: Callable[[Quorum], Quorum] = tuple) -> None:
+        """Ask `nodes` to store the headers, if there are q grants. `change` may falsify the grants."""
         if grants := self._quorum_of(self.grants):
-            request = m.CommitAll(*self._head(), [*map(header_slot, self.headers)], self.to_grant.leaves, grants)
+            slots = [header_slot(header) for header in self.headers]
+            request = m.CommitAll(*self._head(), slots, self.to_grant.leaves, change(grants))
             self.writer.send_in(self.configuration, request, nodes)
 
     def _head(self) -> tuple[int, bytes, bytes]:
         return self.writer.new_id(), self.configuration.digest, self.group.id
 
-    def _quorum_of(self, signed: dict[int, Grant]) -> tuple[Grant, ...]:
+    def _quorum_of(self, signed: dict[int, Grant]) -> Quorum:
         q = self.configuration.q
         return tuple(signed[node] for node in sorted(signed)[:q]) if len(signed) >= q else ()
 
@@ -88,7 +92,7 @@ class BatchProposal:
 def _slots_of_one_group(writer: ByzantineWriter) -> list[bytes]:
     """Return a slot that correct clients use, and any number of others in its group, in a random order."""
     slot, group_of = writer.draw.choice(writer.exact_slots), writer.configuration.group_of
-    own = [slot_of(slot_parts(slot)[0], b"own %d" % i) for i in range(_OWN_KEYS)]
+    own = [slot_of(slot_parts(slot)[0], b"own %d" % writer.new_id()) for _ in range(_OWN_KEYS_MAX)]
     others = [each for each in (*writer.exact_slots, *own) if each != slot and group_of(each) is group_of(slot)]
     slots = [slot, *writer.some(others, 0)]
     writer.draw.shuffle(slots)
@@ -103,8 +107,8 @@ def _proposals_for(writer: ByzantineWriter, slots: Sequence[bytes]) -> list[Exac
 def _rival_batches(writer: ByzantineWriter) -> None:
     """Propose several batches for the same slots, one shortly after the other.
 
-    Each gets votes, locks and commits at some of the nodes. Some headers also go on alone, in their first ballot or in
-    a later one.
+    Each gets locks and commits at some of the nodes. Some headers also go on alone, in their first ballot or a later
+    one.
     """
     slots, delay_us = _slots_of_one_group(writer), 1
     for _ in range(writer.draw.choice((1, 2, 3))):
@@ -116,8 +120,8 @@ def _play_batch(writer: ByzantineWriter, slots: list[bytes]) -> None:
     draw, step_us = writer.draw, writer.pause_us()
     batch = BatchProposal(writer, _proposals_for(writer, slots))
     late_us = draw.choice((0, 0, step_us, writer.configuration.op_time_us, 3 * writer.configuration.op_time_us))
-    batch.vote(writer.some(batch.members, 3))
-    after(writer, step_us, lambda: batch.lock(writer.some(batch.members)))
+    batch.vote(batch.members)
+    after(writer, step_us, lambda: batch.lock(writer.some(batch.members, draw.choice((1, writer.configuration.q)))))
     after(writer, 2 * step_us + late_us, lambda: batch.commit(writer.some(batch.members, 2)))
     alone = draw.choice(batch.proposals)
     if draw.random() < 0.5:
@@ -161,10 +165,30 @@ def _other_writer(writer: ByzantineWriter) -> None:
     _send_everywhere(BatchProposal(writer, proposals))
 
 
-def _slot_twice(writer: ByzantineWriter) -> None:
-    """Put two headers for the same slot into one batch."""
-    slots = _slots_of_one_group(writer)
-    _send_everywhere(BatchProposal(writer, _proposals_for(writer, [*slots, slots[0]])))
+def _unsigned_lock(writer: ByzantineWriter) -> None:
+    """Get votes for a batch, and then ask for the lock with a false signature of the writer."""
+    batch = BatchProposal(writer, _proposals_for(writer, _slots_of_one_group(writer)))
+
+    def spoil() -> None:
+        batch.signature = writer.draw.randbytes(len(batch.signature))
+
+    _send_everywhere(batch, spoil)
+
+
+def _too_few_signatures(writer: ByzantineWriter) -> None:
+    """Leave out one of the q votes or grants, or send another one twice in its place."""
+    batch = BatchProposal(writer, _proposals_for(writer, _slots_of_one_group(writer)))
+    is_repeated, step_us = writer.draw.random() < 0.5, writer.pause_us()
+
+    def fewer(quorum: Quorum) -> Quorum:
+        return (quorum[0], *quorum[:-1]) if is_repeated else quorum[:-1]
+
+    batch.vote(batch.members)
+    if writer.draw.random() < 0.5:
+        after(writer, step_us, lambda: batch.lock(batch.members, fewer))
+    else:
+        after(writer, step_us, lambda: batch.lock(batch.members))
+        after(writer, 2 * step_us, lambda: batch.commit(batch.members, fewer))
 
 
 def _borrowed_signatures(writer: ByzantineWriter) -> None:
@@ -187,6 +211,7 @@ BATCH_SCHEMES: Final[dict[str, Scheme]] = {
     "rival_batches": _rival_batches,
     "batch_with_other_value": _other_value,
     "batch_of_other_writer": _other_writer,
-    "batch_with_slot_twice": _slot_twice,
+    "batch_with_unsigned_lock": _unsigned_lock,
+    "batch_with_too_few_signatures": _too_few_signatures,
     "batch_with_borrowed_signatures": _borrowed_signatures,
 }

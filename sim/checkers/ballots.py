@@ -1,4 +1,4 @@
-"""Checks that correct nodes accept no forged votes or grants in compare-and-set (protocol 17).
+"""Checks that correct nodes accept no forged votes or grants in compare-and-set, and not too few (protocol 17).
 
 A vote or grant counts as forged if its node never signed it. It also counts as forged if its signature or its Merkle
 path differs from the one that the node sent.
@@ -65,7 +65,10 @@ class NoForgedBallots(Checker):
         header: bytes,
         epochs: Sequence[Configuration] = (),
     ) -> None:
-        """Check that all of `signed` were really signed in the same epoch: one of `epochs`, or by default any."""
+        """Check that q nodes really signed all of `signed` in the same epoch: one of `epochs`, or by default any."""
+        what, signers = "granted" if is_grant else "voted for", [one.node for one in signed]
+        if len(set(signers)) < min(epoch.q for epoch in epochs or self.view.chain):
+            self.fail(f"node {node.number} took it for a quorum that nodes {signers} {what} a header")
         if self._liars is None:
             self._liars = {other.key.public for other in self.view.nodes if other.is_byzantine}
         liars, given = self._liars, self._given
@@ -75,8 +78,7 @@ class NoForgedBallots(Checker):
             return key in liars or (epoch.digest, key, is_grant, root, ballot, one.signature) in given
 
         if not any(all(is_given(epoch, one) for one in signed) for epoch in epochs or self.view.chain):
-            what = "granted" if is_grant else "voted for"
             self.fail(
-                f"node {node.number} accepted that nodes {[one.node for one in signed]} {what} a header of "
+                f"node {node.number} accepted that nodes {signers} {what} a header of "
                 f"{header_slot(header)[-8:]!r} in a ballot, but they did not send these signatures for it"
             )

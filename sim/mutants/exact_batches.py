@@ -5,7 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from quorumcache.core import messages as m
-from quorumcache.core.model import Malformed, parse_header
+from quorumcache.core.config import Group
+from quorumcache.core.model import Grant, Malformed, parse_header
 from quorumcache.core.node import exact, exact_batch
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.store.instances import Instances
@@ -21,17 +22,17 @@ def _aim(scheme: str) -> dict[str, Any]:
     return {**features, "byzantine_nodes": 1, "byzantine_writers": 1, "schemes": (scheme,)}
 
 
-def _skip_check(patches: Patches, kind: type[m.Request], name: str) -> None:
-    """Let the function `name` of exact_batch.py do nothing while a node answers a request of this `kind`."""
+def _replace_check(patches: Patches, kind: type[m.Request], name: str, check: Any = lambda *_: None) -> None:
+    """Replace the function `name` of exact_batch.py by `check` while a node answers a request of this `kind`."""
 
     def make(answer: Any) -> Any:
         def mutant(*arguments: Any) -> Any:
-            skipped = Patches()
-            skipped.set(exact_batch, name, lambda *_: None)
+            replaced = Patches()
+            replaced.set(exact_batch, name, check)
             try:
                 return answer(*arguments)
             finally:
-                skipped.undo()
+                replaced.undo()
 
         return mutant
 
@@ -55,23 +56,38 @@ def _batch_of_several_writers(patches: Patches) -> None:
     patches.wrap(exact_batch, "_proposals", make)
 
 
-@add('17, "Together", rule 2: the writer signs the intents', fast=True, **_aim("batch_of_other_writer"))
+@add('17, "Together", rule 2: a `LockAll` has the writer\'s signature', fast=True, **_aim("batch_with_unsigned_lock"))
 def _intents_of_a_batch_not_checked(patches: Patches) -> None:
-    patches.set(
-        exact_batch,
-        "_signed_intents",
-        lambda node, request, proposals: exact_batch._together([each.intent for each in proposals]),
-    )
+    def accept(node: Node, request: m.LockAll, proposals: Any) -> Any:
+        return exact_batch._together([each.intent for each in proposals])
+
+    _replace_check(patches, m.LockAll, "_signed_intents", accept)
 
 
-@add('17, "Together", rule 4: a `LockAll` needs q votes', fast=True, **_aim("batch_with_borrowed_signatures"))
+@add('17, "Together", rule 4: each vote covers all headers', fast=True, **_aim("batch_with_borrowed_signatures"))
 def _votes_of_a_batch_not_checked(patches: Patches) -> None:
-    _skip_check(patches, m.LockAll, "_check_signed")
+    _replace_check(patches, m.LockAll, "_check_signed")
 
 
-@add('17, "Together", rule 4: a `CommitAll` needs q grants', fast=True, **_aim("batch_with_borrowed_signatures"))
+@add('17, "Together", rule 4: each grant covers all headers', fast=True, **_aim("batch_with_borrowed_signatures"))
 def _grants_of_a_batch_not_checked(patches: Patches) -> None:
-    _skip_check(patches, m.CommitAll, "_check_signed")
+    _replace_check(patches, m.CommitAll, "_check_signed")
+
+
+def _check_without_counting(node: Node, group: Group, string: bytes, signed: tuple[Grant, ...]) -> None:
+    nodes = node.configuration.nodes
+    if not all(node.verifier.is_signed(nodes[each.node].key, string, each.signature) for each in signed):
+        raise Malformed("a false signature")
+
+
+@add('17, "Together", rule 4: a `LockAll` has votes of q nodes', fast=True, **_aim("batch_with_too_few_signatures"))
+def _votes_of_a_batch_not_counted(patches: Patches) -> None:
+    _replace_check(patches, m.LockAll, "_check_signed", _check_without_counting)
+
+
+@add('17, "Together", rule 4: a `CommitAll` has grants of q nodes', fast=True, **_aim("batch_with_too_few_signatures"))
+def _grants_of_a_batch_not_counted(patches: Patches) -> None:
+    _replace_check(patches, m.CommitAll, "_check_signed", _check_without_counting)
 
 
 @add('17, "Together", rule 7: a node stores a locked header only if the leaf names it', **_aim("rival_batches"))
@@ -92,4 +108,4 @@ def _any_lock_is_committed(patches: Patches) -> None:
     '17, "Together", rule 8: the values of a `LockAll` match their headers', fast=True, **_aim("batch_with_other_value")
 )
 def _values_of_a_batch_not_checked(patches: Patches) -> None:
-    _skip_check(patches, m.LockAll, "check_value_of")
+    _replace_check(patches, m.LockAll, "check_value_of")
