@@ -58,6 +58,8 @@ class Needs(NamedTuple):
     key_type: str = ""
     #: True if the script orders an epoch. The plan then orders no other epochs.
     epochs: bool = False
+    #: True if the script lets no node lose its state. Checkers then excuse no lost entry.
+    keeps_state: bool = False
 
 
 #: The scripts of sim/scripts/, by name.
@@ -90,6 +92,7 @@ SCRIPT_NEEDS: Final = {
     "revoked_write_back": Needs(epochs=True),
     "overtaken_twice": Needs(),
     "revoked_tombstone": Needs("map", epochs=True),
+    "read_then_forgotten": Needs("exact", keeps_state=True),
 }
 
 

@@ -34,8 +34,6 @@ from sim.checkers.base import Checker, View, describe
 from sim.world.nodes import NodeProcess
 from sim.world.record import FAILED, MISS, OK, Op
 
-_LOSING = ("wipe", "ambush", "rolling")
-
 
 class _Decided:
     __slots__ = ("after", "digest", "granted_us", "header", "is_told", "stamp")

@@ -154,7 +154,8 @@ def compares(plan: Plan) -> bool:
 
 def keeps_state(plan: Plan) -> bool:
     """Return whether every restarted node still has its stored data."""
-    return not plan.drama and not any(name in plan.features for name in ("wipe", "ambush", "rolling"))
+    is_kept_by_script = not plan.drama or SCRIPT_NEEDS[plan.drama].keeps_state
+    return is_kept_by_script and not any(name in plan.features for name in ("wipe", "ambush", "rolling"))
 
 
 def lossless(plan: Plan) -> bool:

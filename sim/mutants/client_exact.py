@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+from quorumcache.core import messages as m
+from quorumcache.core.client import full_read
 from quorumcache.core.client.exact.batch import ExactBatch
 from quorumcache.core.client.exact.draft import change_of, visible
 from quorumcache.core.client.exact.queue import ExactQueue
@@ -102,3 +104,8 @@ def _unchanged_by_a_guess(patches: Patches) -> None:
         return mutant
 
     patches.wrap(ExactQueue, "_start", make)
+
+
+@add("17, commit: EVICTED does not confirm a live entry", fast=True, scenario="read_then_forgotten")
+def _evicted_confirms_an_exact_entry(patches: Patches) -> None:
+    patches.set(full_read, "confirms", lambda context, code, header, now_us: code in (m.OK, m.EVICTED))

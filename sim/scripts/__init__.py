@@ -42,5 +42,6 @@ SCRIPTS: Final = {
         epochs.revoked_write_back,
         clocks.overtaken_twice,
         fields.revoked_tombstone,
+        exact.read_then_forgotten,
     )
 }

@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from quorumcache.core import messages as m
-from quorumcache.core.model import header_time, header_writer, stamp_of
+from quorumcache.core.model import header_stamp, header_time, header_writer, stamp_of
 from quorumcache.core.node.upkeep.exact_recovery import ExactRecovery
 from quorumcache.core.proofs.lineage import successor_of
 from sim.adversary.exact import ExactProposal
 from sim.scripts.director import Director
+from sim.world.nodes import NodeProcess
 from sim.world.record import OK
 
 
@@ -116,3 +117,39 @@ def lost_and_back(director: Director) -> Iterator[int]:
     proposal.lock(ballot, list(proposal.group.members))
     yield director.between(4_000, 10_000)
     proposal.commit([node.index for node in correct])
+
+
+def read_then_forgotten(director: Director) -> Iterator[int]:
+    """Only the keepers store a decided header, and one more node has locked it.
+
+    The others forget its expired predecessor, so their floors refuse the header. A client reads, but its write-back
+    does not reach the node with the lock. When that node has forgotten the slot too, the Byzantine writer starts over.
+    """
+    for liar in director.liars:
+        liar.role, liar.lies, liar.percent = None, ("votes_for_all",), 100
+    op_time_us, kept_us = director.op_time_us, 3 * director.op_time_us + 4 * director.skew_us
+    first = director.start_exact(director.writer, "set", ttl_us=op_time_us)
+    yield from director.ended(first)
+    if first.outcome != OK:
+        return
+    yield op_time_us
+    granters = [node.index for node in (director.forgetful, *director.keepers)]
+    yield from _decide(director, first.fields[0][0], granters, [*director.keepers, *director.liars])
+    yield kept_us - op_time_us // 2
+    director.hold(m.Commit, [director.reader], [director.forgetful])
+    yield from director.ended(director.start_exact(director.reader, "read"))
+    yield kept_us
+    everybody = [director.forgetful, *director.keepers, *director.behind, *director.liars]
+    yield from _decide(director, b"", [node.index for node in everybody], everybody)
+
+
+def _decide(director: Director, header: bytes, granters: list[int], holders: list[NodeProcess]) -> Iterator[int]:
+    """Let the Byzantine writer lock a successor of `header` at `granters`, and commit it at `holders`."""
+    attacker = director.attacker
+    proposal = ExactProposal(attacker, director.exact_slot, successor_of(header), director.cluster.now_us)
+    ballot = header_stamp(proposal.header)
+    proposal.vote(ballot, granters)
+    yield director.between(4_000, 10_000)
+    proposal.lock(ballot, granters)
+    yield director.between(4_000, 10_000)
+    proposal.commit([node.index for node in holders])

@@ -12,11 +12,11 @@ from quorumcache.core import messages as m
 from quorumcache.core.client.context import Context
 from quorumcache.core.client.failures import rejection, too_few
 from quorumcache.core.client.operation import Operation
-from quorumcache.core.client.outcome import UNAVAILABLE, Failed, Found, Missed
+from quorumcache.core.client.outcome import UNAVAILABLE, Failed, Found, Missed, is_gone
 from quorumcache.core.client.read import outcome_of
 from quorumcache.core.client.tally import LOST, WON, Tally
 from quorumcache.core.config import Group
-from quorumcache.core.model import Entry
+from quorumcache.core.model import Entry, header_slot
 from quorumcache.core.round_trips import VALUE_COST
 
 #: Before an uncertain miss, a read waits for late nodes this many times as long as the grace time.
@@ -36,8 +36,19 @@ def wait_before_miss_us(context: Context, grace_us: int, vouchers: int, silent: 
     return max(grace_us, min(UNCERTAIN_PATIENCE * configuration.grace_us, configuration.op_time_us // 2))
 
 
+def confirms(context: Context, code: int, header: bytes, now_us: int) -> bool:
+    """Return whether a node's answer `code` to the commit of `header` counts as a confirmation.
+
+    EVICTED means that the node has nothing, and takes nothing older. That is not enough for a live entry of an exact
+    namespace, which must not get lost (protocol 17, commit).
+    """
+    if code != m.EVICTED:
+        return code == m.OK
+    return not context.configuration.is_exact(header_slot(header)) or is_gone(header, context.clock.time_us(now_us))
+
+
 class WriteBack:
-    """The commit of one entry. `holders` counts nodes with that entry, a newer one, or a floor at least as high."""
+    """The commit of one entry. `holders` counts the nodes that have reported or confirmed it."""
 
     __slots__ = ("entry", "holders", "request")
 
@@ -211,7 +222,7 @@ class FullRead(Operation):
         if position < 0 or self._done[position] or len(reply.codes) != 1:
             return
         write_back = self._write_backs[position][header]
-        if reply.codes[0] not in (m.OK, m.EVICTED):
+        if not confirms(self._context, reply.codes[0], header, now_us):
             write_back.holders.refuse(node)
         elif write_back.holders.answer(node, None, now_us):
             self._finish(position, write_back.entry, now_us)

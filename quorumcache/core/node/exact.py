@@ -281,8 +281,7 @@ def store(node: NodeState, header: Header, held: Held, now_us: int) -> int:
     else:
         shard = slots.shard(slot)
         if header.time_us <= shard.floor_us and not is_open(instances.get(slot), header):
-            # EVICTED counts as a confirmation. A node that is behind must not give one, because it may still take an
-            # older entry from reports.
+            # EVICTED promises to take nothing older. A node that is behind may still take an older entry from reports.
             is_behind = shard.recovering or shard.number in instances.joining
             return m.RECOVERING if is_behind else m.EVICTED
     if not exact_room.may_store(slots, header, now_us) or not slots.store(slot, held, now_us):

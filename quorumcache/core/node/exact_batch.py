@@ -109,16 +109,13 @@ def commit_all(node: NodeState, request: m.CommitAll, now_us: int) -> m.Reply:
     elif named[0] is not None:
         _check_signed(node, group, named[0].grant, request.grants)
     batch = granted_together(request.configuration, request.group, request.grants)
-    codes, floors = bytearray(), [0] * count
-    for place, (each, tail) in enumerate(zip(named, tails_of(leaves), strict=True)):
+    codes = bytearray()
+    for each, tail in zip(named, tails_of(leaves), strict=True):
         if each is None or each.locked is None:
             codes.append(m.NOT_LOCKED if each is None else m.OK)
-            continue
-        code = commit.store(node, each.header, _held(each.header, each.locked, batch, tail), now_us)
-        codes.append(code)
-        if code == m.EVICTED:
-            floors[place] = node.slots.shard(each.header.slot).floor_us
-    return m.CommitReply(request.id, now_us, bytes(codes), floors if any(floors) else [])
+        else:
+            codes.append(commit.store(node, each.header, _held(each.header, each.locked, batch, tail), now_us))
+    return m.CommitReply(request.id, now_us, bytes(codes), [])  # A locked header is never EVICTED, so no floors.
 
 
 def _named(node: NodeState, instances: Instances, request: m.CommitAll, place: int) -> _Named | None:

@@ -136,6 +136,15 @@ def test_entries_that_share_a_batch_keep_their_own_writer_and_ballot(count: int)
     assert len({held.batch for held in slots.current.values()}) == 1 + count // 3
 
 
+def test_a_commit_that_names_a_slot_twice_is_rejected() -> None:
+    cluster = cluster_of()
+    proposals = [Hand(cluster.configuration, START_US + i) for i in range(2)]
+    cluster.answer(0, proposals[0].lock())
+    reply = cluster.answer(0, commit_all(cluster, proposals, [each.stamp for each in proposals]))
+    assert isinstance(reply, m.Reject)
+    assert not cluster.nodes[0].slots.current
+
+
 @pytest.mark.parametrize("change", [delete(), put(b"w")], ids=["deleted", "replaced"])
 def test_entries_that_share_a_batch_leave_room_to_be_changed_one_by_one(change: Changer) -> None:
     """A change that comes alone has a whole certificate. If it needed more room, a full node would refuse it."""

@@ -410,7 +410,7 @@ class ExactBatch(Operation):
         if type(reply) is not m.CommitReply or len(reply.codes) != len(items):
             return
         for place, code in enumerate(reply.codes):
-            if code == m.OK or code == m.EVICTED:
+            if code == m.OK:
                 self._holders[place] += 1
         if min(self._holders) >= q:
             self._close()

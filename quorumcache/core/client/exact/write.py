@@ -31,7 +31,7 @@ from quorumcache.core.client.failures import (
     refusal_text,
     rejection_text,
 )
-from quorumcache.core.client.full_read import commit_of
+from quorumcache.core.client.full_read import commit_of, confirms
 from quorumcache.core.client.operation import Operation
 from quorumcache.core.client.outcome import NO_PERMISSION, UNAVAILABLE, UNKNOWN, Decided, Failed, Outcome, Unchanged
 from quorumcache.core.client.tally import LOST, WON, Tally, is_temporary
@@ -500,7 +500,7 @@ class ExactWrite(Operation):
 
     def _take_committed(self, node: int, code: int, now_us: int) -> None:
         assert self._commit is not None
-        if code in (m.OK, m.EVICTED):
+        if confirms(self._context, code, self._commit.header, now_us):
             if self._tally.answer(node, m.OK, now_us):
                 self._obstacles.above = max(self._obstacles.above, self._ballot)
                 self._judge(self._commit, now_us)

@@ -6,7 +6,7 @@ import pytest
 
 from quorumcache.core import messages as m
 from quorumcache.core.client.exact.result import BEYOND_LINE, FORGOTTEN, verdict_of
-from quorumcache.core.client.outcome import Decided, Failed, Found, Missed, Unchanged
+from quorumcache.core.client.outcome import UNKNOWN, Decided, Failed, Found, Missed, Unchanged
 from quorumcache.core.client.tally import LOST, WON
 from quorumcache.core.model import digest_of, header_time, parse_header
 from tests.support.cluster import START_US, Cluster, slot
@@ -433,3 +433,50 @@ def test_a_write_to_full_nodes_waits_if_the_driver_makes_room() -> None:
     token = ask(client, put(b"v"))
     cluster.advance(1_000_000)
     assert isinstance(client.outcomes[token], Decided)
+
+
+@pytest.mark.parametrize(("expires_at_us", "vouchers"), [(0, 2), (START_US - 1, 3)], ids=["live", "expired"])
+def test_a_read_counts_evicted_as_a_confirmation_only_for_an_entry_that_is_gone(
+    expires_at_us: int, vouchers: int
+) -> None:
+    """Protocol 17, commit: Nodes 0 and 1 have the entry, the floor of node 2 refuses it, and node 3 never gets it."""
+    cluster = cluster_of()
+    hand = Hand(cluster.configuration, START_US - 10, expires_at_us=expires_at_us)
+    for node in (0, 1):
+        cluster.answer(node, hand.commit())
+    slots = cluster.nodes[2].slots
+    slots.raise_floor(slots.shard(lock_slot()), START_US - 5)
+    client = cluster.client()
+    client.core.read(lock_slot(), "read", full=True)
+    while sent := client.take():
+        for node, request in sent:
+            if node != 3 or not isinstance(request, m.Commit):
+                client.deliver(node, request)
+    cluster.down.add(3)
+    cluster.advance(LIFE_US)
+    outcome = client.outcomes["read"]
+    assert isinstance(outcome, Missed)
+    assert outcome.vouchers == vouchers
+
+
+def test_a_write_that_only_2f_nodes_store_is_not_confirmed_by_evicted() -> None:
+    """Protocol 17, commit: Nodes 0, 1 and 3 decide a header. Node 3 then fails, and the floor of node 2 refuses it."""
+    cluster = cluster_of()
+    slots = cluster.nodes[2].slots
+    slots.raise_floor(slots.shard(lock_slot()), START_US + LIFE_US)
+    client = cluster.client()
+    # A rival in the slot makes the header go alone, so that node 2 gets a `Commit` that it can answer with EVICTED.
+    client.core._exact._apart_us[lock_slot()] = START_US + LIFE_US
+    token = ask(client, put(b"v"))
+    answers = set()
+    while sent := client.take():
+        for node, request in sent:
+            if isinstance(request, m.Commit):
+                cluster.down.add(3)
+            if isinstance(reply := client.deliver(node, request), m.CommitReply):
+                answers.add((node, reply.codes[0]))
+    assert answers == {(0, m.OK), (1, m.OK), (2, m.EVICTED)}
+    cluster.advance(2 * LIFE_US)
+    outcome = client.outcomes[token]
+    assert isinstance(outcome, Failed)
+    assert outcome.kind == UNKNOWN
