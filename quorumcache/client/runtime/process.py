@@ -1,0 +1,34 @@
+"""Tells a process from the one that it was forked from.
+
+An object that owns a connection, thread, file or lock keeps the value of `this_process()`, and compares it before each
+use. A hook of `os.register_at_fork` alone is not enough, because uWSGI forks without calling such hooks.
+"""
+
+from __future__ import annotations
+
+import os
+from typing import Final
+
+_PID_BITS: Final = 32
+_forks = 0
+_inherited: Final[list[object]] = []
+
+
+def this_process() -> int:
+    """Return a number that differs between a process and each of its descendants."""
+    # The system can give the id of an ancestor that has ended to another process, so the forks count too.
+    return _forks | os.getpid()
+
+
+def leave_to_parent(copy: object) -> None:
+    """Keep an object that a fork copied, so that the garbage collector does not close what the parent still uses."""
+    _inherited.append(copy)
+
+
+def _count_fork() -> None:
+    global _forks
+    _forks += 1 << _PID_BITS
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_count_fork)
