@@ -50,6 +50,8 @@ class Settings:
     maxmemory_policy: str = POLICIES[0]
     #: The path of a Unix socket, which only this user can connect to.
     unix_socket: Path | None = None
+    #: The processor time of one run of a Lua script, with its commands. All clients wait meanwhile.
+    script_s_max: float = 2.0
 
     def __post_init__(self) -> None:
         if self.maxmemory_policy not in POLICIES:
