@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shlex
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
 
@@ -318,13 +319,14 @@ def init(
         console.print(f"    {configuration.admins_needed} of them sign every later change")
     for warning in warnings_of(configuration):
         console.print(f"\n[yellow]Warning:[/yellow] {escape(warning)}")
-    first = configuration.nodes[0]
+    first, cluster = configuration.nodes[0], escape(shlex.quote(str(directory)))
     console.print("\nNext, start each node on its machine, and try it:")
     console.print(
-        f"  quorumcache node --cluster {at} --name {first.name}    [dim]# listens on {escape(first.address)}[/dim]"
+        f"  quorumcache node --cluster {cluster} --name {first.name}    [dim]# listens on {escape(first.address)}[/dim]"
     )
     # Suggest the key of a writer who may write to the first namespace. With several keys, the command needs --key.
     able = [name for name in founded.writers if name in spaces[0].writers] or list(founded.writers)
-    whose = f" --key {at}/keys/writer-{escape(able[0])}.key" if len(founded.writers) > 1 else ""
-    console.print(f"  quorumcache set hello world --cluster {at}{whose}")
-    console.print(f"  quorumcache get hello --cluster {at}")
+    key = escape(shlex.quote(f"{directory}/keys/writer-{able[0]}.key"))
+    whose = f" --key {key}" if len(founded.writers) > 1 else ""
+    console.print(f"  quorumcache set hello world --cluster {cluster}{whose}")
+    console.print(f"  quorumcache get hello --cluster {cluster}")

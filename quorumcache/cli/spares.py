@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final, TypeAlias
@@ -75,7 +76,8 @@ def sign_spares(
     signed = SignedPlan(wanted) if wanted and not plan.exists() else read_plan(plan)
     if wanted and replace(wanted, salt=signed.plan.salt) != signed.plan:
         if config in signed.plan.successors or config.epoch <= signed.plan.first.epoch:
-            raise Misuse(f"{plan} has another plan. Take it back first: quorumcache admin withdraw {plan}")
+            command = shlex.join(["quorumcache", "admin", "withdraw", str(plan)])
+            raise Misuse(f"{plan} has another plan. Take it back first: {command}")
         signed = SignedPlan(wanted)  # The plan in the file does not cover the cluster's present epoch.
     if signed.plan.first != config:
         raise Misuse(f"{plan} was made for a configuration of epoch {signed.plan.first.epoch}, but {file} has another")
@@ -93,7 +95,8 @@ def sign_spares(
     if count := signed.missing_count:
         typer.echo(f"Next, {count} more administrator(s): quorumcache admin sign-spares --key ADMIN_KEY_FILE")
     else:
-        typer.echo(f"Next: quorumcache supervise --cluster {file} --plan {plan} --dry-run")
+        command = shlex.join(["quorumcache", "supervise", "--cluster", str(file), "--plan", str(plan), "--dry-run"])
+        typer.echo(f"Next: {command}")
 
 
 def _plan_of(config: Configuration, texts: list[str], only: list[str], down_s: int) -> SparePlan:
