@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import warnings
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
@@ -214,6 +215,11 @@ class NearCache:
             pass  # Another thread has just dropped the entry, but it was valid when we read it.
         self._hits += 1
         return near
+
+    def glance(self, key: Key) -> LocalEntry | None:
+        """Deprecated: use `peek`."""
+        warnings.warn("NearCache.glance is deprecated: use NearCache.peek", DeprecationWarning, stacklevel=2)
+        return self.peek(key)
 
     async def _read(self, slot: bytes, call: SharedCall[LocalEntry]) -> LocalEntry:
         # Staleness counts from the start of the read, because the value was current at some time after that.

@@ -18,6 +18,7 @@ from weakref import WeakValueDictionary
 from quorumcache.client.runtime.engine import Engine
 from quorumcache.client.runtime.increments import Adder
 from quorumcache.client.runtime.loader_limit import LoaderLimit
+from quorumcache.client.runtime.process import leave_to_parent
 from quorumcache.client.runtime.single_flight import SharedCall, SingleFlight
 from quorumcache.errors import Misuse, PermissionDenied, Unavailable
 from quorumcache.net.epoch_change import chain_from
@@ -28,10 +29,6 @@ STRAGGLERS_WAIT_S: Final = 0.25
 LOOK_S: Final = 1.0
 #: If the cluster file lacks the writer's key, the client asks the nodes for a later epoch, and waits this long.
 LOOK_S_MAX: Final = 2.0
-
-#: Keeps alive the engines that a fork copied into this process. Otherwise garbage collection would close the parent's
-#: sockets and loops.
-_copies: Final[list[Engine]] = []
 
 
 class HeldLock(Protocol):
@@ -48,6 +45,7 @@ class Connection:
         """`wait_s_max`: how long a call waits until enough nodes are connected."""
         self._wait_s_max = wait_s_max
         self._outage_loaders_max = outage_loaders_max
+        self._is_closed = False
         self._reset(engine)
 
     def _reset(self, engine: Engine) -> None:
@@ -76,9 +74,9 @@ class Connection:
         engine = self.engine
         if engine.is_ready:
             return engine
-        if engine.closed:
+        if self._is_closed:
             raise Misuse("this client is closed")
-        if engine.is_copied or (engine.has_begun and not engine.is_here):
+        if engine.is_copied or engine.closed or (engine.has_begun and not engine.is_here):
             self._renew()
         await self._opening.run(is_patient, partial(self._open, is_patient))
         return self.engine
@@ -87,14 +85,16 @@ class Connection:
         """Close the sessions. The next call raises Misuse. A forked process leaves the sessions open, because they are
         the parent's."""
         engine = self.engine
-        if engine.is_copied or not engine.has_begun:
-            engine.closed = True
-        elif engine.closed or engine.is_here:
-            await self._opening.stop()
-            await engine.stop()
-        elif engine.loop.is_running():
+        if engine.has_begun and not (engine.is_copied or engine.closed or engine.is_here) and engine.loop.is_running():
             raise _works_elsewhere()
-        else:
+        self._is_closed = True
+        if engine.is_copied:
+            leave_to_parent(engine)
+            engine.closed, engine.is_open = True, False
+        elif engine.is_here or not engine.has_begun:
+            await self._opening.stop()
+            await self.engine.stop()
+        elif not engine.closed:
             engine.abandon()
 
     def __reduce__(self) -> NoReturn:
@@ -108,7 +108,7 @@ class Connection:
         if engine.closed or not engine.has_begun:
             return
         if engine.is_copied:
-            _copies.append(engine)
+            leave_to_parent(engine)
             return
         try:
             engine.loop.call_soon_threadsafe(engine.abandon)
@@ -128,17 +128,16 @@ class Connection:
         """Replace an engine that belongs to another process, or to an event loop that has ended."""
         engine = self.engine
         if engine.is_copied:
-            try:
-                asyncio.get_running_loop()
-            except RuntimeError:
+            loop = asyncio._get_running_loop()
+            if loop is None or (engine.has_begun and loop is engine.loop):
                 raise Misuse(
                     "this client was made before a fork, and the event loop that runs here is the parent's: call the "
                     "client from a loop of this process, as asyncio.run makes one"
-                ) from None
-            _copies.append(engine)
-        elif engine.loop.is_running():
-            raise _works_elsewhere()
-        else:
+                )
+            leave_to_parent(engine)
+        elif not engine.closed:
+            if engine.loop.is_running():
+                raise _works_elsewhere()
             engine.abandon()
         self._reset(engine.renewed())
 

@@ -8,13 +8,14 @@ from __future__ import annotations
 
 import asyncio
 import os
-import threading
 import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Final, Protocol
 
+from quorumcache.client.runtime.loop_closing import stop_before_close
 from quorumcache.client.runtime.pacing import Pace
+from quorumcache.client.runtime.process import this_process
 from quorumcache.client.runtime.single_flight import SingleFlight
 from quorumcache.client.runtime.statistics import Statistics
 from quorumcache.client.runtime.window import Window
@@ -42,21 +43,6 @@ LOOK_AGAIN_S: Final = 30.0
 LOOK_ROUNDS: Final = 3
 #: If a group has no reachable quorum for this long, calls stop waiting for the unreachable nodes and fail at once.
 QUORUM_GRACE_S: Final = 0.5
-
-
-class _Forks:
-    """Counts the forks since this module was imported. Each operation checks the count, because `os.getpid` is slow."""
-
-    count = 0
-
-    @classmethod
-    def note(cls) -> None:
-        """Count a fork. Called in the child."""
-        cls.count += 1
-
-
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_Forks.note)
 
 
 class Token(Protocol):
@@ -118,8 +104,9 @@ class Engine:
         self.closed = False
         #: Set whenever a session comes up or ends.
         self.changed = asyncio.Event()
-        self._thread: int | None = None
-        self._forks_count = _Forks.count
+        #: Whether `begin` was called, in whatever process and event loop.
+        self.has_begun = False
+        self._process = this_process()
         self._stopping: asyncio.Task[None] | None = None
         self._compress = compress
         self._http: Http | None = None
@@ -140,13 +127,14 @@ class Engine:
     def begin(self) -> None:
         """Bind the engine to the running event loop, and start to connect to all nodes."""
         self.loop = asyncio.get_running_loop()
-        self._thread = threading.get_ident()
+        self.has_begun = True
         self._reads = Pace(self.loop, READS_HELD_S, self.kick)
         self._writes = Pace(self.loop, WRITES_HELD_S, self.kick)
         self._exact = Pace(self.loop, WRITES_HELD_S, self.kick)
         self._paces = (self._reads, self._writes, self._exact)
         self._look_at_s = self.loop.time() + LOOK_AGAIN_S
         self._http = open_http()
+        stop_before_close(self.loop, self)
         for info in self.configuration.nodes:
             self._connect(info)
         self._clean()
@@ -197,25 +185,20 @@ class Engine:
         self.kick()  # The unfinished operations are queued again.
 
     @property
-    def has_begun(self) -> bool:
-        """Whether `begin` was called, in whatever process and event loop."""
-        return self._thread is not None
-
-    @property
     def is_copied(self) -> bool:
         """Whether a fork copied this engine. A copy must not write: it would repeat the parent's stamps (protocol
         2)."""
-        return self._forks_count != _Forks.count
+        return self._process != this_process()
 
     @property
     def is_here(self) -> bool:
         """Whether the caller runs in the engine's event loop."""
-        return self._thread == threading.get_ident() and self._forks_count == _Forks.count and self.loop.is_running()
+        return self.has_begun and asyncio._get_running_loop() is self.loop and self._process == this_process()
 
     @property
     def is_ready(self) -> bool:
         """Whether the engine takes operations from the caller."""
-        return self.is_open and self.is_here
+        return self.is_open and asyncio._get_running_loop() is self.loop and self._process == this_process()
 
     @property
     def up_count(self) -> int:
@@ -235,6 +218,8 @@ class Engine:
     async def stop(self) -> None:
         """Close all sessions, even if the caller is cancelled. Open operations end as Unavailable or OutcomeUnknown."""
         self.closed, self.is_open = True, False
+        if not self.has_begun:
+            return
         if self._stopping is None:
             self._stopping = self.loop.create_task(self._stop(), name="closing a client")
         await asyncio.shield(self._stopping)
@@ -243,10 +228,11 @@ class Engine:
         """Drop all sessions without waiting. Called if the clients were dropped, or their event loop has ended."""
         self.closed, self.is_open = True, False
         self._stop_timers()
-        for link in self.links.values():
-            link.abandon()
-        if self._witness is not None:
-            self._witness.abandon()
+        if not self.loop.is_closed():  # A closed loop can no longer cancel a task.
+            for link in self.links.values():
+                link.abandon()
+            if self._witness is not None:
+                self._witness.abandon()
         if self._http is not None:
             self._http.detach()
 

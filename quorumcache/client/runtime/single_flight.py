@@ -102,11 +102,12 @@ class SharedCall(Generic[V]):
 
 
 class SingleFlight(Generic[V]):
-    """The running calls, by key."""
+    """The running calls, by key. It forgets the calls of an event loop when it is used in another one."""
 
     def __init__(self) -> None:
         self._calls: dict[Hashable, SharedCall[V]] = {}
         self._tasks: set[asyncio.Task[None]] = set()
+        self._loop: asyncio.AbstractEventLoop | None = None
 
     def __len__(self) -> int:
         return len(self._calls)
@@ -116,6 +117,7 @@ class SingleFlight(Generic[V]):
 
         Raises the errors of `work`; Misuse if `work` asks for its own result; Unavailable if `work` is cancelled.
         """
+        self._enter_loop()
         call, within = self._calls.get(key), _within.get()
         if call is not None and call.needs(within):
             raise Misuse("the loader of a value asks for that value itself, which would never end")
@@ -134,6 +136,7 @@ class SingleFlight(Generic[V]):
     def start(self, key: Hashable, work: Callable[[SharedCall[V]], Awaitable[V]]) -> None:
         """Start `work` in the background, unless a call for `key` is running. Only callers that join it see its
         error."""
+        self._enter_loop()
         if key not in self._calls:
             self._begin(key, work).waiting = 1  # So that a caller who joins and leaves does not cancel it.
 
@@ -150,10 +153,19 @@ class SingleFlight(Generic[V]):
 
     async def stop(self) -> None:
         """Cancel all calls. Their callers get Unavailable."""
+        self._enter_loop()
         tasks = list(self._tasks)
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
+
+    def _enter_loop(self) -> None:
+        """Drop the calls of the previous loop, or of the parent process. They would never end here."""
+        loop = asyncio.get_running_loop()
+        if loop is not self._loop:
+            # A read of that loop may still go on, and would no longer hear of writes.
+            self.overtake_all(lambda _: True)
+            self._loop, self._tasks = loop, set()
 
     def _begin(self, key: Hashable, work: Callable[[SharedCall[V]], Awaitable[V]]) -> SharedCall[V]:
         call: SharedCall[V] = SharedCall()

@@ -7,11 +7,11 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import queue
 import threading
 from collections.abc import Awaitable, Callable, Coroutine
 from concurrent.futures import Future
 from contextvars import Context, copy_context
-from queue import SimpleQueue
 from typing import Any
 
 from quorumcache.errors import Unavailable
@@ -26,7 +26,7 @@ def run_with_blocking_loader(ask: Ask, loader: Callable[[], Any], submit: Submit
 
     The loader cannot be interrupted. If no caller waits for it any longer, its result is dropped.
     """
-    jobs: SimpleQueue[_Job | None] = SimpleQueue()
+    jobs: queue.SimpleQueue[_Job | None] = queue.SimpleQueue()  # gevent may replace the class after the import.
     requested: list[asyncio.Future[Any]] = []
     is_gone = threading.Event()
 

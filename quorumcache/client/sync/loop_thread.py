@@ -4,19 +4,52 @@ error."""
 from __future__ import annotations
 
 import asyncio
-import os
+import contextlib
+import sys
 import threading
 from collections.abc import Callable, Coroutine
-from concurrent.futures import Future
-from typing import Any, Final, TypeVar
-from weakref import WeakSet
+from concurrent.futures import Future, ThreadPoolExecutor
+from typing import Any, Final, Generic, ParamSpec, TypeVar
 
+from quorumcache.client.runtime.process import leave_to_parent, this_process
+from quorumcache.client.sync.greenlets import are_threads_green, new_green_loop, own_running_loop
 from quorumcache.errors import Misuse
 
+P = ParamSpec("P")
 T = TypeVar("T")
 
 #: How long `end` waits for the thread. The wait has a limit because an application's function may block the loop.
 END_S_MAX: Final = 5.0
+
+
+class _Own:
+    """The part of a `LoopThread` that belongs to one process. A fork copies no threads, and may copy a held lock."""
+
+    def __init__(self) -> None:
+        # Reentrant, because a signal's handler may call too.
+        self.gate = threading.RLock()
+        self.loop: asyncio.AbstractEventLoop | None = None
+        self.thread: threading.Thread | None = None
+
+    def running_loop(self) -> asyncio.AbstractEventLoop:
+        if self.loop is None:
+            is_green = are_threads_green()
+            loop = new_green_loop() if is_green else asyncio.new_event_loop()
+            loop.set_default_executor(_Executor(thread_name_prefix="quorumcache"))
+            self.thread = threading.Thread(target=_serve, args=(loop, is_green), name="quorumcache client", daemon=True)
+            try:
+                self.thread.start()
+            except BaseException as fault:
+                # The thread may have begun or not. The next call begins another one.
+                loop.call_soon_threadsafe(loop.stop)
+                if isinstance(fault, RuntimeError):
+                    raise Misuse(
+                        f"the client cannot start its thread ({fault}): if the program is ending, call the client once "
+                        "before that"
+                    ) from fault
+                raise
+            self.loop = loop
+        return self.loop
 
 
 class LoopThread:
@@ -25,67 +58,80 @@ class LoopThread:
 
     def __init__(self) -> None:
         self._is_ending = False
-        self._begin_process()
-        _all.add(self)
+        self._by_process: dict[int, _Own] = {}
 
-    def _begin_process(self) -> None:
-        """Start without a thread and with a fresh lock. A fork copies no threads, and may copy a held lock."""
-        # Reentrant, because a signal's handler may call too.
-        self._gate = threading.RLock()
-        self._loop: asyncio.AbstractEventLoop | None = None
-        self._thread: threading.Thread | None = None
+    @property
+    def _own(self) -> _Own:
+        process = this_process()
+        return self._by_process.get(process) or self._by_process.setdefault(process, _Own())
 
     def submit(self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
         """Start `coroutine` in the loop. Raises Misuse if the loop has ended, or if the caller is the loop's own
         thread."""
-        if threading.current_thread() is self._thread:
-            coroutine.close()
-            raise Misuse("a blocking call from the client's own loop would never end: use Client there")
-        with self._gate:
-            if not self._is_ending:
-                return asyncio.run_coroutine_threadsafe(self._explaining_close(coroutine), self._running_loop())
-        coroutine.close()
-        raise Misuse("this client is closed")
+        own = self._own
+        with own.gate:
+            loop = self._loop_for(own, coroutine)
+            return asyncio.run_coroutine_threadsafe(self._explaining_close(coroutine), loop)
 
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run `coroutine` in the loop, and return its result. An interrupt of the caller cancels it."""
-        future = self.submit(coroutine)
+        own, call = self._own, _Call(coroutine)
         try:
-            return future.result()
+            with own.gate:
+                self._loop_for(own, coroutine).call_soon_threadsafe(call.begin)
+            call.ended.acquire()
         except BaseException:
-            future.cancel()
+            if own.loop is not None:
+                with contextlib.suppress(RuntimeError):  # The loop has ended, and the call with it.
+                    own.loop.call_soon_threadsafe(call.cancel)
             raise
+        if self._is_ending and isinstance(call.fault, asyncio.CancelledError):
+            raise closed_meanwhile()
+        return call.result()
 
     def end(self, last: Callable[[], Coroutine[Any, Any, None]] | None = None) -> None:
         """Run `last`, then end all tasks that are left, and the thread. A second caller waits for the first. If the
         thread never began in this process, there is nothing to run or end."""
-        with self._gate:
-            thread = self._thread
-            closing = None if last is None or thread is None or self._is_ending else self.submit(last())
+        own = self._own
+        with own.gate:
+            loop, thread = own.loop, own.thread
+            is_running = loop is not None and not sys.is_finalizing()
+            closing = self.submit(last()) if last is not None and is_running and not self._is_ending else None
             is_first, self._is_ending = not self._is_ending, True
-        if thread is None:
+        if loop is None or thread is None or not is_running:
             return
         try:
             if closing is not None:
                 closing.result()
         finally:
-            if is_first and self._loop is not None:
-                self._loop.call_soon_threadsafe(self._loop.stop)
+            if is_first:
+                loop.call_soon_threadsafe(loop.stop)
             thread.join(END_S_MAX)
 
     def __del__(self) -> None:
-        if self._loop is not None and not self._is_ending:
-            self._loop.call_soon_threadsafe(self._loop.stop)
+        if sys.is_finalizing():
+            return
+        for process, own in self._by_process.items():
+            if process != this_process():
+                leave_to_parent(own)
+            elif own.loop is not None and not self._is_ending:
+                own.loop.call_soon_threadsafe(own.loop.stop)
 
     # --- internals ---
 
-    def _running_loop(self) -> asyncio.AbstractEventLoop:
-        if self._loop is None:
-            self._loop = asyncio.new_event_loop()
-            # The thread must not keep this object, or it would never be dropped.
-            self._thread = threading.Thread(target=_serve, args=(self._loop,), name="quorumcache client", daemon=True)
-            self._thread.start()
-        return self._loop
+    def _loop_for(self, own: _Own, coroutine: Coroutine[Any, Any, Any]) -> asyncio.AbstractEventLoop:
+        """Return the running loop. If it cannot take `coroutine`, close that and raise Misuse."""
+        try:
+            if own.loop is not None and asyncio._get_running_loop() is own.loop:
+                raise Misuse("a blocking call from the client's own loop would never end: use Client there")
+            if self._is_ending:
+                raise Misuse("this client is closed")
+            if sys.is_finalizing():
+                raise Misuse("Python has stopped the client's thread: call the client from atexit, not from __del__")
+            return own.running_loop()
+        except BaseException:
+            coroutine.close()
+            raise
 
     async def _explaining_close(self, coroutine: Coroutine[Any, Any, T]) -> T:
         try:
@@ -93,30 +139,91 @@ class LoopThread:
         except asyncio.CancelledError:
             if not self._is_ending:
                 raise
-            raise Misuse("this client was closed while the call ran: a write may have taken effect or not") from None
+            raise closed_meanwhile() from None
 
 
-def _serve(loop: asyncio.AbstractEventLoop) -> None:
-    loop.run_forever()
-    while left := asyncio.all_tasks(loop):
-        for task in left:
-            task.cancel()
-        loop.run_until_complete(asyncio.wait(left))
-    loop.close()
+def closed_meanwhile() -> Misuse:
+    """Return the error for a call that `close` has cut short."""
+    return Misuse("this client was closed while the call ran: a write may have taken effect or not")
 
 
-_all: Final[WeakSet[LoopThread]] = WeakSet()
-#: Keeps alive the loops that a fork copied into this process. Otherwise garbage collection would close the parent's
-#: descriptors.
-_copies: Final[list[asyncio.AbstractEventLoop]] = []
+class _Call(Generic[T]):
+    """A coroutine for which another thread waits.
+
+    The caller shares no lock with the loop, as it would in a `concurrent.futures.Future`. An interrupt could leave such
+    a lock held, and the loop would stand still.
+    """
+
+    __slots__ = ("_coroutine", "_task", "_value", "ended", "fault")
+    _value: T
+
+    def __init__(self, coroutine: Coroutine[Any, Any, T]) -> None:
+        self._coroutine = coroutine
+        self._task: asyncio.Task[None] | None = None
+        self.fault: BaseException | None = None
+        #: Held until the coroutine has ended.
+        self.ended = threading.Lock()
+        self.ended.acquire()
+
+    def begin(self) -> None:
+        self._task = asyncio.get_running_loop().create_task(self._run())
+        self._task.add_done_callback(self._end)
+
+    def cancel(self) -> None:
+        if self._task is not None:
+            self._task.cancel()
+
+    def result(self) -> T:
+        if self.fault is None:
+            return self._value
+        try:
+            raise self.fault
+        finally:
+            self.fault = None  # The traceback leads back to this object.
+
+    async def _run(self) -> None:
+        try:
+            self._value = await self._coroutine
+        except BaseException as fault:  # noqa: BLE001 - the caller raises it. SystemExit would end the loop here
+            self.fault = fault
+
+    def _end(self, task: asyncio.Task[None]) -> None:
+        if task.cancelled():  # It has never begun.
+            self._coroutine.close()
+            self.fault = asyncio.CancelledError()
+        self.ended.release()
 
 
-def _after_fork() -> None:
-    for each in _all:
-        if each._loop is not None:
-            _copies.append(each._loop)
-        each._begin_process()
+class _Executor(ThreadPoolExecutor):
+    """Runs the loop's blocking work, such as looking up a host name, also while the functions of `atexit` run."""
+
+    def submit(self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
+        try:
+            return super().submit(function, *args, **kwargs)
+        except RuntimeError as refusal:
+            if "after interpreter shutdown" not in str(refusal):
+                raise
+        future: Future[T] = Future()
+
+        def work() -> None:
+            if future.set_running_or_notify_cancel():
+                try:
+                    future.set_result(function(*args, **kwargs))
+                except BaseException as fault:  # noqa: BLE001 - the future's caller raises it
+                    future.set_exception(fault)
+
+        try:
+            threading.Thread(target=work, name="quorumcache at exit", daemon=True).start()
+        except RuntimeError:  # Python 3.12 refuses new threads too.
+            work()
+        return future
 
 
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_after_fork)
+def _serve(loop: asyncio.AbstractEventLoop, is_green: bool) -> None:
+    with own_running_loop() if is_green else contextlib.nullcontext():
+        loop.run_forever()
+        while left := asyncio.all_tasks(loop):
+            for task in left:
+                task.cancel()
+            loop.run_until_complete(asyncio.wait(left))
+        loop.close()

@@ -34,7 +34,7 @@ def _watch(client: SyncClient, began: threading.Event) -> None:
 def _load(client: SyncClient, began: threading.Event) -> None:
     def loader() -> bytes:
         began.set()
-        client._thread._thread.join(10)  # This takes longer than closing the client.
+        client._thread._own.thread.join(10)  # This takes longer than closing the client.
         return b"v"
 
     client.get_or_set("k", loader)

@@ -1,0 +1,199 @@
+"""Clients, near caches and watches start afresh in a forked process and in the next event loop, and work at exit."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import os
+import sys
+from collections.abc import Callable, Coroutine
+from pathlib import Path
+from typing import Any
+
+import pytest
+import uvloop
+
+from quorumcache.client import Change, Client, SyncClient
+from quorumcache.errors import Misuse
+from quorumcache.testing import LocalCluster
+from tests.support.user_program import run_program, write_cluster_files
+
+pytestmark = pytest.mark.skipif(not hasattr(os, "fork"), reason="this system has no fork")
+
+
+@pytest.fixture
+def directory(distant_cluster: LocalCluster, tmp_path: Path) -> Path:
+    write_cluster_files(distant_cluster, tmp_path)
+    return tmp_path
+
+
+def _job(coroutine: Coroutine[Any, Any, Any], new_loop: Callable[[], Any] = asyncio.new_event_loop) -> Any:
+    loop = new_loop()
+    try:
+        return loop.run_until_complete(coroutine)
+    finally:
+        loop.close()
+        assert not asyncio.all_tasks(loop)
+
+
+@pytest.mark.parametrize("new_loop", [asyncio.new_event_loop, uvloop.new_event_loop], ids=["asyncio", "uvloop"])
+def test_each_job_may_have_a_loop_of_its_own(distant_cluster: LocalCluster, new_loop: Callable[[], Any]) -> None:
+    client = Client(distant_cluster.signed, key=distant_cluster.writers["default"])
+    near, watch = client.near(staleness=60), client.watch(key="job")
+    _job(watch.__aenter__(), new_loop)
+    for value in (b"1", b"2"):
+        _job(near.set("job", value), new_loop)
+        assert _job(near.get("job"), new_loop) == value
+        change = _job(watch.next(timeout=30), new_loop)
+        assert isinstance(change, Change)
+        assert change.key == "job"
+    watch.close()
+    _job(near.close(), new_loop)
+    _job(client.close(), new_loop)
+    with pytest.raises(Misuse, match="closed"):
+        _job(client.get("job"), new_loop)
+    gc.collect()  # A socket that is still open would warn here.
+
+
+def test_a_near_cache_does_not_wait_for_a_read_of_the_previous_loop(distant_cluster: LocalCluster) -> None:
+    client = Client(distant_cluster.signed)
+    near, first = client.near(staleness=60), asyncio.new_event_loop()
+
+    async def leave_a_read() -> asyncio.Task[Any]:
+        await client.get("connected")
+        read = asyncio.create_task(near.get("left"))
+        await asyncio.sleep(0)
+        return read
+
+    first.run_until_complete(leave_a_read())
+    assert _job(asyncio.wait_for(near.get("left", "nothing"), 30)) == "nothing"
+    for task in (left := asyncio.all_tasks(first)):
+        task.cancel()
+    first.run_until_complete(asyncio.wait(left))
+    first.close()
+
+
+def test_a_loop_may_move_to_another_thread(distant_cluster: LocalCluster) -> None:
+    client, loop = Client(distant_cluster.signed), asyncio.new_event_loop()
+    assert loop.run_until_complete(client.get("moved")) is None
+    assert asyncio.run(asyncio.to_thread(loop.run_until_complete, client.get("moved"))) is None
+    loop.close()
+
+
+def test_system_exit_in_the_clients_thread_reaches_the_caller_alone(sync_client: SyncClient) -> None:
+    async def leave() -> None:
+        sys.exit(3)
+
+    with pytest.raises(SystemExit):
+        sync_client._run(leave())
+    assert sync_client.get("after exit") is None
+
+
+def test_glance_is_a_deprecated_name_of_peek(sync_client: SyncClient) -> None:
+    near = sync_client.near(staleness=60)
+    near.set("glanced", b"v")
+    near.get("glanced")
+    with pytest.warns(DeprecationWarning, match="peek"):
+        entry = near._twin.glance("glanced")
+    assert entry is not None
+    assert near._twin.value_of(entry) == b"v"
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize(
+    "fork", ["os.fork", "ctypes.PyDLL(None).fork", "gevent"], ids=["fork", "fork without hooks", "gevent"]
+)
+def test_parent_and_child_each_have_their_own_sessions(directory: Path, fork: str) -> None:
+    said = run_program(
+        directory,
+        f"""
+        import ctypes
+        cache = connect()
+        near, watch = cache.near(staleness=60), cache.watch(f"{{os.getpid()}}:").__enter__()
+        prefix = f"{{os.getpid()}}:"
+        for _ in range(100):
+            cache.get("k")
+        time.sleep(0.05)
+        child = {"os.fork" if fork == "gevent" else fork}()
+        mine = prefix + ("parent" if child else "child")
+        for number in range(100):
+            cache.set(mine, b"%d" % number)
+            assert cache.get(mine) == b"%d" % number
+        assert near.get(mine) == b"99"
+        while getattr(watch.next(timeout=30), "key", None) != mine:
+            pass
+        if not child:
+            cache.close()
+            del cache, near, watch
+            gc.collect()
+            os._exit(0)
+        say(os.waitpid(child, 0)[1])
+        say([cache.get(prefix + "child").decode(), cache.unreachable])
+        cache.close()
+        """,
+        gevent=fork == "gevent",
+    )
+    assert said == [0, ["99", {}]]
+
+
+@pytest.mark.thorough
+def test_other_greenlets_do_not_see_the_clients_loop(directory: Path) -> None:
+    said = run_program(
+        directory,
+        """
+        import django, gevent
+        from django.conf import settings
+        settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}})
+        django.setup()
+        from django.db import connection
+
+        def query(*_):
+            try:
+                return connection.cursor().execute("SELECT 7").fetchone()[0]
+            finally:
+                connection.connection.close()
+                connection.connection = None
+
+        with connect(serializer="json") as one, connect() as other:
+            other.get("k")
+            say([query(), one.get_or_set("queried", query), SyncReadThrough(one, query).get("read through")])
+            say(asyncio.run(asyncio.sleep(0.01, "a loop of its own")))
+            greenlets = [gevent.spawn(one.get, "queried") for _ in range(50)]
+            say(sum(each.get() for each in greenlets))
+            with gevent.Timeout(0.05, False):
+                one.watch("nothing:").next()
+            say(one.get("queried"))
+        """,
+        gevent=True,
+    )
+    assert said == [[7, 7, 7], "a loop of its own", 350, 7]
+
+
+@pytest.mark.thorough
+def test_a_client_works_in_atexit_and_refuses_later_calls(directory: Path) -> None:
+    said = run_program(
+        directory,
+        """
+        cache = connect(serializer="str")
+        cache.get("k")
+
+        @atexit.register
+        def last():
+            cache.set("last", "words")
+            say([cache.get("last"), cache._run(asyncio.to_thread(int, "7"))])
+
+        class Late:
+            def __del__(self, cache=cache, write=os.write, Misuse=Misuse):
+                try:
+                    cache.get("k")
+                except Misuse:
+                    write(1, b'"refused"')
+                cache.close()
+
+        gc.set_threshold(1 << 30)
+        late = Late()
+        late.cycle = late  # The last collection finds it.
+        del late
+        """,
+    )
+    assert said == [["words", 7], "refused"]
