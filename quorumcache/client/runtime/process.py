@@ -11,7 +11,6 @@ from typing import Final
 
 _PID_BITS: Final = 32
 _forks = 0
-_inherited: Final[list[object]] = []
 
 
 def this_process() -> int:
@@ -22,7 +21,10 @@ def this_process() -> int:
 
 def leave_to_parent(copy: object) -> None:
     """Keep an object that a fork copied, so that the garbage collector does not close what the parent still uses."""
-    _inherited.append(copy)
+    import ctypes  # Few processes need it.
+
+    # A list would not do, because Python empties it when the process ends.
+    ctypes.pythonapi.Py_IncRef(ctypes.py_object(copy))
 
 
 def _count_fork() -> None:

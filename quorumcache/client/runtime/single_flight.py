@@ -36,7 +36,7 @@ def new_turn() -> asyncio.Event:
 class SharedCall(Generic[V]):
     """One running call and its waiting callers. It may `answer` early, and finish its work afterwards."""
 
-    __slots__ = ("_future", "awaits", "is_overtaken", "task", "turn", "waiting")
+    __slots__ = ("_future", "awaits", "is_overtaken", "seen_us", "task", "turn", "waiting")
 
     def __init__(self) -> None:
         self._future: asyncio.Future[V] = asyncio.get_running_loop().create_future()
@@ -48,6 +48,8 @@ class SharedCall(Generic[V]):
         self.awaits: list[SharedCall[Any]] = []
         #: Set if the key was written meanwhile. The call's result may then be older than that write.
         self.is_overtaken = False
+        #: The stamp time of the key's entry before the call began to load, or 0 for no entry. None until then.
+        self.seen_us: int | None = None
 
     def answer(self, value: V) -> None:
         """Give `value` to all callers."""
@@ -145,6 +147,12 @@ class SingleFlight(Generic[V]):
         call = self._calls.pop(key, None)
         if call is not None:
             call.is_overtaken = True
+
+    def overtake_older(self, key: Hashable, seen_us: int) -> None:
+        """Do `overtake` if the running call began to load before the entry with the stamp time `seen_us` was there."""
+        call = self._calls.get(key)
+        if call is not None and call.seen_us is not None and call.seen_us < seen_us:
+            self.overtake(key)
 
     def overtake_all(self, is_written: Callable[[Hashable], object]) -> None:
         """Do `overtake` for each running call whose key `is_written` accepts."""
