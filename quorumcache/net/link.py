@@ -1,7 +1,7 @@
 """A client's session with one node: it connects, proves its key, sends requests, and reconnects after a failure.
 
 All requests that `send` gets in one turn of the event loop travel in one frame. If a session breaks, unanswered
-requests are sent again over the next one, with the same ids.
+requests are sent again over the next one, with the same ids. liveness.py says when a silent session is replaced.
 
 The node limits how many bytes of requests may be unanswered. Further requests wait in a backlog of limited size. If the
 backlog is full, requests are dropped, and the protocol sends them again later. So a node cannot fill the client's
@@ -18,13 +18,15 @@ import random
 import ssl
 from collections import deque
 from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
 from typing import Final
 
 import aiohttp
 
 from quorumcache.core.config import Configuration, NodeInfo
 from quorumcache.core.messages import AnyReply
-from quorumcache.net.pings import Pings, cut_when_silent
+from quorumcache.net import liveness
+from quorumcache.net.pings import Pings, cut
 from quorumcache.net.tls import NodePin, WrongNodeKey, binding_to
 from quorumcache.wire import codec
 from quorumcache.wire.codec import Unreadable
@@ -33,15 +35,6 @@ from quorumcache.wire.handshake import Channel, Opening, Refused, Welcome, Wrong
 from quorumcache.wire.keys import SigningKey
 from quorumcache.wire.versions import OWN_PROTOCOLS, PROTOCOLS_HEADER, protocols_in
 
-CONNECT_S_MAX: Final = 5.0
-RETRY_S_MIN: Final = 0.1
-RETRY_S_MAX: Final = 5.0
-#: The shortest pause between attempts to connect while no node runs at the address. Such attempts cost almost nothing.
-#: After a long absence the pause is longer: 1 s for every `AWAY_RATIO` seconds without a session, up to `RETRY_S_MAX`.
-ABSENT_S: Final = 0.12
-AWAY_RATIO: Final = 5000
-#: If a session ends sooner than this, the pause before the next one doubles.
-SESSION_S_MIN: Final = 1.0
 BACKLOG_BYTES_MAX: Final = 32 << 20
 #: How long a closing session waits for the node's answer. A node that hangs must not delay the client's end.
 CLOSE_S_MAX: Final = 1.0
@@ -49,6 +42,16 @@ CLOSE_S_MAX: Final = 1.0
 FRAME_BYTES_GOAL: Final = 1 << 20
 
 _log: Final = logging.getLogger("quorumcache.net")
+
+
+@dataclass(slots=True)
+class _Session:
+    websocket: aiohttp.ClientWebSocketResponse
+    pin: NodePin | None
+    channel: Channel
+    welcome: Welcome
+    #: Whether the first attempt of its dialing opened it.
+    is_first: bool = True
 
 
 class Link:
@@ -101,7 +104,12 @@ class Link:
         self._is_wanted = is_wanted
         self._before_replies = before_replies
         self._hurried = asyncio.Event()
-        self._pin = NodePin(node) if configuration.tls else None
+        self._liveness = liveness.Liveness()
+        self._asked_count = self._heard_count = 0
+        self._is_ping_due = False
+        self._is_resting = False  # Waiting in `before_replies`, and so not reading.
+        self._attempts: list[asyncio.Task[bool]] = []  # Running attempts to connect, the oldest first.
+        self._spares: list[_Session] = []  # Sessions that have opened and are not in use.
         self.received_bytes = 0
         self._credit_bytes = 0
         self._under_way: dict[int, bytes] = {}  # Id -> request that was sent and not answered.
@@ -141,6 +149,7 @@ class Link:
 
         Never blocks; drops the request if the backlog is full.
         """
+        self._asked_count += 1
         if request_id in self._under_way or request_id in self._waiting:
             return  # The request has been sent already, or waits to be sent.
         if self._backlog_bytes + len(encoded) > BACKLOG_BYTES_MAX:
@@ -182,48 +191,111 @@ class Link:
     # --- helpers ---
 
     async def _run(self) -> None:
-        loop, delay_s = asyncio.get_running_loop(), RETRY_S_MIN
-        left_s = loop.time()  # When the last session ended.
-        while self._task is not None:
-            is_absent = False
-            try:
-                async with asyncio.timeout(CONNECT_S_MAX):
-                    websocket, channel, answer = await self._open()
-            except Exception as fault:  # noqa: BLE001 - `_note` logs a bug; the link must go on
-                self._note(
-                    fault, words_of(fault, tls=self._configuration.tls) or f"no answer within {CONNECT_S_MAX:g} s"
-                )
-                if isinstance(fault, WrongNodeKey):
-                    self.misbehaved = self.problem
-                is_absent = _means_absent(fault)
-                if not self.is_away:
-                    self.is_away = True
-                    self._on_change(self.node.index, False, 0)
-            else:
-                self.problem = ""
+        loop = asyncio.get_running_loop()
+        redial = liveness.Redial(loop.time())
+        try:
+            while self._task is not None:
+                is_replacement = bool(self._spares)
+                await self._dial(redial)
+                session, began_s = self._spares.pop(0), loop.time()
+                self._liveness.opened(is_doubtful=is_replacement and session.is_first)
+                self.problem = self.misbehaved = ""
                 self.is_away = False
-                began_s = loop.time()
                 try:
                     if self._task is not None:  # A library may have swallowed the cancellation from `stop`.
-                        await self._serve(websocket, channel, answer)
-                except Exception as fault:  # noqa: BLE001 - as above
+                        await self._serve(session)
+                except Exception as fault:  # noqa: BLE001 - `_note` logs a bug; the link must go on
                     self._note(fault, str(fault) or type(fault).__name__)
                     if isinstance(fault, Unreadable):
                         self.misbehaved = str(fault)
                 finally:
                     self._go_down()
-                    await self._close(websocket)
-                left_s = loop.time()
-                if left_s - began_s > SESSION_S_MIN:
-                    delay_s = RETRY_S_MIN
-            # Add a random part, so that the clients of a restarted node do not all return at the same moment.
-            jitter = 0.5 + random.random() / 2
-            if is_absent:
-                await self._rest(jitter * ABSENT_S, jitter * min((loop.time() - left_s) / AWAY_RATIO, RETRY_S_MAX))
-                delay_s = RETRY_S_MIN
+                    await _close(session.websocket, session.pin)
+                if not self._spares:
+                    await asyncio.sleep(_jitter() * redial.after_session(began_s, loop.time()))
+        finally:
+            await self._drop_spares()
+
+    async def _dial(self, redial: liveness.Redial) -> None:
+        """Return when `_spares` has a session."""
+        loop, is_first = asyncio.get_running_loop(), True
+        while not self._spares:
+            if len(self._attempts) >= liveness.ATTEMPTS_MAX:
+                self._attempts[1].cancel()
+            attempt = loop.create_task(self._attempt(is_first), name=f"dialing {self.node.name}")
+            self._attempts.append(attempt)
+            attempt.add_done_callback(self._attempts.remove)
+            is_first, next_s = False, loop.time() + liveness.DIAL_EVERY_S
+            while not self._spares and not attempt.done() and (left_s := next_s - loop.time()) > 0:
+                await asyncio.wait(self._attempts, timeout=left_s, return_when=asyncio.FIRST_COMPLETED)
+            if self._spares or not attempt.done():
+                continue
+            jitter = _jitter()
+            if attempt.result():
+                least_s, most_s = redial.after_absence(loop.time())
+                await self._rest(jitter * least_s, jitter * most_s)
             else:
-                await asyncio.sleep(delay_s * jitter)
-                delay_s = min(2 * delay_s, RETRY_S_MAX)
+                await asyncio.sleep(jitter * redial.after_refusal())
+
+    async def _attempt(self, is_first: bool) -> bool:
+        """Try to add a session to `_spares`. Return True if no node runs at the address."""
+        try:
+            async with asyncio.timeout(liveness.CONNECT_S_MAX):
+                session = await self._open()
+        except Exception as fault:  # noqa: BLE001 - `_note` logs a bug; the link must go on
+            if not self.up and not self._spares:
+                words = words_of(fault, tls=self._configuration.tls)
+                self._note(fault, words or f"no answer within {liveness.CONNECT_S_MAX:g} s")
+                if isinstance(fault, WrongNodeKey):
+                    self.misbehaved = self.problem
+                if not self.is_away:
+                    self.is_away = True
+                    self._on_change(self.node.index, False, 0)
+            return _means_absent(fault)
+        session.is_first = is_first
+        self._spares.append(session)
+        return False
+
+    async def _drop_spares(self) -> None:
+        """End all attempts, and the sessions that are not in use."""
+        for attempt in self._attempts:
+            attempt.cancel()
+        if self._attempts:
+            await asyncio.wait(self._attempts)
+        while self._spares:
+            spare = self._spares.pop()
+            cut(spare.websocket)
+            await _close(spare.websocket, spare.pin)
+
+    async def _watch(self, websocket: aiohttp.ClientWebSocketResponse) -> None:
+        """Ping a silent node, and dial it again. Cut the session and return if it is replaced or dead."""
+        loop, state = asyncio.get_running_loop(), self._liveness
+        dialing: asyncio.Task[None] | None = None
+        await self._drop_spares()
+        try:
+            while not state.is_dead and not (state.is_stalled and self._spares):
+                if state.is_stalled and dialing is None:
+                    dialing = loop.create_task(self._dial(liveness.Redial(loop.time())))
+                elif not state.is_stalled and dialing is not None:
+                    dialing.cancel()
+                    await asyncio.wait([dialing])
+                    dialing = None
+                    await self._drop_spares()
+                if dialing is None:
+                    await asyncio.sleep(liveness.LOOK_EVERY_S)
+                else:
+                    await asyncio.wait([dialing], timeout=liveness.LOOK_EVERY_S)
+                    if dialing.done():
+                        dialing.result()
+                self._heard_count += self._is_resting
+                if state.look(heard=self._heard_count, asked=self._asked_count, unanswered_bytes=self._under_way_bytes):
+                    self._is_ping_due = True
+                    if self._wake is not None and not self._wake.done():
+                        self._wake.set_result(None)
+        finally:
+            if dialing is not None:
+                dialing.cancel()
+        cut(websocket)
 
     def _note(self, fault: Exception, problem: str) -> None:
         """Keep the reason why there is no session. Log `fault` unless a network or a node can cause it."""
@@ -242,10 +314,11 @@ class Link:
                 async with asyncio.timeout(most_s - least_s):
                     await self._hurried.wait()
 
-    async def _open(self) -> tuple[aiohttp.ClientWebSocketResponse, Channel, Welcome]:
+    async def _open(self) -> _Session:
+        pin = NodePin(self.node) if self._configuration.tls else None
         websocket = await self._http.ws_connect(
-            f"{'https' if self._pin is not None else 'http'}://{self.node.address}/v1/session",
-            ssl=self._pin if self._pin is not None else True,
+            f"{'https' if pin is not None else 'http'}://{self.node.address}/v1/session",
+            ssl=pin if pin is not None else True,
             max_msg_size=FRAME_BYTES_MAX,
             timeout=aiohttp.ClientWSTimeout(ws_close=CLOSE_S_MAX),
             compress=0,
@@ -256,7 +329,7 @@ class Link:
             # `NodePin` has checked the key already. Check again, so that the session's safety does not depend on a hook
             # of a library alone.
             tls = websocket.get_extra_info("ssl_object")
-            binding = binding_to(self.node, tls) if self._pin is not None else b""
+            binding = binding_to(self.node, tls) if pin is not None else b""
             opening = Opening(
                 self._configuration.cluster_id,
                 self._configuration.digest,
@@ -286,23 +359,15 @@ class Link:
             if self._key is not None:
                 await websocket.send_bytes(proof(outcome[0], self._key.sign))
         except BaseException:
-            await self._close(websocket)
+            cut(websocket)
+            await _close(websocket, pin)
             raise
-        self.misbehaved = ""
         # aiohttp has no public way to read the headers of the response.
         self.protocols = protocols_in(websocket._response.headers.get(PROTOCOLS_HEADER))
-        return websocket, outcome[0], outcome[1]
+        return _Session(websocket, pin, outcome[0], outcome[1])
 
-    async def _close(self, websocket: aiohttp.ClientWebSocketResponse) -> None:
-        try:
-            await websocket.close()
-        finally:
-            if self._pin is not None:
-                self._pin.cut()
-                # Let the event loop see that the connection has ended, because it may stop right after the client.
-                await asyncio.sleep(0)
-
-    async def _serve(self, websocket: aiohttp.ClientWebSocketResponse, channel: Channel, answer: Welcome) -> None:
+    async def _serve(self, session: _Session) -> None:
+        websocket, channel, answer = session.websocket, session.channel, session.welcome
         # The credit is how many bytes of requests may be unanswered. A faulty node may offer 1 GiB and answer nothing.
         self._credit_bytes = min(answer.credit_bytes, BACKLOG_BYTES_MAX)
         self.forget()
@@ -315,14 +380,13 @@ class Link:
         self._waiting.update(request_id for request_id, _ in again)
         self._backlog_bytes += sum(len(encoded) for _, encoded in again)
         self._on_change(self.node.index, True, answer.clock_us)
-        pings = Pings()
+        if websocket._conn is not None and websocket._conn.protocol is not None:
+            # A part of a large message ends the silence too. aiohttp has no public way to see such a part.
+            websocket._conn.protocol._data_received_cb = self._hear
         writer = asyncio.create_task(self._write(websocket, channel), name=f"writer to {self.node.name}")
-        pinger = asyncio.create_task(
-            cut_when_silent(websocket, lambda: self.received_bytes + pings.total_count),
-            name=f"pings to {self.node.name}",
-        )
+        pinger = asyncio.create_task(self._watch(websocket), name=f"pings to {self.node.name}")
         try:
-            await self._read(websocket, channel, pings)
+            await self._read(websocket, channel)
             if pinger.done():
                 pinger.result()
                 self.problem = "the node did not answer a ping"
@@ -336,8 +400,8 @@ class Link:
             if fault is not None and not isinstance(fault, aiohttp.ClientError | OSError):
                 raise fault
 
-    async def _read(self, websocket: aiohttp.ClientWebSocketResponse, channel: Channel, pings: Pings) -> None:
-        opener, under_way = channel.opener, self._under_way
+    async def _read(self, websocket: aiohttp.ClientWebSocketResponse, channel: Channel) -> None:
+        opener, under_way, pings = channel.opener, self._under_way, Pings()
         receive = websocket.receive
         while True:
             message = await receive()
@@ -359,13 +423,18 @@ class Link:
             if self._backlog and self._wake is not None and not self._wake.done():
                 self._wake.set_result(None)
             if self._before_replies is not None:
+                self._is_resting = True
                 await self._before_replies()
+                self._is_resting = False
             self._on_replies(self.node.index, replies)
 
     async def _write(self, websocket: aiohttp.ClientWebSocketResponse, channel: Channel) -> None:
         loop = asyncio.get_running_loop()
         seal, send_bytes = channel.sealer.seal, websocket.send_bytes
         while True:
+            if self._is_ping_due:
+                self._is_ping_due = False
+                await websocket.ping()
             if self._backlog and (part := self._next_part()):
                 await send_bytes(seal(codec.join(part)))
                 self.sent_count += 1
@@ -395,10 +464,27 @@ class Link:
                 size += length
         return part
 
+    def _hear(self) -> None:
+        self._heard_count += 1
+
     def _go_down(self) -> None:
         if self.up:
             self.up = False
             self._on_change(self.node.index, False, 0)
+
+
+async def _close(websocket: aiohttp.ClientWebSocketResponse, pin: NodePin | None) -> None:
+    try:
+        await websocket.close()
+    finally:
+        if pin is not None:
+            pin.cut()
+            # Let the event loop see that the connection has ended, because it may stop right after the client.
+            await asyncio.sleep(0)
+
+
+def _jitter() -> float:
+    return 0.5 + random.random() / 2
 
 
 def _means_absent(fault: BaseException) -> bool:

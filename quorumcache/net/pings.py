@@ -9,6 +9,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import socket
+import struct
+import sys
 import time
 from collections.abc import Callable
 from typing import Any, Final
@@ -17,11 +19,13 @@ import aiohttp
 
 from quorumcache.wire.codec import Unreadable
 
-#: The limit of pings and pongs in a second. An honest peer sends one every few seconds.
+#: The limit of pings and pongs in a second. An honest peer sends two a second at most.
 PINGS_MAX: Final = 32
 #: A peer gets a ping if it has sent nothing for `IDLE_S` to 2 * `IDLE_S`. It then has `PONG_S_MAX` to send something.
+#: A client pings sooner if it waits for an answer (liveness.py).
 IDLE_S: Final = 10.0
 PONG_S_MAX: Final = 20.0
+_NO_LINGER: Final = struct.pack("HH" if sys.platform == "win32" else "ii", 1, 0)
 _KINDS: Final = (aiohttp.WSMsgType.PING, aiohttp.WSMsgType.PONG)
 
 
@@ -52,7 +56,7 @@ class Pings:
         if self._count > PINGS_MAX:
             now_s = time.monotonic()
             if now_s - self._since_s < 1.0:
-                _cut(websocket)
+                cut(websocket)
                 raise Unreadable(f"more than {PINGS_MAX} pings in a second")
             self._count, self._since_s = 1, now_s
         if message.type is aiohttp.WSMsgType.PING:
@@ -77,15 +81,19 @@ async def cut_when_silent(websocket: Any, received: Callable[[], int]) -> None:
                 while received() == before:  # noqa: ASYNC110 - an event would have to be set for every message
                     await asyncio.sleep(IDLE_S / 10)
         if received() == before:
-            _cut(websocket)
+            cut(websocket)
             return
 
 
-def _cut(websocket: Any) -> None:
-    """End the connection at once. An orderly close of the WebSocket would first read everything that still arrives."""
+def cut(websocket: Any) -> None:
+    """End the connection at once. An orderly close of the WebSocket would first read everything that still arrives.
+
+    The system drops the bytes that it has not delivered. Otherwise old requests could arrive minutes later.
+    """
     connection = websocket.get_extra_info("socket")
     if connection is None:
         return
     # uvloop's socket object has no `shutdown`, so call it on a copy. An OSError means that the peer has left.
     with contextlib.suppress(OSError), socket.fromfd(connection.fileno(), connection.family, connection.type) as copy:
+        copy.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _NO_LINGER)
         copy.shutdown(socket.SHUT_RDWR)

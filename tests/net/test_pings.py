@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from quorumcache.net import pings
+from quorumcache.net import liveness, pings
 from quorumcache.net.peers import open_http
 from quorumcache.net.server import NodeServer
 from quorumcache.testing import LocalCluster
@@ -14,6 +14,7 @@ from tests.support.raw_session import open_session
 @pytest.fixture(autouse=True)
 def _frequent_pings(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pings, "IDLE_S", 0.1)
+    monkeypatch.setattr(liveness, "LOOK_EVERY_S", 0.05)
 
 
 async def test_an_idle_session_stays_open_while_pings_are_answered(monkeypatch: pytest.MonkeyPatch) -> None:

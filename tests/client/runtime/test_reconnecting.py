@@ -59,8 +59,8 @@ async def test_a_forwarded_port_that_hangs_up_does_not_delay_reconnecting(
         await cluster.kill(0)
         host, _, port = cluster.configuration.nodes[0].address.partition(":")
         # A port that hangs up must cause the short pause `ABSENT_S`. With `RETRY_S_MIN`, the test would time out.
-        monkeypatch.setattr("quorumcache.net.link.RETRY_S_MIN", 3600)
-        monkeypatch.setattr("quorumcache.net.link.ABSENT_S", 0.01)
+        monkeypatch.setattr("quorumcache.net.liveness.RETRY_S_MIN", 3600)
+        monkeypatch.setattr("quorumcache.net.liveness.ABSENT_S", 0.01)
         await forwarder.enter_async_context(await asyncio.start_server(hang_up, host, int(port)))
         async with await cluster.client() as client:
             async with asyncio.timeout(60):
@@ -70,8 +70,8 @@ async def test_a_forwarded_port_that_hangs_up_does_not_delay_reconnecting(
 
 
 async def test_a_node_that_was_away_for_long_is_tried_as_soon_as_it_is_needed(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("quorumcache.net.link.AWAY_RATIO", 1e-9)
-    monkeypatch.setattr("quorumcache.net.link.RETRY_S_MAX", 3600)
+    monkeypatch.setattr("quorumcache.net.liveness.AWAY_RATIO", 1e-9)
+    monkeypatch.setattr("quorumcache.net.liveness.ABSENT_S_MAX", 3600)
     monkeypatch.setattr("quorumcache.client.runtime.engine.QUORUM_GRACE_S", 3600)
     async with LocalCluster() as cluster:
         await cluster.kill(0)
