@@ -5,6 +5,7 @@ core/config/succession.py says which changes are allowed. apply.py applies a sig
 
 from __future__ import annotations
 
+import shlex
 import string
 from pathlib import Path
 from typing import Annotated, TypeAlias
@@ -160,9 +161,8 @@ def sign(
     write_draft(found, signed)
     console_of().print(f"\nSigned by {secret.public.hex()[:16]}: {escape(str(found))}")
     if show_signatures(signed, config, file) and not stopped:
-        console_of().print(
-            f"\nNext, one administrator: quorumcache admin apply {escape(str(found))} --cluster {escape(str(file))}"
-        )
+        command = shlex.join(["quorumcache", "admin", "apply", str(found), "--cluster", str(file)])
+        console_of().print(f"\nNext, one administrator: {escape(command)}")
 
 
 @admin.command("add-writer")

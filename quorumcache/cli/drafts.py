@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, TypeAlias
@@ -69,10 +70,8 @@ def draft_change(file: Path, config: Configuration, after: Configuration, out: P
             "draft, move its file away, or name another file with --out"
         )
     show_plan(draft, config, target, file)
-    console_of().print(
-        f"\nNothing has changed yet. Next, each administrator: quorumcache admin sign {escape(str(target))} "
-        f"--cluster {escape(str(file))} --key ADMIN_KEY_FILE"
-    )
+    command = shlex.join(["quorumcache", "admin", "sign", str(target), "--cluster", str(file)])
+    console_of().print(f"\nNothing has changed yet. Next, each administrator: {escape(command)} --key ADMIN_KEY_FILE")
 
 
 def record_at(key: Path, signed: Path | None) -> Path:

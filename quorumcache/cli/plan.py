@@ -5,6 +5,7 @@ Several commands of `quorumcache admin` print this.
 
 from __future__ import annotations
 
+import shlex
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -171,10 +172,10 @@ def _show_obstacles(
         elsewhere |= dict.fromkeys(found.signed, file)
     bound = tuple(key for key in config.admins if key in elsewhere and key not in (*signers, *by))
     if len(config.admins) - len(by) - len(bound) < config.admins_needed:
-        first = escape(str(elsewhere[bound[0]]))
+        first = str(elsewhere[bound[0]])
+        command = shlex.join(["quorumcache", "admin", "withdraw", first, "--cluster", str(cluster_file)])
         signed_what = ", ".join(f"{short((key,))} signed {escape(str(elsewhere[key]))}" for key in bound)
         console.print(
             f"  [yellow]It cannot be completed at the moment:[/yellow] {signed_what}. To let them sign this draft, "
-            f"the other administrators have to withdraw {first}: quorumcache admin withdraw {first} --cluster "
-            f"{escape(str(cluster_file))} --key ADMIN_KEY_FILE"
+            f"the other administrators have to withdraw {escape(first)}: {escape(command)} --key ADMIN_KEY_FILE"
         )
