@@ -6,6 +6,7 @@ callers raise the errors.
 
 from __future__ import annotations
 
+import copy
 import math
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
@@ -81,13 +82,25 @@ class Operations:
             self.lifetime_us(settings.ttl)
 
         timeout_s = None if settings.timeout is None else seconds_of(settings.timeout, "timeout")
+        self._run_with(DirectRunner(connection, timeout_s))
+
+    def _run_with(self, direct: DirectRunner) -> None:
+        settings = self.settings
+        timeout_s = None if settings.timeout is None else seconds_of(settings.timeout, "timeout")
         attempts = integer_of(settings.attempts, "attempts", 1, CALL_ATTEMPTS_MAX)
-        self._direct = DirectRunner(connection, timeout_s)
-        self.runner: Runner = self._direct
+        self._direct = direct
+        self.runner: Runner = direct
         if timeout_s is not None or attempts > 1:
-            self.runner = RetryingRunner(self._direct, timeout_s, attempts)
+            self.runner = RetryingRunner(direct, timeout_s, attempts)
         if settings.trace is not None:
-            self.runner = TracingRunner(self.runner, settings.trace, info.name)
+            self.runner = TracingRunner(self.runner, settings.trace, self.namespace)
+
+    def through(self, connection: Connection, direct: DirectRunner) -> Operations:
+        """Return operations with the same settings, over another connection and its runner."""
+        other = copy.copy(self)
+        other.connection = connection
+        other._run_with(direct)
+        return other
 
     def with_settings(self, **changes: Any) -> Operations:
         """Return operations over the same connection, with other `Settings`. None leaves a setting as it is."""

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import AbstractAsyncContextManager
 from typing import Any, Final, Protocol
 
 from quorumcache.client.namespace.tracing import Trace
@@ -81,7 +82,21 @@ class DirectRunner:
         return await engine.start(begin)
 
     async def many(self, count: int, begin: Begin, *, is_write: bool) -> list[Outcome]:
-        return await run_many(await self.open(), begin, range(count), [None] * count)
+        return await self.some(begin, range(count), [None] * count)
+
+    # --- the ways to wait, which the blocking driver replaces ---
+
+    async def some(self, begin: Begin, indexes: Sequence[int], outcomes: list[Any]) -> list[Outcome]:
+        """Connect, and do `run_many`."""
+        return await run_many(await self.open(), begin, indexes, outcomes)
+
+    def limit(self, seconds: float | None) -> AbstractAsyncContextManager[object]:
+        """Return a context that raises TimeoutError if operations and pauses in it take longer than `seconds`."""
+        return asyncio.timeout(seconds)
+
+    async def pause(self, seconds: float) -> None:
+        """Wait before the next attempt."""
+        await asyncio.sleep(seconds)
 
 
 class RetryingRunner:
@@ -101,14 +116,14 @@ class RetryingRunner:
         left: Sequence[int] = range(count)
         why = "too few nodes answered"
         try:
-            async with asyncio.timeout(self._timeout_s):
+            async with self._direct.limit(self._timeout_s):
                 for attempt in range(1, self._attempts + 1):
-                    await run_many(await self._direct.open(), begin, left, outcomes)
+                    await self._direct.some(begin, left, outcomes)
                     left = [i for i in left if _had_no_effect(outcomes[i])]
                     if not left or attempt == self._attempts:
                         break
                     why = printable(outcomes[left[0]].detail)
-                    await asyncio.sleep(backoff_s(attempt, RETRY_PAUSE_S_MIN, RETRY_PAUSE_S_MAX))
+                    await self._direct.pause(backoff_s(attempt, RETRY_PAUSE_S_MIN, RETRY_PAUSE_S_MAX))
                     for i in left:
                         outcomes[i] = None
         except TimeoutError:
