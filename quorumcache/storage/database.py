@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import sqlite3
 import threading
@@ -30,6 +31,23 @@ def connect(path: str | os.PathLike[str], **options: Any) -> sqlite3.Connection:
     # This matters only on macOS, where a plain sync leaves data in the drive's own memory.
     database.execute("PRAGMA fullfsync = ON")
     return database
+
+
+def checkpoint(path: str | os.PathLike[str]) -> None:
+    """Move the write-ahead log into the database file, while other connections go on writing. Raises sqlite3.Error.
+
+    SQLite before 3.51.3 can corrupt the file if a commit resets the log just as a checkpoint begins
+    (https://sqlite.org/wal.html#walresetbug). An open read transaction rules that out. If the reader uses the log, no
+    commit can reset the log. If it does not, its lock keeps the checkpoint from moving anything.
+    """
+    with (
+        contextlib.closing(connect(path, timeout=0.0)) as mover,
+        contextlib.closing(connect(path, timeout=0.0)) as reader,
+    ):
+        mover.execute("PRAGMA synchronous = NORMAL")
+        reader.execute("BEGIN")
+        reader.execute("SELECT count(*) FROM sqlite_master").fetchall()
+        mover.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchall()
 
 
 def create_private(path: str | os.PathLike[str]) -> None:

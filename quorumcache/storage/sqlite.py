@@ -27,7 +27,7 @@ from quorumcache.core.node.store.journal import Journal
 from quorumcache.core.node.store.slots import Slots
 from quorumcache.errors import DiskFailed, Misuse
 from quorumcache.storage import rows
-from quorumcache.storage.database import connect
+from quorumcache.storage.database import checkpoint, connect
 from quorumcache.storage.departed_shards import DepartedEntries
 from quorumcache.storage.directory import BROKEN, RUNNING, STOPPED, Directory
 from quorumcache.storage.interface import DURABILITIES, Earlier, Identity, NotStored
@@ -466,9 +466,7 @@ def _is_damage(fault: sqlite3.Error) -> bool:
 def _move(path: Path) -> None:
     """Move the log into the database file, while the node goes on writing."""
     try:
-        with contextlib.closing(connect(path, timeout=0.0)) as database:
-            database.execute("PRAGMA synchronous = NORMAL")
-            database.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchall()
+        checkpoint(path)
     except sqlite3.Error as fault:
         # Nothing is lost. The data stays in the log until the next attempt.
         _log.warning("%s: the log could not be moved into the database: %s", path, fault)

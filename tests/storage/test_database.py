@@ -39,3 +39,16 @@ def test_an_old_sqlite_is_refused_with_what_to_do(tmp_path: Path, monkeypatch: p
     monkeypatch.setattr(sqlite3, "sqlite_version", "3.7.17")
     with pytest.raises(Misuse, match=r"works with SQLite 3\.7\.17, and quorumcache needs 3\.8\.8 or later: update"):
         connect(tmp_path / "database")
+
+
+@pytest.mark.skipif(sys.platform != "linux" or sys.maxsize < 1 << 32, reason="replaces a system call of SQLite")
+@pytest.mark.parametrize("how", ["guarded", "plain"])
+def test_a_commit_at_the_start_of_a_checkpoint_loses_nothing(tmp_path: Path, how: str) -> None:
+    """A plain checkpoint damages the file in the same race, unless SQLite has the fix."""
+    command = [sys.executable, Path(__file__).with_name("log_reset.py"), tmp_path / "file", how]
+    result = subprocess.run(command, capture_output=True, text=True, check=True).stdout.strip()
+    if result == "no race":
+        pytest.skip("this build of SQLite does not allow the test to enter the race")
+    if how == "plain" and result == "whole":
+        pytest.skip("this SQLite has the fix")
+    assert result == {"guarded": "whole", "plain": "damaged"}[how]
