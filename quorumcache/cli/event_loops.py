@@ -8,9 +8,11 @@ import os
 import signal
 import sys
 from collections.abc import Coroutine
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
 T = TypeVar("T")
+
+PIPE_POLL_S: Final = 0.2
 
 
 def words_of(problem: OSError) -> str:
@@ -55,7 +57,27 @@ def end_of_service(*, with_stdin: bool = False) -> asyncio.Event:
         else:
             loop.add_signal_handler(number, end.set)
     if with_stdin:
-        descriptor = sys.stdin.fileno()
+        _set_when_pipe_ends(sys.stdin.fileno(), end)
+    return end
+
+
+def _set_when_pipe_ends(descriptor: int, end: asyncio.Event) -> None:
+    loop = asyncio.get_running_loop()
+    if sys.platform == "win32":
+        import _winapi
+        import msvcrt
+
+        # The event loop of Windows cannot wait for such a pipe.
+        def look() -> None:
+            try:
+                _winapi.PeekNamedPipe(msvcrt.get_osfhandle(descriptor))
+            except OSError:
+                end.set()
+            else:
+                loop.call_later(PIPE_POLL_S, look)
+
+        look()
+    else:
 
         def read() -> None:
             if not os.read(descriptor, 4096):
@@ -63,7 +85,6 @@ def end_of_service(*, with_stdin: bool = False) -> asyncio.Event:
                 end.set()
 
         loop.add_reader(descriptor, read)
-    return end
 
 
 def _raise_open_files_limit() -> None:

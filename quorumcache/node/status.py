@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import resource
 from collections.abc import Iterator
 from typing import Any
 
@@ -56,7 +55,6 @@ def status_of(lifecycle: Lifecycle, storage: Storage, watch: PeerWatch, started_
             pool.namespace: {"bytes_used": pool.bytes_used, "bytes_max": pool.bytes_max}
             for pool in slots.memory.pools[1:]
         },
-        "resident_bytes_max": resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024,
         "promises_open": len(slots.promises),
         "promises_bytes": slots.memory.promises_bytes,
         "promises_dropped": slots.dropped_promises_count,

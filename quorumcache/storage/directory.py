@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from quorumcache.errors import DiskFailed, Misuse
-from quorumcache.wire.disk import replace_file
+from quorumcache.wire.disk import replace_file, sync_directory
 
 _MARK_FILE: Final = "state.json"
 _MARK_BYTES_MAX: Final = 4096
@@ -36,6 +36,18 @@ def boot_id() -> str:
         return ""
 
 
+def _lock(descriptor: int) -> None:
+    """Lock the file until `descriptor` is closed. Raises OSError if another descriptor holds the lock."""
+    if sys.platform == "win32":
+        import msvcrt
+
+        msvcrt.locking(descriptor, msvcrt.LK_NBLCK, 1)
+    else:
+        import fcntl
+
+        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+
+
 class Directory:
     """The directory of one node, for one process at a time.
 
@@ -49,20 +61,20 @@ class Directory:
         #: Whether the machine has not rebooted since the node last ran. `distrust` sets this.
         self.is_same_boot = False
         try:
+            created = [each for each in (path, *path.parents) if not each.exists()]
             path.mkdir(parents=True, exist_ok=True, mode=0o700)
+            for each in created:
+                sync_directory(each.parent)  # Otherwise a power cut could take the directory with all synced files.
             self._lock = os.open(path / "lock", os.O_RDWR | os.O_CREAT, 0o600)
         except OSError as fault:
             raise DiskFailed(f"{path}: cannot be used as a data directory: {fault.strerror}") from None
-        if sys.platform != "win32":
-            import fcntl
-
-            try:
-                fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            except OSError:
-                os.close(self._lock)
-                raise Misuse(
-                    f"{path}: another process keeps its entries there; each node needs a data directory of its own"
-                ) from None
+        try:
+            _lock(self._lock)
+        except OSError:
+            os.close(self._lock)
+            raise Misuse(
+                f"{path}: another process keeps its entries there; each node needs a data directory of its own"
+            ) from None
 
     def close(self) -> None:
         """Release the lock on the directory."""

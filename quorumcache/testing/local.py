@@ -172,7 +172,10 @@ class LocalCluster:
         del self._nodes[node]
 
     def pause(self, node: int) -> None:
-        """Stop a node process with SIGSTOP. Its connections stay open, but it does not answer."""
+        """Stop a node process with SIGSTOP. Its connections stay open, but it does not answer.
+
+        Windows has no such signal.
+        """
         self._process(node).send(signal.SIGSTOP)
 
     def resume(self, node: int) -> None:
@@ -332,9 +335,10 @@ class _Process:
 
     async def stop(self) -> None:
         """Let the process end by itself. Kill it if that takes longer than `STOP_S_MAX`."""
-        with contextlib.suppress(ProcessLookupError):
-            # A paused process would not notice that its input was closed.
-            self.send(signal.SIGCONT)
+        if sys.platform != "win32":
+            with contextlib.suppress(ProcessLookupError):
+                # A paused process would not notice that its input was closed.
+                self.send(signal.SIGCONT)
         assert self._process.stdin is not None
         self._process.stdin.close()
         try:

@@ -20,7 +20,6 @@ from quorumcache.errors import QuorumCacheError
 from quorumcache.node import RunningNode
 from quorumcache.node.garbage_collection import collect_seldom, freeze_existing_objects
 from quorumcache.storage import Storage, storage_of
-from quorumcache.testing.local import PIPE_LINE_BYTES_MAX
 from quorumcache.wire.keys import SigningKey
 
 
@@ -48,9 +47,7 @@ def run(make: Callable[[Job], RunningNode]) -> None:
 
 
 async def _run(make: Callable[[Job], RunningNode]) -> None:
-    reader = asyncio.StreamReader(limit=PIPE_LINE_BYTES_MAX)
-    await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), sys.stdin)
-    first = await reader.readline()
+    first = await _next_line()
     if not first:
         return
     said = json.loads(first)
@@ -75,13 +72,18 @@ async def _run(make: Callable[[Job], RunningNode]) -> None:
     freeze_existing_objects()
     try:
         _say({"ok": True})
-        while line := await reader.readline():
+        while line := await _next_line():
             command = json.loads(line)
             if command["command"] == "stop":
                 break
             _say(_obey(node, command))
     finally:
         await node.stop()
+
+
+async def _next_line() -> bytes:
+    # A thread reads, because the event loop of Windows cannot wait for standard input.
+    return await asyncio.to_thread(sys.stdin.buffer.readline)
 
 
 def _obey(node: RunningNode, command: dict[str, Any]) -> dict[str, Any]:

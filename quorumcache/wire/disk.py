@@ -39,8 +39,8 @@ def replace_file(file: Path, text: str, *, mode: int = 0o666) -> None:
     """
     draft = file.with_name(f"{file.name}.{secrets.token_hex(4)}.new")
     try:
-        with open(draft, "x", encoding="ascii", opener=lambda path, flags: os.open(path, flags, mode)) as opened:
-            opened.write(text)
+        with open(draft, "xb", opener=lambda path, flags: os.open(path, flags, mode)) as opened:
+            opened.write(text.encode("ascii"))
             opened.flush()
             sync(opened.fileno())
         os.replace(draft, file)
@@ -73,8 +73,8 @@ def write_once(file: Path, text: str) -> bool:
     draft = file.with_name(f"{secrets.token_hex(8)}.new")
     file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     try:
-        with draft.open("x", encoding="ascii") as opened:
-            opened.write(text)
+        with draft.open("xb") as opened:
+            opened.write(text.encode("ascii"))
             opened.flush()
             sync(opened.fileno())
         try:

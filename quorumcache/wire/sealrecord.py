@@ -303,4 +303,4 @@ class SealRecord:
             raise ConfigurationError(f"{file}: cannot be read: {problem.strerror}.") from None
         if len(content) > _FILE_BYTES_MAX or not content.isascii():
             raise ConfigurationError(f"{file}: is damaged. Restore the directory.")
-        return content.decode("ascii")
+        return content.decode("ascii").replace("\r\n", "\n")

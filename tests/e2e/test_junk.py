@@ -5,6 +5,9 @@ Meanwhile the node serves other clients, does not grow, and loses nothing.
 
 import asyncio
 import random
+import re
+import sys
+from pathlib import Path
 
 import aiohttp
 import pytest
@@ -18,6 +21,13 @@ from quorumcache.wire.handshake import Channel
 from tests.support.raw_session import opening_for, websocket_to
 
 KEYS = [f"k{i}" for i in range(50)]
+
+
+def _peak_bytes(process: int) -> int:
+    """Return the most memory that a process has had. Only Linux tells that, so other systems get 0."""
+    if sys.platform != "linux":
+        return 0
+    return int(re.findall(r"VmHWM:\s*(\d+) kB", Path(f"/proc/{process}/status").read_text())[0]) << 10
 
 
 class _Attacker:
@@ -154,22 +164,22 @@ async def test_junk_at_a_live_node_harms_nobody_else(warm: int, count: int, encr
 
         serving = asyncio.create_task(serve())
         await asyncio.gather(*(attacker.attack(warm // 4) for attacker in attackers))
-        before = (await cluster.status(0))["resident_bytes_max"]
+        before = _peak_bytes(cluster.pid(0))
         await asyncio.gather(*(attacker.attack(count // 4) for attacker in attackers))
         attacking = False
         await serving
         for attacker in attackers:
             await attacker.close()
-        status = await cluster.status(0)
+        after = _peak_bytes(cluster.pid(0))
         sent, answered = sum(a.sent for a in attackers), sum(a.answered for a in attackers)
         print(
             f"{sent} junk frames: {answered} answered, {sum(a.ended for a in attackers)} ended their session; ", end=""
         )
-        print(f"served {served} pairs meanwhile; resident {before >> 10} -> {status['resident_bytes_max'] >> 10} KiB")
+        print(f"served {served} pairs meanwhile; resident {before >> 10} -> {after >> 10} KiB")
         assert sent >= warm + count
         # The number of operations that end during the attack depends on the machine.
         assert served, "nobody was served while the junk came"
-        assert status["resident_bytes_max"] < before + (8 << 20)
+        assert after < before + (8 << 20)
         for _ in range(400):  # Closed sessions may not have ended at the node yet.
             if (status := await cluster.status(0))["sessions"]["open"] <= 5:
                 break

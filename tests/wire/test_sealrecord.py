@@ -195,3 +195,12 @@ def test_a_record_with_the_step_of_another_epoch_is_refused(tmp_path: Path) -> N
     (kept.directory / f"{SECOND.configuration.digest.hex()}.toml").write_text(to_toml(unsigned))
     with pytest.raises(ConfigurationError, match="signatures"):
         kept.remembered(SECOND.configuration)
+
+
+def test_a_record_with_the_line_ends_of_windows_is_valid(tmp_path: Path) -> None:
+    made = record(tmp_path, begun=False)
+    made.begin(is_new=True)
+    for file in made.directory.iterdir():
+        file.write_bytes(file.read_bytes().replace(b"\n", b"\r\n"))
+    made.check()
+    assert made.is_unused()
