@@ -32,19 +32,19 @@ services:
 
   n0:
     <<: *service
-    command: node --name n0 --listen 0.0.0.0:7411 --storage sqlite --data-dir data --log-format json
+    command: node --name n0 --listen 0.0.0.0:7411 --storage sqlite --durability power --data-dir data --log-format json
     volumes: ["n0:/var/lib/quorumcache"]
   n1:
     <<: *service
-    command: node --name n1 --listen 0.0.0.0:7411 --storage sqlite --data-dir data --log-format json
+    command: node --name n1 --listen 0.0.0.0:7411 --storage sqlite --durability power --data-dir data --log-format json
     volumes: ["n1:/var/lib/quorumcache"]
   n2:
     <<: *service
-    command: node --name n2 --listen 0.0.0.0:7411 --storage sqlite --data-dir data --log-format json
+    command: node --name n2 --listen 0.0.0.0:7411 --storage sqlite --durability power --data-dir data --log-format json
     volumes: ["n2:/var/lib/quorumcache"]
   n3:
     <<: *service
-    command: node --name n3 --listen 0.0.0.0:7411 --storage sqlite --data-dir data --log-format json
+    command: node --name n3 --listen 0.0.0.0:7411 --storage sqlite --durability power --data-dir data --log-format json
     volumes: ["n3:/var/lib/quorumcache"]
 
   gateway:

@@ -27,6 +27,9 @@ spec:
   serviceName: nodes
   replicas: 4  # The signed configuration names the nodes, so scaling alone adds none.
   podManagementPolicy: Parallel  # The first node cannot become ready alone.
+  # With Parallel, a rolling update stops a pod although another is not ready, and it ignores the disruption budget.
+  # update.sh evicts the pods instead. The null lets `kubectl apply` change a StatefulSet that has rolling updates.
+  updateStrategy: {type: OnDelete, rollingUpdate: null}
   selector:
     matchLabels: {app.kubernetes.io/name: quorumcache-node}
   template:
@@ -74,6 +77,7 @@ spec:
             - --name=n$(INDEX)
             - --listen=0.0.0.0:7411
             - --storage=sqlite
+            - --durability=power
             - --data-dir=data
             - --memory-mib=256
             - --log-format=json

@@ -94,7 +94,7 @@ class Children:
             failures = failures + 1 if loop.time() - began_s < FAILED_S else 0
             how = f"was killed by {signal.Signals(-code).name}" if code < 0 else f"ended with exit code {code}"
             if failures >= START_FAILURES_MAX or code == 2:
-                # Exit code 2 means wrong usage, such as a port that is taken. Another start would fail too.
+                # Exit code 2 means wrong usage, such as a missing key file. Another start would fail too.
                 typer.secho(f"{name} {how} and is not started again: {self.last_log_line(name)}", fg="red", err=True)
                 self.given_up.append(name)
                 self.troubled.set()

@@ -51,13 +51,13 @@ async def _serve(server: Dashboard, watch_stdin: bool) -> None:
     import asyncio
 
     from quorumcache.cli.event_loops import end_of_service, words_of
-    from quorumcache.errors import Misuse
+    from quorumcache.cli.exit_codes import CannotListen
 
     end = end_of_service(with_stdin=watch_stdin)
     try:
         await server.start()
     except OSError as problem:
-        raise Misuse(f"cannot serve {server.url}: {words_of(problem)}. Another port: --port") from None
+        raise CannotListen(f"cannot serve {server.url}: {words_of(problem)}. Another port: --port") from None
     typer.echo(f"The dashboard is at {server.url}", err=True)
     refreshing = asyncio.create_task(server.run(), name="examining the cluster")
     refreshing.add_done_callback(lambda _: end.set())

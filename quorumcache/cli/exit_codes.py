@@ -28,6 +28,11 @@ EPILOG: Final = (
     "7 an invalid proof or backup, 8 another error."
 )
 
+
+class CannotListen(errors.Unavailable):
+    """A service cannot listen on its address. The same command may work later, for example after a boot."""
+
+
 # The first row with a matching class counts: class, exit code, headline, what to do next.
 _TABLE: Final[tuple[tuple[type[errors.QuorumCacheError], int, str, str], ...]] = (
     (
@@ -43,6 +48,7 @@ _TABLE: Final[tuple[tuple[type[errors.QuorumCacheError], int, str, str], ...]] =
         "Permission denied",
         "Ask an administrator for the right, or use another key.",
     ),
+    (CannotListen, EXIT_UNAVAILABLE, "Error", ""),
     (
         errors.ConfigurationMismatch,
         EXIT_UNAVAILABLE,

@@ -90,8 +90,8 @@ async def _serve(
     log_format: str,
 ) -> None:
     from quorumcache.cli.event_loops import end_of_service, words_of
+    from quorumcache.cli.exit_codes import CannotListen
     from quorumcache.client import Client
-    from quorumcache.errors import Misuse
     from quorumcache.gateway.http import HttpGateway
     from quorumcache.node.garbage_collection import collect_seldom, freeze_existing_objects
 
@@ -103,7 +103,9 @@ async def _serve(
         try:
             await gateway.start()
         except OSError as problem:
-            raise Misuse(f"cannot listen on {host} port {port}: {words_of(problem)}. Another port: --port") from None
+            raise CannotListen(
+                f"cannot listen on {host} port {port}: {words_of(problem)}. Another port: --port"
+            ) from None
         may = "read only" if connect["key"] is None else "read and write"
         announce(
             log_format, f"Serving cluster {client.configuration.cluster_id} ({may}) on http://{host}:{gateway.port}"

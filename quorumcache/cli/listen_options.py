@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from quorumcache.cli.exit_codes import CannotListen
 from quorumcache.errors import Misuse
 
 if TYPE_CHECKING:
@@ -41,7 +42,7 @@ async def monitored(monitoring: Monitoring, address: tuple[str, int] | None) -> 
     try:
         listener = await monitoring.listen(*address) if address else None
     except OSError as problem:
-        raise Misuse(f"cannot listen at --metrics-listen: {words_of(problem)}. Choose another address") from None
+        raise CannotListen(f"cannot listen at --metrics-listen: {words_of(problem)}. Choose another address") from None
     try:
         yield
     finally:

@@ -57,10 +57,10 @@ def node(
         str,
         typer.Option(
             metavar="process|power",
-            help="With --storage sqlite: 'process' keeps entries if the process ends, even by kill -9. "
-            "'power' also keeps them after a power cut, but writes wait for the disk.",
+            help="With --storage sqlite: 'power' keeps entries through any crash and a power cut. "
+            "'process' does not wait for the disk, and keeps them only if the machine stays up or shuts down cleanly.",
         ),
-    ] = "process",
+    ] = "power",
     stored_mib: Annotated[
         int,
         typer.Option(
@@ -151,12 +151,13 @@ async def _run(
     keeps: bool,
 ) -> None:
     import asyncio
+    import errno
     import logging
 
     from quorumcache.cli.event_loops import end_of_service, words_of
+    from quorumcache.cli.exit_codes import CannotListen
     from quorumcache.core.config import is_loopback, warnings_of
     from quorumcache.core.node.applicant import is_member
-    from quorumcache.errors import Misuse
     from quorumcache.node.garbage_collection import collect_seldom, freeze_existing_objects
     from quorumcache.node.joining import learn_missed, wait_to_join, wait_unless_ended
 
@@ -187,9 +188,13 @@ async def _run(
     try:
         await running.start()
     except OSError as problem:
-        raise Misuse(
-            f"{name} cannot listen on {server.host} port {server.port}: {words_of(problem)}. "
-            "This node or the one that it replaces may be running already: stop it first, or use --listen"
+        advice = (
+            "This node or the one that it replaces may be running already: stop it first"
+            if problem.errno == errno.EADDRINUSE
+            else "Start it again when the machine has this address"
+        )
+        raise CannotListen(
+            f"{name} cannot listen on {server.host} port {server.port}: {words_of(problem)}. {advice}, or use --listen"
         ) from None
     freeze_existing_objects()
     log.info(

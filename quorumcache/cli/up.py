@@ -79,7 +79,7 @@ def up(
             help="With --storage sqlite: 'process' keeps entries if a node's process ends. "
             "'power' also keeps them after a power cut.",
         ),
-    ] = "process",
+    ] = "power",
     with_dashboard: Annotated[
         bool, typer.Option("--dashboard/--no-dashboard", help="Serve the dashboard too, for a browser.")
     ] = True,

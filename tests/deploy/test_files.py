@@ -1,5 +1,7 @@
 """The files in deploy/ fit the program and the docs. `make test-deploy` also runs their linters."""
 
+import json
+import os
 import re
 import shlex
 import subprocess
@@ -41,13 +43,57 @@ def test_each_alert_has_a_test_and_a_paragraph_with_a_command() -> None:
     assert {section.split()[0] for section in sections if commands.match(section)} == alerts
 
 
-def test_the_services_use_options_that_exist() -> None:
+def test_the_services_use_options_that_exist_and_survive_a_power_cut() -> None:
     services = yaml.safe_load((DEPLOY / "compose.yaml").read_text())["services"].values()
     lines = [service["command"] for service in services if "command" in service]
     lines += [re.findall(r"bin/quorumcache (.*) \$OPTIONS", unit.read_text())[0] for unit in DEPLOY.glob("systemd/*")]
     *_, nodes = yaml.safe_load_all((DEPLOY / "kubernetes/nodes.yaml").read_text())
     for name, *options in [*map(shlex.split, lines), nodes["spec"]["template"]["spec"]["containers"][0]["args"]]:
-        assert not typer.main.get_command(app).get_command(None, name).make_context(name, options).args
+        context = typer.main.get_command(app).get_command(None, name).make_context(name, options)
+        assert not context.args
+        assert name != "node" or (context.params["storage"], context.params["durability"]) == ("sqlite", "power")
+
+
+def _fake(directory: Path, name: str, script: str) -> dict[str, str]:
+    """Return an environment in which the shell `script` replaces the program `name`."""
+    (directory / name).write_text(f"#!/bin/sh\ncd {shlex.quote(str(directory))}\n{script}\n")
+    (directory / name).chmod(0o700)
+    return {"PATH": f"{directory}:{os.defpath}"}
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="systemd runs on Linux")
+def test_a_node_under_systemd_waits_for_the_clock(tmp_path: Path) -> None:
+    unit = (DEPLOY / "systemd/quorumcache-node@.service").read_text().replace("\\\n", " ")
+    _fake(tmp_path, "sleep", "touch slept")
+    environment = _fake(tmp_path, "timedatectl", "[ -e slept ] && echo NTPSynchronized=yes || echo NTPSynchronized=no")
+    command = shlex.split(re.findall(r"ExecStartPre=-(.*)", unit)[0])
+    assert subprocess.check_output(command, env=environment, text=True) == "waiting until NTP has set the clock\n"
+
+
+@pytest.mark.parametrize(("is_allowed", "code"), [(True, 0), (False, 3)])
+def test_an_update_of_kubernetes_stops_pods_only_by_eviction(tmp_path: Path, is_allowed: bool, code: int) -> None:
+    """Only an eviction respects the disruption budget. A rolling update would stop a second node."""
+    *_, budget, nodes = yaml.safe_load_all((DEPLOY / "kubernetes/nodes.yaml").read_text())
+    assert (budget["spec"]["maxUnavailable"], nodes["spec"]["updateStrategy"]["type"]) == (1, "OnDelete")
+    (tmp_path / "pods").write_text("node-0,a,new,True,\nnode-1,b,old,True,\n")
+    evict = "cat > eviction; echo node-0,a,new,True, node-1,c,new,True, > pods" if is_allowed else "echo budget; exit 1"
+    _fake(tmp_path, "sleep", "")
+    environment = _fake(
+        tmp_path,
+        "kubectl",
+        f"""case "$*" in
+            *"get poddisruptionbudget"*) ;;
+            *"get statefulset"*) echo 7,7,new,2 ;;
+            *"get pods"*) cat pods ;;
+            *node-1/eviction*) {evict} ;;
+            *) exit 9 ;;
+        esac""",
+    )
+    command = ["sh", DEPLOY / "kubernetes/update.sh", "60" if is_allowed else "0"]
+    done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
+    assert (done.returncode, "budget" in done.stderr) == (code, not is_allowed)
+    if is_allowed:
+        assert json.loads((tmp_path / "eviction").read_text())["deleteOptions"] == {"preconditions": {"uid": "b"}}
 
 
 @pytest.mark.slow
