@@ -10,7 +10,6 @@ from quorumcache.client.redis_data.errors import Fault, shown, unknown_subcomman
 from quorumcache.client.redis_data.executor.eviction import POLICIES
 from quorumcache.client.redis_data.globs import Glob
 from quorumcache.gateway.redis.execution.table import Call, command
-from quorumcache.gateway.redis.lua.scripting import SECONDS_MAX
 from quorumcache.gateway.redis.protocol.encoding import OK
 from quorumcache.gateway.redis.protocol.parsing import ARGUMENT_BYTES_MAX
 from quorumcache.gateway.redis.state.messaging.event_classes import parse_letters, show_letters
@@ -51,7 +50,7 @@ def _settings_of(gateway: SharedState) -> dict[str, str]:
     values = {
         "appendonly": "no",
         "databases": DATABASES,
-        "lua-time-limit": int(SECONDS_MAX * 1000),
+        "lua-time-limit": int(gateway.settings.script_s_max * 1000),
         "maxclients": gateway.connections_max,
         "maxmemory": 0,
         "maxmemory-policy": gateway.executor.eviction.policy,
