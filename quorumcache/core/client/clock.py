@@ -2,7 +2,13 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from quorumcache.core.quorum import median_of
+
+#: The least distance between the times of a write and of the entry that it is known to follow. The microsecond between
+#: them is left for a fenced write, which has to lose against this write (protocol 4, write 7).
+STAMP_STEP_US: Final = 2
 
 
 class ClusterClock:
@@ -52,5 +58,5 @@ class ClusterClock:
 
     def next_us(self, now_us: int) -> int:
         """Return a cluster time for a stamp. It is above all times that this clock has returned."""
-        self._last_us = max(now_us + self.offset_us, self._last_us + 1)
+        self._last_us = max(now_us + self.offset_us, self._last_us + STAMP_STEP_US)
         return self._last_us

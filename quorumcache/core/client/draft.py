@@ -5,8 +5,9 @@ from __future__ import annotations
 import msgspec
 
 from quorumcache.core import merkle
+from quorumcache.core.client.clock import STAMP_STEP_US
 from quorumcache.core.client.context import Context
-from quorumcache.core.client.pending_write import FieldWrite, PendingWrite
+from quorumcache.core.client.pending_write import Fence, FieldWrite, PendingWrite
 from quorumcache.core.config import Group
 from quorumcache.core.model import (
     SALT_BYTES,
@@ -56,7 +57,7 @@ def draft(context: Context, group: Group, writes: list[PendingWrite], now_us: in
     ahead_us = [context.ahead_of(write.slot) for write in writes]
     for i, write in enumerate(writes):
         stamp = common
-        least_us = max(write.time_min_us, ahead_us[i] + 1)
+        least_us = max(write.time_min_us, ahead_us[i] + STAMP_STEP_US)
         if isinstance(write, FieldWrite):
             # A new base comes before its fields in the batch, so `stamps` already has it.
             base = write.creates
@@ -71,7 +72,9 @@ def draft(context: Context, group: Group, writes: list[PendingWrite], now_us: in
                 stamp_time(generation) + (base is None),
                 context.type_of(write.slot).after_us(details, common[STAMP_CLIENT_AT]) + 1,
             )
-        if least_us > time_us:
+        if write.fence is not None:
+            stamp = _fenced_stamp(context, write, write.fence, now_us)
+        elif least_us > time_us:
             if least_us > TIME_US_MAX:
                 # The time does not fit into a stamp, so use the maximum. Nodes will refuse it. A random nonce makes
                 # sure that the client still never signs two headers with the same stamp.
@@ -100,3 +103,16 @@ def draft(context: Context, group: Group, writes: list[PendingWrite], now_us: in
     root = merkle.root_of(leaves)
     signature = context.sign(intent_string(context.configuration.digest, group.id, root))
     return Draft(writer, headers, all_salted, stamps, leaves, root, signature)
+
+
+def _fenced_stamp(context: Context, write: PendingWrite, fence: Fence, now_us: int) -> bytes:
+    """Return the lowest stamp that the next attempt of a fenced write may have (protocol 4, write 7a)."""
+    assert context.writer is not None
+    time_us = min(max(fence.earliest_us, write.time_min_us), TIME_US_MAX)
+    # The client may have used this time before, so its own nonce could repeat a stamp.
+    if not write.nonce or time_us == TIME_US_MAX:
+        write.nonce = context.random_u64()
+    write.time_min_us = time_us + 1
+    if time_us > context.clock.time_us(now_us):
+        context.note_ahead(write.slot, time_us, now_us)
+    return stamp_of(time_us, context.writer, write.nonce)

@@ -5,8 +5,22 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+import msgspec
+
 from quorumcache.core.client.outcome import Outcome
 from quorumcache.core.model import STAMP_BYTES
+
+
+class Fence(msgspec.Struct):
+    """The times that the stamp of a fenced write may have (protocol 4, write 7).
+
+    The first attempt takes `earliest_us`. Floors may raise the time up to `latest_us`. While `is_moving` is set, the
+    driver keeps raising `latest_us`.
+    """
+
+    earliest_us: int
+    latest_us: int
+    is_moving: bool = False
 
 
 class PendingWrite:
@@ -17,10 +31,12 @@ class PendingWrite:
         "begins",
         "deadline_us",
         "expires_at_us",
+        "fence",
         "first_bound_us",
         "kind",
         "metadata",
         "newer",
+        "nonce",
         "on_end",
         "reason",
         "seal",
@@ -48,6 +64,9 @@ class PendingWrite:
         self.tokens = tokens
         #: `seal(slot, stamp, value)` encrypts the value for each attempt. None if values are not encrypted.
         self.seal: Callable[[bytes, bytes, bytes], bytes] | None = None
+        #: Set if the write gives way to all concurrent writes. Its stamps then have a `nonce` of their own.
+        self.fence: Fence | None = None
+        self.nonce = 0
         self.attempt = 0
         #: op_time after the first send.
         self.deadline_us = 0

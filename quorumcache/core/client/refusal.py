@@ -10,6 +10,7 @@ from typing import Final
 import msgspec
 
 from quorumcache.core import messages as m
+from quorumcache.core.client.clock import STAMP_STEP_US
 from quorumcache.core.client.pending_write import PendingWrite
 from quorumcache.core.config import Configuration
 from quorumcache.core.model import DELETE, Entry, Malformed, header_is_delete, stamp_time
@@ -240,7 +241,7 @@ def raise_time(
     """
     least_us = stamp_time(stamp) + 1
     for shown in proved:
-        least_us = max(least_us, stamp_time(shown) + 1)
+        least_us = max(least_us, stamp_time(shown) + STAMP_STEP_US)
     # One of the f+1 nodes with the highest claims is correct.
     claimed = nth_highest(floors, configuration.f + 1)
     if claimed is not None:

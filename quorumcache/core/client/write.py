@@ -19,8 +19,9 @@ from quorumcache.core.client.generations import Generations
 from quorumcache.core.client.operation import NEVER_US, Operation
 from quorumcache.core.client.outcome import MISMATCH, NO_PERMISSION, UNAVAILABLE, UNKNOWN, Failed, Written
 from quorumcache.core.client.overtaken import Overtaken
-from quorumcache.core.client.pending_write import FieldWrite, PendingWrite, generation_of_write
+from quorumcache.core.client.pending_write import Fence, FieldWrite, PendingWrite, generation_of_write
 from quorumcache.core.client.refusal import (
+    BACKOFF_US,
     NOT_NOW,
     GenerationConflict,
     Judgement,
@@ -33,6 +34,7 @@ from quorumcache.core.client.refusal import (
     tombstone_in,
 )
 from quorumcache.core.client.tally import LOST, WON, Tally
+from quorumcache.core.client.write_queue import GAVE_WAY
 from quorumcache.core.config import Group
 from quorumcache.core.model import STAMP_BYTES, Certificate, Entry, Grant, stamp_time
 from quorumcache.core.proofs.certificate import grant_string
@@ -259,6 +261,9 @@ class WriteBatch(Operation):
                 return
             context.retry(write, now_us, now_us)
             return
+        if write.fence is not None:
+            self._fenced_refused(i, write.fence, judgement, now_us)
+            return
         if write.begins:
             # Another client's base or a floor blocks the new generation. The fields look for the current one.
             self._leave(i)
@@ -303,6 +308,20 @@ class WriteBatch(Operation):
             return
         self._leave(i)
         self._raise_time(write, stamp, judgement.proved, judgement.floors, now_us)
+
+    def _fenced_refused(self, i: int, fence: Fence, judgement: Judgement, now_us: int) -> None:
+        """Retry the fenced write at position `i` above the floors, wait, or give way (protocol 4, write 7b and 7c)."""
+        context, write = self._context, self._writes[i]
+        cluster_us = context.clock.time_us(now_us)
+        wait_us = raise_time(write, self._draft.stamps[i], [], judgement.floors, context.configuration, cluster_us)
+        if not judgement.proved and write.time_min_us <= fence.latest_us:
+            self._leave(i)
+            context.retry(write, now_us + wait_us, now_us)
+        elif not judgement.proved and fence.is_moving:
+            self._again_us = self._again_us or now_us + BACKOFF_US
+        else:
+            self._leave(i)
+            context.finish_write(write, GAVE_WAY)
 
     def _may_precede(self, write: PendingWrite, judgement: Judgement) -> bool:
         """Return whether `write` may be ordered just before the entry that overtook it.

@@ -5,14 +5,14 @@ from __future__ import annotations
 import heapq
 from collections.abc import Callable, Iterable, Iterator
 from itertools import repeat
-from typing import Any
+from typing import Any, Final
 
 from quorumcache.core.client.failures import (
     of_write,
     with_advice,
 )
-from quorumcache.core.client.outcome import NO_PERMISSION, UNAVAILABLE, Failed, Outcome
-from quorumcache.core.client.pending_write import FieldWrite, PendingWrite
+from quorumcache.core.client.outcome import NO_PERMISSION, UNAVAILABLE, Failed, Outcome, Unchanged
+from quorumcache.core.client.pending_write import Fence, FieldWrite, PendingWrite
 from quorumcache.core.client.range_read import RangeToken
 from quorumcache.core.config import Configuration
 from quorumcache.core.model import DELETE, METADATA_BYTES_MAX, TIME_US_MAX, VALUE_BYTES_MAX, Sign
@@ -20,6 +20,8 @@ from quorumcache.core.types import FieldType, types_by_prefix
 from quorumcache.core.types.base import GENERATION_BYTES, is_base_slot
 
 Token = Any
+#: The outcome of a fenced write that was not stored, because another write may be newer.
+GAVE_WAY: Final = Unchanged(b"", b"")
 
 
 class WriteQueue:
@@ -57,10 +59,13 @@ class WriteQueue:
         metadata: bytes | Callable[[bytes], bytes] = b"",
         base_expires_at_us: int = 0,
         seal: Callable[[bytes, bytes, bytes], bytes] | None = None,
+        fence: Fence | None = None,
     ) -> None:
         """Queue a write. It replaces a waiting write of the same slot, and both end together.
 
         If given, `seal(slot, stamp, value)` encrypts the value of a put. It is called for each attempt.
+
+        With a `fence`, the write of a plain key gives way to concurrent writes. Its outcome is then `GAVE_WAY`.
 
         For keys with fields:
 
@@ -89,6 +94,7 @@ class WriteQueue:
         else:
             assert not callable(metadata), "only fields have a generation"
             write = PendingWrite(slot, kind, value, expires_at_us, metadata, [token])
+            write.fence = fence
         write.seal = seal if kind != DELETE else None
         self.enqueue(write)
 
@@ -149,6 +155,9 @@ class WriteQueue:
         queue = self._behind if write.slot in self._in_flight else self._ready
         before = queue.get(write.slot)
         if before is not None:
+            if write.fence is not None and before.fence is None:
+                self.finish(write.tokens, GAVE_WAY)
+                return
             before.tokens += write.tokens
             if before.kind == DELETE and self.is_keyed(write.slot) and is_base_slot(write.slot):
                 return  # A later time to live does not undo the deletion of a key. It is ordered before the deletion.

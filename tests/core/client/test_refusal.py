@@ -28,7 +28,7 @@ def test_after_stale_the_next_stamp_is_above_the_proven_entry(f: int) -> None:
     outcome = finish(client, token)
     assert isinstance(outcome, Written)
     assert not outcome.overtaken
-    assert stamp_time(outcome.stamp) == START_US + 500_001
+    assert stamp_time(outcome.stamp) == START_US + 500_002
     assert value_of(other, "a") == b"mine"
 
 
@@ -138,7 +138,7 @@ def test_if_nodes_answer_only_ahead_the_client_waits_and_sends_the_same_bytes() 
     for node, request in first:
         client.deliver(node, request)
     assert client.take() == []
-    cluster.now_us += 500_001
+    cluster.now_us += 500_002
     client.core.wake(cluster.now_us)
     assert client.take() == first
     assert isinstance(finish(client, token), Written)

@@ -7,16 +7,18 @@ from typing import Final
 import msgspec
 
 from quorumcache.core import messages as m
+from quorumcache.core.client.clock import STAMP_STEP_US
 from quorumcache.core.client.context import Context
 from quorumcache.core.client.draft import draft
 from quorumcache.core.client.failures import (
     refusal_text,
     rejection,
 )
-from quorumcache.core.client.outcome import NO_PERMISSION, UNKNOWN, Failed, Written
+from quorumcache.core.client.outcome import NO_PERMISSION, UNKNOWN, Failed, Outcome, Written
 from quorumcache.core.client.pending_write import PendingWrite
 from quorumcache.core.client.primary.in_order import InOrder
 from quorumcache.core.client.refusal import AHEAD_POLL_US
+from quorumcache.core.client.write_queue import GAVE_WAY
 
 #: A node that claims a newer entry this often for one write may be lying. The client then also asks the next node.
 _NEWER_MAX: Final = 2
@@ -133,12 +135,14 @@ class PutBatch(InOrder):
                 self._oks[i] |= 1 << node
                 if self._oks[i].bit_count() >= self._tally.needed:
                     self._done(i, Written(self._stamps[i]))
+            elif code == m.STALE and time_us <= latest_us and write.fence is not None:
+                self._done(i, GAVE_WAY)
             elif code == m.STALE and time_us <= latest_us and node in self._doubted(write):
                 write.reason = "newer writes of the same key came in between"
             elif code == m.STALE and time_us <= latest_us:
                 # Retry above the newer entry. Its time is only a claim, and a time ahead of all clocks is a lie.
                 self._note_newer(write, node)
-                write.time_min_us = max(write.time_min_us, time_us + 1)
+                write.time_min_us = max(write.time_min_us, time_us + STAMP_STEP_US)
                 write.reason = "newer writes of the same key came in between"
                 self._end[i] = 1
                 self._left -= 1
@@ -164,7 +168,7 @@ class PutBatch(InOrder):
             self.deadline_us = min(self.deadline_us, now_us + AHEAD_POLL_US)
         return is_final
 
-    def _done(self, i: int, outcome: Written | Failed) -> None:
+    def _done(self, i: int, outcome: Outcome) -> None:
         self._end[i] = 1
         self._left -= 1
         self._context.finish_write(self._writes[i], outcome)
