@@ -6,15 +6,20 @@ It is fast enough for thousands of cases, and fails as the test wants.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from types import SimpleNamespace
 from typing import Any, cast
 
 from quorumcache.client import Client
+from quorumcache.client.namespace.lease import header_of
+from quorumcache.client.namespace.operations import FencedWrite
 from quorumcache.client.runtime.loader_limit import OUTAGE_LOADERS_MAX, LoaderLimit
+from quorumcache.client.runtime.outcomes import error_of
+from quorumcache.client.values.envelope import DELETED, STALE_VALUE
 from quorumcache.client.values.keys import Key, key_bytes
 from quorumcache.client.values.serializers import BytesSerializer
-from quorumcache.core.client.outcome import UNAVAILABLE, Failed, Found, Missed, Outcome
+from quorumcache.core.client.outcome import UNAVAILABLE, Failed, Found, Missed, Outcome, Unchanged, Written
+from quorumcache.core.model import PUT, encode_header, slot_of, stamp_of
 from quorumcache.errors import OutcomeUnknown, Unavailable
 
 #: The ways in which the cache fails. "" is no failure. With "down", a call fails and does nothing. After "unknown", a
@@ -34,11 +39,19 @@ class FakeCache:
     @property
     def rows(self) -> dict[bytes, bytes]:
         """Return the values that the cache shows."""
-        return {key: value for key, (_, value) in self._held.items() if value is not None}
+        return {key: value for key, (_, value) in self._held.items() if value not in (None, DELETED)}
+
+    def outcome(self, key: bytes) -> Outcome:
+        """Return the outcome of a read."""
+        if key not in self._held:
+            return Missed(4)
+        stamp, value = self._held[key]
+        header = encode_header(slot_of(b"fake", key), stamp_of(stamp, bytes(32), 0), PUT, bytes(32), 0, 0)
+        return Missed(4, header) if value is None else Found(header, bytes(16) + value)
 
     def stamp(self) -> int:
         """Return a stamp. As with a real client, later writes have higher stamps."""
-        self._stamps += 1
+        self._stamps += 1000
         return self._stamps
 
     def put(self, key: bytes, stamp: int, value: bytes | None, *, late: bool = False) -> None:
@@ -47,6 +60,10 @@ class FakeCache:
             self._late.append((key, stamp, value))
         elif stamp > self._held.get(key, (0, None))[0]:
             self._held[key] = (stamp, value)
+
+    def follow(self, key: bytes, value: bytes) -> None:
+        """Write a value with the lowest stamp above the key's entry, as a fenced write does."""
+        self._held[key] = (self._held.get(key, (0, None))[0] + 1, value)
 
     def deliver(self) -> None:
         """Apply the late writes, whose outcome was unknown."""
@@ -65,7 +82,7 @@ class FakeClient:
         self.writer = b"writer"
         self.namespace_name = "default"
         self.configuration = SimpleNamespace(cluster_id="fake")
-        self._operations = SimpleNamespace(connection=SimpleNamespace(loader_limit=LoaderLimit(OUTAGE_LOADERS_MAX)))
+        self._operations = FakeOperations(self)
 
     def as_client(self) -> Client:
         return cast(Client, self)
@@ -93,10 +110,10 @@ class FakeClient:
 
     async def read(self, key: Key) -> Outcome:
         try:
-            value = await self.get(key)
+            await self._turn()
         except Unavailable as fault:
             return Failed(UNAVAILABLE, str(fault))
-        return Missed(4) if value is None else Found(b"", bytes(16) + value)
+        return self.cache.outcome(key_bytes(key))
 
     def data_of(self, key: Key, found: Found) -> bytes:
         return found.salted[16:]
@@ -122,3 +139,59 @@ class FakeClient:
         await asyncio.sleep(0)
         if self.failure == "down":
             raise Unavailable("too few nodes")
+
+
+class FakeOperations:
+    """The part of `Operations` that `Copies` and `Lease` use. A slot is the key's bytes, and nothing expires."""
+
+    is_exact = False
+    configuration = SimpleNamespace(max_skew_us=10**9)
+
+    def __init__(self, client: FakeClient) -> None:
+        self._client = client
+        self.connection = SimpleNamespace(loader_limit=LoaderLimit(OUTAGE_LOADERS_MAX))
+        self.engine = SimpleNamespace(is_open=True, core=SimpleNamespace(read=lambda slot, slots: slots.append(slot)))
+        self.untraced = self
+        self.slot, self.read, self.encode = key_bytes, client.read, client.serializer.dumps
+
+    def cluster_us(self) -> int:
+        return self._client.cache.clock_us
+
+    def expires_at(self, ttl: float | None) -> int:
+        return 0
+
+    async def expiry(self, ttl: float | None) -> int:
+        return 0
+
+    def check_miss(self, outcome: Outcome) -> None:
+        if isinstance(outcome, Failed):
+            raise error_of(outcome)
+
+    def bytes_of(self, slot: bytes, found: Found) -> bytes:
+        return found.salted[16:]
+
+    def value_of(self, data: bytes) -> Any:
+        return STALE_VALUE if data == DELETED else data
+
+    async def read_many(self, slots: Sequence[bytes]) -> list[Outcome]:
+        return [await self.read(slot) for slot in slots]
+
+    async def many(self, count: int, begin: Callable[[list[bytes], int], None], *, is_write: bool) -> list[Outcome]:
+        slots: list[bytes] = []
+        for i in range(count):
+            begin(slots, i)
+        return await self.read_many(slots)
+
+    async def write_many(self, writes: Sequence[tuple[bytes, bytes]], kind: int, expires_at_us: int) -> list[Outcome]:
+        await self._client._write(dict(writes))
+        return [Written(b"")] * len(writes)
+
+    async def write_fenced(self, writes: Sequence[FencedWrite]) -> list[Outcome]:
+        await self._client._turn()
+        cache, outcomes = self._client.cache, []
+        for write in writes:
+            is_unchanged = header_of(cache.outcome(write.slot)) == write.header
+            if is_unchanged:
+                cache.follow(write.slot, write.value)
+            outcomes.append(Written(b"") if is_unchanged else Unchanged(b"", b""))
+        return outcomes

@@ -13,12 +13,13 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
 from quorumcache.client.client import Client
+from quorumcache.client.database.home import drop_task
 from quorumcache.client.database.queue import DurableQueue, Queued
 from quorumcache.client.database.repairs import Repairs
 from quorumcache.client.database.store import Change, Store
 from quorumcache.client.runtime.backoff import backoff_s
 from quorumcache.client.values.keys import key_bytes
-from quorumcache.core.client.outcome import Found, Missed, Outcome
+from quorumcache.core.client.outcome import Found, Outcome
 from quorumcache.errors import CannotOpen, ChangesFailed, InvalidKey, InvalidValue, QuorumCacheError
 
 SAVE_RETRY_S_MIN: Final = 0.05
@@ -162,6 +163,11 @@ class Flusher:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
+    def abandon(self) -> None:
+        """Do `stop` from outside the flusher's event loop, which does not run."""
+        for task in self._tasks:
+            drop_task(task)
+
     # --- the tasks ---
 
     async def _run(self, *, again: bool) -> None:
@@ -174,8 +180,10 @@ class Flusher:
                     done = _Batch()
                     try:
                         await self._save(batch, done)
-                    finally:
+                    except (_Outage, asyncio.CancelledError):
                         await self._leave(done)
+                        raise
+                    await self._leave(done)
                     failures = 0
                     if done.saved or done.dead:
                         self._outage = ""
@@ -254,7 +262,7 @@ class Flusher:
             if isinstance(fault, TimeoutError) and not str(fault):
                 fault = TimeoutError(f"the store took longer than {self._save_timeout:g} s")
             if len(batch) == 1:
-                self._try_again(batch[0], fault, done)
+                await self._try_again(batch[0], fault, done)
                 return
             if not done.saved:
                 middle = 1  # Try one write alone, to learn soon whether the database takes any.
@@ -265,16 +273,13 @@ class Flusher:
         await self._save(batch[:middle], done)
         await self._save(batch[middle:], done)
 
-    def _try_again(self, one: Pending, fault: Exception, done: _Batch) -> None:
+    async def _try_again(self, one: Pending, fault: Exception, done: _Batch) -> None:
         """Note that the write failed alone. Raises _Outage."""
         words, saved = _words(fault), self.saved + len(done.saved)
-        if isinstance(fault, ChangesFailed):
-            is_at_fault = saved > one.saved_before  # The database took others meanwhile.
-        else:
-            is_at_fault = not isinstance(fault, (QuorumCacheError, OSError))
+        has_saved_others = saved > one.saved_before
         one.attempts += 1
         one.saved_before = saved
-        if is_at_fault and one.attempts >= self._attempts_max:
+        if one.attempts >= self._attempts_max and await self._is_at_fault(one, fault, has_saved_others):
             done.dead.append((one, f"{one.attempts} attempts failed, the last with: {words}"))
             return
         self._failing[one.queued.seq] = words
@@ -283,6 +288,20 @@ class Flusher:
         self._changed.set()
         if len(done.held) >= ALONE_MAX and not done.saved:
             raise _Outage(words) from fault
+
+    async def _is_at_fault(self, one: Pending, fault: Exception, has_saved_others: bool) -> bool:
+        """Return whether `fault` is about this write, and not about the database."""
+        if isinstance(fault, ChangesFailed):
+            return has_saved_others
+        if isinstance(fault, (QuorumCacheError, OSError)):
+            return False
+        # Database drivers have errors of their own for a lost connection, so see whether the database answers.
+        try:
+            async with asyncio.timeout(self._save_timeout):
+                await self._store.load([one.queued.name])
+        except Exception:  # noqa: BLE001 - `problem` reports the error of the write
+            return False
+        return True
 
     def _change(self, queued: Queued) -> Change:
         value = None if queued.data is None else self._client.serializer.loads(queued.data)
@@ -322,7 +341,8 @@ class Flusher:
         """Return the keys for which the cache may show another value than the database.
 
         If two processes write the same key, the cache and the database may get the writes in different orders. The
-        process that saves last sees the difference here, and deletes the key from the cache.
+        process that saves last sees the difference here, and deletes the key from the cache. A missing key is deleted
+        too, because a reader may be loading its old value. After a delete, the cache still has the note of that delete.
         """
         refused = {one.queued.key for one, _ in done.dead}
         last = {one.queued.key: one for one in left}
@@ -331,15 +351,16 @@ class Flusher:
         for key, one in last.items():
             if self._overlay.get(key) is not one:
                 continue  # The key is checked after its later write.
-            if not one.in_cache or key in refused or key in done.overtaken:
+            if not one.in_cache or one.queued.data is None or key in refused or key in done.overtaken:
                 suspect.add(key)
             else:
                 asked.append(one)
         outcomes = await asyncio.gather(*(self._client.read(one.queued.key) for one in asked), return_exceptions=True)
         for one, outcome in zip(asked, outcomes, strict=True):
-            if not isinstance(outcome, Missed) and not self._shows(outcome, one.queued):
+            if not self._shows(outcome, one.queued):
                 suspect.add(one.queued.key)
-        return suspect
+        # A repair must not remove a write that came during the reads.
+        return {key for key in suspect if self._overlay.get(key) is last[key]}
 
     def _shows(self, outcome: Outcome | BaseException, queued: Queued) -> bool:
         try:

@@ -7,12 +7,17 @@ bytes, so codecs that a pool has for json do not matter.
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import re
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
+from quorumcache.client.database.home import Home, spare_in_forks
 from quorumcache.client.database.sqlstate import error_of
-from quorumcache.client.database.store import Change, Store, checked_name, key_text, latest
+from quorumcache.client.database.store import Change, Columns, Store, TableNames, key_text, latest, quoted
+from quorumcache.client.runtime.process import this_process
 from quorumcache.client.values.durations import Duration, seconds_of
+from quorumcache.client.values.integers import limit_of
 from quorumcache.client.values.keys import Key, key_bytes
 from quorumcache.client.values.serializers import Serializer, serializer_of
 from quorumcache.errors import ChangesFailed, InvalidValue, Misuse, QuorumCacheError, StoreFailed
@@ -26,6 +31,12 @@ CLOSE_S: Final = 5.0
 STATEMENTS_MAX: Final = 10
 _TEXTS: Final = ("text", "varchar", "bpchar", "citext")
 _VALUES: Final = ("bytea", "json", "jsonb", *_TEXTS)
+#: The types that hold a time in microseconds exactly.
+_VERSIONS: Final = ("int8", "numeric", "float8")
+#: PostgreSQL cuts longer names off.
+_NAME_CHARS_MAX: Final = 63
+#: The start of a DSN. SQLAlchemy's URLs add the name of a driver.
+_SCHEME: Final = re.compile(r"postgres(?:ql)?(?:\+\w+)?://", re.IGNORECASE)
 
 
 class PostgresStore(Store):
@@ -53,27 +64,27 @@ class PostgresStore(Store):
         timeout: Duration = 30.0,
         connections_max: int = 10,
     ) -> None:
-        """Open nothing yet. Raises Misuse for an invalid name, or if asyncpg is missing."""
+        """Open nothing yet. Raises Misuse for an invalid name or DSN, or if asyncpg is missing."""
         try:
             import asyncpg
         except ImportError:
             raise Misuse('PostgresStore needs asyncpg: pip install "quorumcache[postgres]"') from None
         self._asyncpg = asyncpg
-        self._dsn = database if isinstance(database, str) else None
-        self._pool: asyncpg.Pool[Any] | None = None if isinstance(database, str) else database
-        self._table = checked_name(table, "a table called")
-        self._key = checked_name(key_column, "a key column called")
-        self._value = checked_name(value_column, "a value column called")
-        self._version = checked_name(version_column, "a version column called")
+        self._dsn = _dsn_of(database)
+        self._pool: asyncpg.Pool[Any] | None = database if self._dsn is None else None
+        self._release: Callable[[], object] = lambda: None
+        self._process = this_process()
+        self._home: Home | None = None
+        self._names = TableNames(table, key_column, value_column, version_column, length_max=_NAME_CHARS_MAX)
         self._serializer = serializer_of(serializer)
         self._timeout = seconds_of(timeout, "timeout")
-        self._connections_max = connections_max
+        self._connections_max = limit_of(connections_max, "connections_max")
         self._opening = asyncio.Lock()
         self._is_known = self._is_closed = False
         # The columns' types, and their names in SQL casts. `_inspect_table` sets them.
         self._key_type = self._value_type = ""
         self._key_cast = self._value_cast = ""
-        self._is_versioned = False
+        self._table, self._columns = "", Columns("", "", "")
 
     async def load(self, keys: Sequence[Key]) -> Mapping[Key, Any]:
         """See `Store.load`. Raises InvalidKey, InvalidValue for values of another serializer, StoreFailed."""
@@ -90,6 +101,7 @@ class PostgresStore(Store):
 
     def check(self, change: Change) -> None:
         """See `Store.check`."""
+        self._check_pool()
         data = b"" if change.deleted else self._serializer.dumps(change.value)
         if self._is_known:
             self._stored(change.key)
@@ -101,12 +113,14 @@ class PostgresStore(Store):
         """Remove the rows of keys that were deleted before that time, in microseconds since 1970. Return how many.
 
         An older write that has not reached the database yet can bring its key back."""
+        before_us = limit_of(before_us, "before_us", 0)
 
         async def purge(connection: Any) -> int:
-            if not self._is_versioned:
+            _, value, version = self._columns
+            if not version:
                 return 0
             status = await connection.execute(
-                f"DELETE FROM {self._table} WHERE {self._value} IS NULL AND {self._version} < $1",
+                f"DELETE FROM {self._table} WHERE {value} IS NULL AND {version} < $1::bigint",
                 before_us,
                 timeout=self._timeout,
             )
@@ -116,6 +130,8 @@ class PostgresStore(Store):
 
     async def close(self) -> None:
         """Close the connections. A pool that the caller gave stays open."""
+        if self._dsn is not None:
+            self._enter()
         self._is_closed = True
         pool, self._pool = self._pool, None
         if pool is not None and self._dsn is not None:
@@ -124,8 +140,34 @@ class PostgresStore(Store):
                     await pool.close()
             except TimeoutError:
                 pool.terminate()
+            self._release()
 
     # --- internals ---
+
+    def _check_pool(self) -> None:
+        """Raise Misuse if the caller's pool belongs to another process, or to an event loop that has ended."""
+        if self._dsn is None and (self._process != this_process() or (self._home and self._home.loop.is_closed())):
+            raise Misuse(
+                "the pool of this PostgresStore belongs to another process or event loop: give the store a DSN, "
+                "so that it can connect again"
+            )
+
+    def _enter(self) -> None:
+        """Drop the connections of the parent process, or of the previous event loop. Raises Misuse."""
+        home, before = Home.here(), self._home
+        if home == before:
+            return
+        self._check_pool()
+        if before is not None:
+            before.check_left(self)
+            if self._dsn is not None and self._pool is not None:
+                pool, self._pool = self._pool, None
+                if not before.is_copied:
+                    # If the loop is closed, the garbage collector closes the sockets.
+                    with contextlib.suppress(RuntimeError):
+                        pool.terminate()
+                self._release()
+        self._home, self._opening = home, asyncio.Lock()
 
     async def _opened(self) -> asyncpg.Pool[Any]:
         async with self._opening:
@@ -140,6 +182,7 @@ class PostgresStore(Store):
                     statement_cache_size=cached,
                     init=_learn_types,
                 )
+                self._release = spare_in_forks(self, self._pool)
             if not self._is_known:
                 async with self._pool.acquire(timeout=self._timeout) as connection:
                     await self._inspect_table(connection)
@@ -158,30 +201,36 @@ class PostgresStore(Store):
 
     async def _inspect_table(self, connection: Any) -> None:
         """Create the table if it is missing, and read the types of its columns."""
-        if await connection.fetchval("SELECT to_regclass($1)", self._table, timeout=self._timeout) is None:
+        names = self._names
+        # SQL without quotes means the name in lower case, so that table comes first.
+        folded = quoted(*names.parts).lower()
+        for table in (folded, quoted(*names.parts)):
+            if await connection.fetchval("SELECT to_regclass($1)", table, timeout=self._timeout) is not None:
+                break
+        else:
+            table = folded
+            key, value, version = (quoted(name.lower()) for name in names.columns)
             try:
                 await connection.execute(
-                    f'CREATE TABLE IF NOT EXISTS {self._table} ({self._key} text COLLATE "C" PRIMARY KEY, '
-                    f"{self._value} bytea, {self._version} bigint NOT NULL)",
+                    f'CREATE TABLE IF NOT EXISTS {table} ({key} text COLLATE "C" PRIMARY KEY, {value} bytea, '
+                    f"{version} bigint NOT NULL)",
                     timeout=self._timeout,
                 )
             except (self._asyncpg.UniqueViolationError, self._asyncpg.DuplicateTableError):
                 pass  # Another process created it at the same moment.
         async with connection.transaction():  # A pooler must not send these steps to different servers.
-            statement = await connection.prepare(f"SELECT * FROM {self._table} LIMIT 0", name="", timeout=self._timeout)
+            statement = await connection.prepare(f"SELECT * FROM {table} LIMIT 0", name="", timeout=self._timeout)
         types = {column.name: column.type for column in statement.get_attributes()}
-        columns = {name: kind.name for name, kind in types.items()}
-        for column, allowed in ((self._key, ("bytea", *_TEXTS)), (self._value, _VALUES)):
-            if columns.get(column) not in allowed:
-                have = ", ".join(f"{name} {kind}" for name, kind in columns.items())
+        key, value, version = found = names.found_in(types)
+        for column, wanted, allowed in zip(found, names.columns, (("bytea", *_TEXTS), _VALUES, _VERSIONS), strict=True):
+            if (types[column].name not in allowed) if column else (allowed is not _VERSIONS):
+                have = ", ".join(f"{name} {kind.name}" for name, kind in types.items())
                 raise Misuse(
-                    f"the table {self._table} needs a column {column} of {' or '.join(allowed)}; it has {have}"
+                    f"the table {names.table} needs a column {wanted} of {' or '.join(allowed)}; it has {have}"
                 )
-        self._key_type, self._value_type = columns[self._key], columns[self._value]
-        self._key_cast, self._value_cast = (
-            f'"{kind.schema}"."{kind.name}"' for kind in (types[self._key], types[self._value])
-        )
-        self._is_versioned = self._version in columns
+        self._key_type, self._value_type = types[key].name, types[value].name
+        self._key_cast, self._value_cast = (quoted(kind.schema, kind.name) for kind in (types[key], types[value]))
+        self._table, self._columns = table, Columns(quoted(key), quoted(value), quoted(version))
 
     def _stored(self, key: Key) -> str | bytes:
         return key_bytes(key) if self._key_type == "bytea" else key_text(key)
@@ -201,18 +250,19 @@ class PostgresStore(Store):
 
     async def _load(self, connection: Any, keys: Sequence[Key]) -> list[tuple[int, str | bytes]]:
         """Return a pair for each key that has a value: its position in `keys`, counted from 1, and the value."""
-        value = f"held.{self._value}" if self._value_type == "bytea" else f"held.{self._value}::text"
+        key_column, value_column, _ = self._columns
+        value = f"held.{value_column}" if self._value_type == "bytea" else f"held.{value_column}::text"
         rows: list[tuple[int, str | bytes]] = await connection.fetch(
             f"SELECT asked.n, {value} FROM unnest($1::{_sent_as(self._key_type)}[]) WITH ORDINALITY AS asked (key, n) "
-            f"JOIN {self._table} AS held ON held.{self._key} = asked.key::{self._key_cast} "
-            f"WHERE held.{self._value} IS NOT NULL",
+            f"JOIN {self._table} AS held ON held.{key_column} = asked.key::{self._key_cast} "
+            f"WHERE held.{value_column} IS NOT NULL",
             [self._stored(key) for key in keys],
             timeout=self._timeout,
         )
         return rows
 
     async def _save(self, connection: Any, rows: list[tuple[Change, bytes | None]]) -> list[Key]:
-        table, key, value, version = self._table, self._key, self._value, self._version
+        table, (key, value, version) = self._table, self._columns
         # If the database considers several keys equal, the last change counts. Sorting makes all processes lock rows in
         # the same order. The empty SELECT gives the keys the column's collation.
         given = (
@@ -222,12 +272,12 @@ class PostgresStore(Store):
             f"UNION ALL SELECT {key}, {value}, 0, 0 FROM {table} WHERE false), "
             "last AS (SELECT DISTINCT ON (key) * FROM given ORDER BY key, version DESC, n DESC), "
         )
-        if self._is_versioned:
+        if version:
             query = (
                 f"{given} done AS (INSERT INTO {table} AS held ({key}, {value}, {version}) "
                 "SELECT key, value, version FROM last "
                 f"ON CONFLICT ({key}) DO UPDATE SET {value} = excluded.{value}, {version} = excluded.{version} "
-                f"WHERE excluded.{version} >= held.{version} RETURNING held.{key} AS key) "
+                f"WHERE held.{version} IS NULL OR excluded.{version} >= held.{version} RETURNING held.{key} AS key) "
                 "SELECT n FROM given EXCEPT SELECT last.n FROM last JOIN done ON done.key = last.key"
             )
         else:
@@ -249,24 +299,39 @@ class PostgresStore(Store):
     async def _run(self, work: Callable[[Any], Awaitable[T]], *, is_save: bool = False) -> T:
         if self._is_closed:
             raise Misuse("this store is closed")
-        asyncpg = self._asyncpg
+        self._enter()
+        has_connected = False
         try:
             pool = await self._opened()
             async with pool.acquire(timeout=self._timeout) as connection:
+                has_connected = True
                 return await work(connection)
         except QuorumCacheError:
             raise
-        except asyncpg.PostgresError as fault:
-            error = error_of(fault.sqlstate or "XX000")
+        except self._asyncpg.PostgresError as fault:
+            # Only the statement with the rows can be about them. A bad setting in the DSN has the code of a bad value.
+            error = error_of(fault.sqlstate or "XX000", fault.server_source_filename) if has_connected else StoreFailed
             if error is InvalidValue:
                 raise InvalidValue(f"the database refuses it: {fault}") from fault
             if error is ChangesFailed and is_save:
                 raise ChangesFailed(f"the database fails to save it: {fault}") from fault
             raise StoreFailed(f"the database cannot be used: {fault}") from fault
-        except (asyncpg.InterfaceError, OSError) as fault:
-            if isinstance(fault, ValueError):
-                raise InvalidValue(f"the database cannot hold it: {fault}") from fault
+        except Exception as fault:
+            # Errors of TLS and of the DSN have many types, and some of them are a ValueError.
             raise StoreFailed(f"the database cannot be reached: {str(fault) or type(fault).__name__}") from fault
+
+
+def _dsn_of(database: object) -> str | None:
+    """Return the DSN for asyncpg, or None if `database` is a pool. Raises Misuse if it is neither."""
+    if not isinstance(database, str):
+        if not hasattr(database, "acquire"):
+            raise Misuse(f"a database of type {type(database).__name__}: give a DSN as text, or a pool of asyncpg")
+        return None
+    scheme = _SCHEME.match(database)
+    if scheme is None and database:  # With an empty DSN, asyncpg reads PGHOST and the like.
+        # Do not quote it, because it may have a password.
+        raise Misuse("a DSN has to begin with postgresql://, as in postgresql://user:password@host:5432/name")
+    return database if scheme is None else f"postgresql://{database[scheme.end() :]}"
 
 
 async def _learn_types(connection: Any) -> None:

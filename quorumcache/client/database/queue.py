@@ -1,6 +1,8 @@
 """Keeps the writes that wait for the database in an SQLite file, which outlives the process.
 
-Changes that come while a commit runs share the next one.
+Changes that come while a commit runs share the next one. Each process that uses a queue locks one file: the named file
+if it is free, and otherwise the first free one of NAME-process-1, NAME-process-2 and so on. Files are never deleted,
+because another process may just be opening them.
 """
 
 from __future__ import annotations
@@ -8,12 +10,16 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import re
 import sqlite3
 from collections.abc import Callable, Iterable, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import Any, Final, Literal, NamedTuple
+from weakref import WeakValueDictionary
 
+from quorumcache.client.database.home import drop_task, spare_in_forks
+from quorumcache.client.database.sqlite_thread import SqliteThread
+from quorumcache.client.runtime.process import this_process
 from quorumcache.client.values.keys import Key
 from quorumcache.errors import Misuse, Unavailable
 from quorumcache.storage.database import connect, create_private
@@ -23,6 +29,8 @@ Durability = Literal["process", "power"]
 APPLICATION_ID: Final = 0x71637762  # "qcwb"
 QUEUE_FORMAT: Final = 1
 JOBS_MAX: Final = 4096
+#: How many processes can use one queue at a time.
+QUEUE_FILES_MAX: Final = 1024
 
 _SCHEMA: Final = """
 CREATE TABLE about (name TEXT PRIMARY KEY, value TEXT NOT NULL);
@@ -71,21 +79,71 @@ class _Job(NamedTuple):
     future: asyncio.Future[None]
 
 
+class _InUse(Exception):
+    """Another connection has locked the file."""
+
+
+class QueueFiles:
+    """The files of the queue at `path`. `owner` names its cluster and namespace."""
+
+    def __init__(self, path: str | os.PathLike[str], *, durability: Durability, owner: str) -> None:
+        if durability not in ("process", "power"):
+            raise Misuse(f"no durability is called {durability!r}; there are process, power")
+        if os.fspath(path) in ("", ":memory:"):
+            raise Misuse(f"a queue called {os.fspath(path)!r} would not outlive its process: give the path of a file")
+        # A server may change its working directory before it forks.
+        self._path = os.path.realpath(path)
+        self._open = partial(DurableQueue, durability=durability, owner=owner)
+
+    def claim(self) -> DurableQueue:
+        """Open the first free file, or create one. Raises Misuse as `DurableQueue` does, or if it is open here."""
+        name = (this_process(), self._path)
+        if name in _claimed and not _claimed[name].is_closed:
+            raise Misuse(
+                f"the queue {self._path} is in use by another object of this process: share that object, or give each "
+                "a file of its own"
+            )
+        for number in range(QUEUE_FILES_MAX):
+            queue = self.open_if_free(f"{self._path}-process-{number}" if number else self._path)
+            if queue is not None:
+                _claimed[name] = queue
+                return queue
+        raise Misuse(f"{QUEUE_FILES_MAX} processes use the queue {self._path} already: give the others another path")
+
+    def others(self, own: DurableQueue) -> list[str]:
+        """Return the paths of all files of the queue except `own`. Raises OSError."""
+        directory, name = os.path.split(self._path)
+        pattern = re.compile(re.escape(name) + r"(-process-[0-9]+)?")
+        paths = (os.path.join(directory, each) for each in os.listdir(directory) if pattern.fullmatch(each))
+        return sorted(path for path in paths if path != own.path)
+
+    def open_if_free(self, path: str) -> DurableQueue | None:
+        """Open one file of the queue. Return None if a process has it open. Raises Misuse as `DurableQueue` does."""
+        try:
+            return self._open(path)
+        except _InUse:
+            return None
+
+
 class DurableQueue:
-    """The queue's file. Only one object in one process may have it open.
+    """One file of a queue. Only one object in one process can have it open.
 
     With `durability="process"`, writes survive a crash of the process. With "power", they also survive a loss of power,
     but each commit waits for the disk.
     """
 
-    def __init__(self, path: str | os.PathLike[str], *, durability: Durability, owner: str) -> None:
-        """Open or create the file. `owner` names its cluster and namespace.
+    def __init__(self, path: str, *, durability: Durability, owner: str) -> None:
+        """Open or create the file. Raises _InUse, and Misuse if the file is damaged or has another owner."""
+        self.path = path
+        self.is_closed = False
+        self._jobs: list[_Job] = []
+        self._committing: asyncio.Task[None] | None = None
+        self._thread = SqliteThread("quorumcache queue")
+        with self._thread.busy:
+            self._open(durability, owner)
+            self._release = spare_in_forks(self, self._connection)
 
-        Raises Misuse if the file is in use, is damaged, or has another owner.
-        """
-        if durability not in ("process", "power"):
-            raise Misuse(f"no durability is called {durability!r}; there are process, power")
-        self.path = os.fspath(path)
+    def _open(self, durability: Durability, owner: str) -> None:
         # Create the file for its owner only, because values may be secret. SQLite would let everybody read it.
         # SQLite gives its write-ahead log the same permissions as the file.
         with contextlib.suppress(OSError):  # `connect` reports the problem.
@@ -93,6 +151,8 @@ class DurableQueue:
         try:
             self._connection = connect(self.path, timeout=0.0, check_same_thread=False)
         except sqlite3.Error as fault:
+            if "locked" in str(fault):
+                raise _InUse from None
             raise Misuse(f"the queue {self.path} cannot be opened: {fault}") from fault
         try:
             self._prepare(durability, owner)
@@ -112,9 +172,7 @@ class DurableQueue:
         except sqlite3.OperationalError as fault:
             self._connection.close()
             if "locked" in str(fault):
-                raise Misuse(
-                    f"the queue {self.path} is in use, by another process or object: give each a file of its own"
-                ) from None
+                raise _InUse from None
             raise Misuse(f"the queue {self.path} cannot be used: {fault}") from fault
         except sqlite3.DatabaseError as fault:
             self._connection.close()
@@ -125,10 +183,6 @@ class DurableQueue:
         except BaseException:
             self._connection.close()
             raise
-        self._thread = ThreadPoolExecutor(1, thread_name_prefix="quorumcache queue")
-        self._jobs: list[_Job] = []
-        self._committing: asyncio.Task[None] | None = None
-        self._is_closed = False
 
     def _prepare(self, durability: Durability, owner: str) -> None:
         connection = self._connection
@@ -212,6 +266,33 @@ class DurableQueue:
             revived,
         )
 
+    async def take_over(
+        self,
+        other: DurableQueue,
+        writes: Sequence[Queued],
+        letters: Sequence[tuple[Queued, str]],
+        done: Callable[[], None],
+    ) -> None:
+        """Add the `writes` and dead `letters` of the file `other`, and then empty that file. Raises Unavailable.
+
+        `done` is called after the first commit. After a crash between the two commits, both files have the writes.
+        """
+
+        def added() -> None:
+            self.dead += len(letters)
+            self.dead_bytes += sum(one.size for one, _ in letters)
+            done()
+
+        await self._commit(
+            [
+                ("INSERT INTO pending VALUES (?, ?, ?, ?, ?)", writes),
+                ("INSERT INTO dead VALUES (?, ?, ?, ?, ?, ?)", [(*one, message) for one, message in letters]),
+                ("INSERT OR IGNORE INTO unsettled VALUES (?)", [(key,) for key in other.unsettled]),
+            ],
+            added,
+        )
+        await other._commit([(f"DELETE FROM {table}", [()]) for table in ("pending", "dead", "unsettled")])
+
     async def drop_letters(self, letters: Sequence[Queued]) -> None:
         """Delete dead letters."""
         seqs = [(one.seq,) for one in letters]
@@ -228,7 +309,7 @@ class DurableQueue:
             rows = self._connection.execute("SELECT * FROM dead ORDER BY seq LIMIT ?", (limit,)).fetchall()
             return [(Queued(row[0], row[1], bool(row[2]), row[3], row[4]), row[5]) for row in rows]
 
-        return await asyncio.get_running_loop().run_in_executor(self._thread, read)
+        return await self._thread.run(read)
 
     async def idle(self) -> None:
         """Wait until all changes are committed."""
@@ -237,12 +318,26 @@ class DurableQueue:
 
     async def close(self) -> None:
         """Commit the remaining changes, and close the file."""
-        if self._is_closed:
+        if self.is_closed:
             return
-        self._is_closed = True
-        await self.idle()
-        await asyncio.get_running_loop().run_in_executor(self._thread, self._connection.close)
-        self._thread.shutdown(wait=False)
+        self.is_closed = True
+        try:
+            await self.idle()
+            await self._thread.run(self._connection.close)
+        finally:
+            self._close_file()
+
+    def abandon(self) -> None:
+        """Close the file from outside its event loop, which does not run. Changes that wait were never confirmed."""
+        self.is_closed = True
+        drop_task(self._committing)
+        self._close_file()
+
+    def _close_file(self) -> None:
+        with self._thread.busy:
+            self._connection.close()
+        self._release()
+        self._thread.stop()
 
     # --- internals ---
 
@@ -252,7 +347,7 @@ class DurableQueue:
         done: Callable[[], None] = lambda: None,
         failed: Callable[[], None] = lambda: None,
     ) -> None:
-        if self._is_closed:
+        if self.is_closed:
             failed()
             raise Misuse("this queue is closed")
         loop = asyncio.get_running_loop()
@@ -264,11 +359,10 @@ class DurableQueue:
 
     async def _commit_all(self) -> None:
         """Commit the jobs in their order until none is left. All jobs that come during a commit share the next one."""
-        loop = asyncio.get_running_loop()
         while self._jobs:
             jobs, self._jobs = self._jobs[:JOBS_MAX], self._jobs[JOBS_MAX:]
             try:
-                await loop.run_in_executor(self._thread, self._execute, jobs)
+                await self._thread.run(partial(self._execute, jobs))
             except sqlite3.Error as fault:
                 for job in jobs:
                     job.failed()
@@ -292,3 +386,7 @@ class DurableQueue:
             if connection.in_transaction:
                 connection.execute("ROLLBACK")
             raise
+
+
+#: The file that each process has claimed, by the process and the path of the queue.
+_claimed: Final[WeakValueDictionary[tuple[int, str], DurableQueue]] = WeakValueDictionary()

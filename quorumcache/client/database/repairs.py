@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from typing import Final
 
 from quorumcache.client.client import Client
+from quorumcache.client.database.home import Home, drop_task
 from quorumcache.client.runtime.backoff import backoff_s
 from quorumcache.client.values.keys import Key, key_bytes
 from quorumcache.errors import OutcomeUnknown, QuorumCacheError, Unavailable
@@ -76,6 +77,18 @@ class Repairs:
         if self._task is not None:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
+
+    def leave(self, home: Home) -> None:
+        """Stop working in `home`, which is the parent process or an event loop that does not run."""
+        if not home.is_copied:
+            drop_task(self._task)
+
+    def moved(self, home: Home) -> Repairs:
+        """Do `leave`, and return repairs of the same keys in the caller's event loop."""
+        self.leave(home)
+        repairs = Repairs(self._client, on_done=self._on_done, keys_max=self.keys_max)
+        repairs.note(self._keys)
+        return repairs
 
     async def _repair(self) -> None:
         attempt = 0

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 import sqlite3
+import time
 from collections.abc import Callable, Collection, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Final, TypeVar
 
-from quorumcache.client.database.store import Change, Store, checked_name, key_text, latest
+from quorumcache.client.database.home import spare_in_forks
+from quorumcache.client.database.sqlite_thread import SqliteThread
+from quorumcache.client.database.store import Change, Columns, Store, TableNames, key_text, latest, quoted
+from quorumcache.client.runtime.process import this_process
+from quorumcache.client.values.integers import limit_of
 from quorumcache.client.values.keys import Key, key_bytes
 from quorumcache.client.values.serializers import Serializer, serializer_of
 from quorumcache.errors import ChangesFailed, InvalidValue, Misuse, StoreFailed
@@ -18,6 +21,8 @@ from quorumcache.storage.database import connect
 T = TypeVar("T")
 
 BUSY_S: Final = 5.0
+#: The paths of databases that end with their connection.
+_IN_MEMORY: Final = ("", ":memory:")
 
 #: The database will never take these changes. The codes: https://www.sqlite.org/rescode.html
 _REFUSED_CODES: Final = (sqlite3.SQLITE_CONSTRAINT, sqlite3.SQLITE_MISMATCH, sqlite3.SQLITE_TOOBIG)
@@ -47,17 +52,18 @@ class SqliteStore(Store):
         serializer: str | Serializer = "bytes",
     ) -> None:
         """Open nothing yet. Raises Misuse for an invalid name."""
-        self._path = os.fspath(path)
-        self._table = checked_name(table, "a table called")
-        self._key = checked_name(key_column, "a key column called")
-        self._value = checked_name(value_column, "a value column called")
-        self._version = checked_name(version_column, "a version column called")
+        # The file is opened again after each fork, perhaps in another working directory.
+        self._path = os.fspath(path) if os.fspath(path) in _IN_MEMORY else os.path.abspath(path)
+        self._names = TableNames(table, key_column, value_column, version_column)
+        self._table = quoted(*self._names.parts)
         self._serializer = serializer_of(serializer)
-        self._thread = ThreadPoolExecutor(1, thread_name_prefix="quorumcache sqlite store")
+        self._thread = self._new_thread()
         self._connection: sqlite3.Connection | None = None
+        self._release: Callable[[], object] = lambda: None
         self._is_closed = False
         # Known after the first look at the table.
-        self._keys_are_text = self._values_are_text = self._is_versioned = False
+        self._columns = Columns("", "", "")
+        self._keys_are_text, self._values_are_text = True, False
 
     async def load(self, keys: Sequence[Key]) -> Mapping[Key, Any]:
         """See `Store.load`. Raises InvalidKey, InvalidValue for values of another serializer, StoreFailed."""
@@ -72,23 +78,44 @@ class SqliteStore(Store):
 
     def check(self, change: Change) -> None:
         """See `Store.check`."""
+        self._enter()
         if not change.deleted:
             self._serializer.dumps(change.value)
-        if self._connection is None or self._keys_are_text:
+        if self._keys_are_text:
             key_text(change.key)
 
     async def purge(self, before_us: int) -> int:
         """Remove the rows of keys that were deleted before that time, in microseconds since 1970. Return how many.
 
         An older write that has not reached the database yet can bring its key back."""
+        before_us = limit_of(before_us, "before_us", 0)
         return await self._run(lambda: self._purge(before_us))
 
     async def close(self) -> None:
         """Close the file."""
         if not self._is_closed:
             self._is_closed = True
-            await asyncio.get_running_loop().run_in_executor(self._thread, self._close)
-            self._thread.shutdown(wait=False)
+            if self._thread.process == this_process():
+                await self._thread.run(self._close)
+                self._thread.stop()
+
+    def _enter(self) -> None:
+        """Start afresh in a forked process. Raises Misuse if that process has a copy of an open connection."""
+        if self._thread.process == this_process():
+            return
+        if self._path in _IN_MEMORY:
+            raise Misuse("a database in memory belongs to the process that made it: give SqliteStore a file")
+        if self._connection is not None:
+            # SQLite would believe that this process has the parent's locks, also for a new connection.
+            raise Misuse(
+                f"{self._path} was open when this process was forked, which SQLite does not allow, and the server did "
+                "not tell Python about the fork: start uWSGI with --py-call-uwsgi-fork-hooks or --lazy-apps"
+            )
+        self._thread = self._new_thread()
+
+    def _new_thread(self) -> SqliteThread:
+        # No connection may be open during a fork: https://www.sqlite.org/howtocorrupt.html
+        return SqliteThread("quorumcache sqlite store", None if self._path in _IN_MEMORY else self._close)
 
     # --- in the thread ---
 
@@ -97,37 +124,43 @@ class SqliteStore(Store):
             return self._connection
         connection = connect(self._path, timeout=BUSY_S, check_same_thread=False)
         try:
-            connection.execute("PRAGMA journal_mode=WAL")
+            _use_wal(connection)
             # Sync each commit, because write-behind drops its copy of a saved write. Some builds of SQLite sync less
             # often by default.
             connection.execute("PRAGMA synchronous=FULL")
-            connection.execute(
-                f"CREATE TABLE IF NOT EXISTS {self._table} ({self._key} TEXT PRIMARY KEY, {self._value} BLOB, "
-                f"{self._version} INTEGER NOT NULL)"
-            )
-            schema, _, table = self._table.rpartition(".")
-            where = f"{schema}." if schema else ""
-            columns = {row[1]: str(row[2]).upper() for row in connection.execute(f"PRAGMA {where}table_info({table})")}
-            for column in (self._key, self._value):
-                if column not in columns:
-                    raise Misuse(
-                        f"the table {self._table} in {self._path} has no column {column}: {', '.join(columns)}"
-                    )
+            self._inspect_table(connection)
         except BaseException:
             connection.close()
             raise
-        self._keys_are_text = columns[self._key] != "BLOB"
-        self._values_are_text = columns[self._value] in ("TEXT", "JSON")
-        self._is_versioned = self._version in columns
-        self._connection = connection
+        self._connection, self._release = connection, spare_in_forks(self, connection)
         return connection
+
+    def _inspect_table(self, connection: sqlite3.Connection) -> None:
+        """Create the table if it is missing, and read the names and types of its columns."""
+        names = self._names
+        key, value, version = map(quoted, names.columns)
+        connection.execute(
+            f"CREATE TABLE IF NOT EXISTS {self._table} ({key} TEXT PRIMARY KEY, {value} BLOB, "
+            f"{version} INTEGER NOT NULL)"
+        )
+        *schema, table = names.parts
+        rows = connection.execute(f"PRAGMA {quoted(*schema, 'table_info')}({quoted(table)})")
+        types = {row[1]: str(row[2]).upper() for row in rows}
+        key, value, version = names.found_in(types)
+        for column, wanted in zip((key, value), names.columns, strict=False):
+            if not column:
+                raise Misuse(f"the table {names.table} in {self._path} has no column {wanted}: {', '.join(types)}")
+        self._keys_are_text = types[key] != "BLOB"
+        self._values_are_text = types[value] in ("TEXT", "JSON")
+        self._columns = Columns(quoted(key), quoted(value), quoted(version))
 
     def _stored(self, key: Key) -> str | bytes:
         return key_text(key) if self._keys_are_text else key_bytes(key)
 
     def _load(self, keys: list[Key]) -> dict[Key, bytes]:
         connection = self._open()
-        query = f"SELECT {self._value} FROM {self._table} WHERE {self._key} = ? AND {self._value} IS NOT NULL"
+        key_column, value_column, _ = self._columns
+        query = f"SELECT {value_column} FROM {self._table} WHERE {key_column} = ? AND {value_column} IS NOT NULL"
         found = {}
         for key in keys:
             for (value,) in connection.execute(query, (self._stored(key),)):
@@ -146,8 +179,8 @@ class SqliteStore(Store):
             for name, change in last.items():
                 stored, held = self._stored(change.key), data[name]
                 written = held.decode() if held is not None and self._values_are_text else held
-                if change.deleted and not self._is_versioned:
-                    connection.execute(f"DELETE FROM {self._table} WHERE {self._key} = ?", (stored,))
+                if change.deleted and not self._columns.version:
+                    connection.execute(f"DELETE FROM {self._table} WHERE {self._columns.key} = ?", (stored,))
                 elif not self._put(connection, stored, written, change.version):
                     overtaken.append(change.key)
             connection.execute("COMMIT")
@@ -159,20 +192,20 @@ class SqliteStore(Store):
 
     def _put(self, connection: sqlite3.Connection, key: str | bytes, value: str | bytes | None, version: int) -> bool:
         """Update the key's row, or insert one. Return whether the row has this value: it may have a newer one."""
-        row: dict[str, Any] = {self._value: value, self._key: key}
-        is_older = ""
-        if self._is_versioned:
-            row[self._version] = version
-            is_older = f"AND {self._version} <= :{self._version}"
-        columns = [name for name in row if name != self._key]
+        row = {"key": key, "value": value, "version": version}
+        columns = {name: column for name, column in self._columns._asdict().items() if column}
+        is_key = f"WHERE {columns['key']} = :key"
+        # Rows from before the column was added have no version.
+        held = self._columns.version
+        is_older = f"AND ({held} IS NULL OR {held} <= :version)" if held else ""
+        changes = ", ".join(f"{column} = :{name}" for name, column in columns.items() if name != "key")
         # In two steps: INSERT ... ON CONFLICT DO UPDATE needs SQLite 3.24.
-        is_key = f"WHERE {self._key} = :{self._key}"
-        changes = ", ".join(f"{name} = :{name}" for name in columns)
         if connection.execute(f"UPDATE {self._table} SET {changes} {is_key} {is_older}", row).rowcount:
             return True
         return bool(
             connection.execute(
-                f"INSERT INTO {self._table} ({', '.join(row)}) SELECT {', '.join(f':{name}' for name in row)} "
+                f"INSERT INTO {self._table} ({', '.join(columns.values())}) "
+                f"SELECT {', '.join(f':{name}' for name in columns)} "
                 f"WHERE NOT EXISTS (SELECT 1 FROM {self._table} {is_key})",
                 row,
             ).rowcount
@@ -180,20 +213,23 @@ class SqliteStore(Store):
 
     def _purge(self, before_us: int) -> int:
         connection = self._open()
-        if not self._is_versioned:
+        _, value, version = self._columns
+        if not version:
             return 0
         return connection.execute(
-            f"DELETE FROM {self._table} WHERE {self._value} IS NULL AND {self._version} < ?", (before_us,)
+            f"DELETE FROM {self._table} WHERE {value} IS NULL AND {version} < ?", (before_us,)
         ).rowcount
 
     def _close(self) -> None:
         if self._connection is not None:
             self._connection.close()
             self._connection = None
+            self._release()
 
     async def _run(self, work: Callable[[], T], *, is_save: bool = False) -> T:
         if self._is_closed:
             raise Misuse("this store is closed")
+        self._enter()
 
         def guarded() -> T:
             try:
@@ -201,12 +237,25 @@ class SqliteStore(Store):
             except UnicodeDecodeError as fault:
                 raise InvalidValue(f"a value that a column of text cannot hold: {fault}") from None
             except sqlite3.Error as fault:
-                code = getattr(fault, "sqlite_errorcode", None)
+                code = getattr(fault, "sqlite_errorcode", 0)
                 # Python itself refuses some values, without a code.
-                if code is None or code & 0xFF in _REFUSED_CODES:
+                if isinstance(fault, sqlite3.DataError) or code & 0xFF in _REFUSED_CODES:
                     raise InvalidValue(f"the database {self._path} refuses it: {fault}") from fault
                 if code & 0xFF in _TABLE_FAULT_CODES and is_save:
                     raise ChangesFailed(f"the database {self._path} fails to save it: {fault}") from fault
                 raise StoreFailed(f"the database {self._path} cannot be used: {fault}") from fault
 
-        return await asyncio.get_running_loop().run_in_executor(self._thread, guarded)
+        return await self._thread.run(guarded)
+
+
+def _use_wal(connection: sqlite3.Connection) -> None:
+    """Switch to a write-ahead log. SQLite does not wait here if several processes open a new file at once."""
+    end_s = time.monotonic() + BUSY_S
+    while True:
+        try:
+            connection.execute("PRAGMA journal_mode=WAL")
+            return
+        except sqlite3.OperationalError as fault:
+            if fault.sqlite_errorcode & 0xFF != sqlite3.SQLITE_BUSY or time.monotonic() > end_s:
+                raise
+        time.sleep(0.01)

@@ -60,11 +60,18 @@ _REFUSED_CLASSES: Final = {
     "P0": "PL/pgSQL error, as by RAISE",
 }
 #: Codes that are treated differently from the rest of their class.
-_CODES: Final[dict[str, type[QuorumCacheError]]] = {"40002": InvalidValue}  # A deferred constraint failed.
+_CODES: Final[dict[str, type[QuorumCacheError]]] = {
+    "40002": InvalidValue,  # A deferred constraint failed.
+    "2200H": StoreFailed,  # A sequence has run out.
+}
+#: The server's source files that refuse all writes until a vacuum has run, with the code of a row that is too large.
+_WRAPAROUND_FILES: Final = ("varsup.c", "multixact.c")
 
 
-def error_of(code: str) -> type[QuorumCacheError]:
-    """Return the error that `Store.save` raises for this SQLSTATE."""
+def error_of(code: str, source_file: str | None = None) -> type[QuorumCacheError]:
+    """Return the error that `Store.save` raises for this SQLSTATE, which the server's `source_file` reported."""
+    if source_file in _WRAPAROUND_FILES:
+        return StoreFailed
     if code in _CODES:
         return _CODES[code]
     if code[:2] in _TEMPORARY_CLASSES:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import re
 from abc import ABC, abstractmethod
 from collections.abc import Collection, Iterable, Mapping, Sequence
@@ -10,7 +11,9 @@ from typing import Any, Final, NamedTuple
 from quorumcache.client.values.keys import Key, key_bytes
 from quorumcache.errors import InvalidKey, Misuse
 
-_NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]*(?:\.[A-Za-z_][A-Za-z0-9_]*)?")
+_NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
+
+_log = logging.getLogger("quorumcache.database")
 
 
 class Change(NamedTuple):
@@ -37,7 +40,8 @@ class Store(ABC):
       database has saved other changes between their last two attempts.
     - Any other StoreFailed, or OSError (including TimeoutError): the database is unavailable. They are tried again
       without a limit.
-    - Anything else: they are tried again, and become dead letters after `attempts_max` attempts.
+    - Anything else: they are tried again. After `attempts_max` attempts they become dead letters, but only if `load`
+      works.
     """
 
     @abstractmethod
@@ -79,8 +83,50 @@ def latest(changes: Iterable[Change]) -> dict[bytes, Change]:
     return dict(sorted(last.items()))
 
 
-def checked_name(name: str, what: str) -> str:
-    """Return the `name` of a table or column. Raises Misuse if it would need quoting."""
-    if not _NAME.fullmatch(name):
-        raise Misuse(f"{what} {name!r}: use ASCII letters, digits and underscores, and a dot after a schema")
-    return name
+class Columns(NamedTuple):
+    """The names of a table's columns, quoted for SQL. `version` is empty if the table has no such column."""
+
+    key: str
+    value: str
+    version: str
+
+
+class TableNames:
+    """The names that a user gave for a table and its columns. Letter case does not matter, and keywords are allowed."""
+
+    def __init__(self, table: str, key: str, value: str, version: str, *, length_max: int | None = None) -> None:
+        """Raises Misuse for an invalid name. `length_max` is the longest name that the database keeps whole."""
+        given: object = table
+        self.table = table
+        self.parts = given.split(".", 1) if isinstance(given, str) else [table]
+        self.columns = (key, value, version)
+        whats = ["a table"] * len(self.parts) + ["a key column", "a value column", "a version column"]
+        names: list[object] = [*self.parts, *self.columns]
+        for what, name in zip(whats, names, strict=True):
+            shown = f"{what} called {table if what == 'a table' else name!r}"
+            if not isinstance(name, str) or not _NAME.fullmatch(name):
+                raise Misuse(f"{shown}: use ASCII letters, digits and underscores, and a dot only after a schema")
+            if length_max is not None and len(name) > length_max:
+                raise Misuse(f"{shown}: the database takes names of at most {length_max} characters")
+        if len({name.lower() for name in self.columns}) < len(self.columns):
+            raise Misuse(f"the columns for key, value and version need different names, not {', '.join(self.columns)}")
+
+    def found_in(self, present: Collection[str]) -> tuple[str, str, str]:
+        """Return the table's own spelling of the three columns, or "" for a missing one. Raises Misuse."""
+        found = []
+        for name in self.columns:
+            alike = [name] if name in present else [each for each in present if each.lower() == name.lower()]
+            if len(alike) > 1:
+                raise Misuse(f"the table {self.table} has the columns {' and '.join(alike)}: name one of them exactly")
+            found.append(alike[0] if alike else "")
+        key, value, version = found
+        if not version and self.columns[2] != "version":
+            _log.warning(
+                "the table %s has no column %s, so an older write can replace a newer one", self.table, self.columns[2]
+            )
+        return key, value, version
+
+
+def quoted(*parts: str) -> str:
+    """Return a name for SQL from checked `parts`, such as a schema and a table. An empty name stays empty."""
+    return ".".join(f'"{part}"' for part in parts if part)

@@ -6,11 +6,13 @@ Each class runs its asynchronous counterpart in the client's loop.
 from __future__ import annotations
 
 import asyncio
+import atexit
 import inspect
+import logging
 import os
 from collections.abc import Callable
 from types import TracebackType
-from typing import Any, Self, TypeVar, overload
+from typing import Any, Final, Self, TypeVar, overload
 
 from quorumcache.client.database.behind import BEHIND_BYTES_MAX, BEHIND_ENTRIES_MAX, QueueStatus, WriteBehind
 from quorumcache.client.database.queue import Durability
@@ -20,9 +22,14 @@ from quorumcache.client.sync.client import SyncClient
 from quorumcache.client.sync.wrappers import blocking, documented_as
 from quorumcache.client.values.durations import Duration
 from quorumcache.client.values.keys import Key
-from quorumcache.errors import Misuse
+from quorumcache.errors import Misuse, QuorumCacheError
 
 T = TypeVar("T")
+
+#: How long a process that exits waits for the database.
+EXIT_FLUSH_S: Final = 5.0
+
+_log = logging.getLogger("quorumcache.database")
 
 
 @documented_as(ReadThrough)
@@ -171,6 +178,18 @@ class SyncWriteBehind(SyncReadThrough):
 
         self._run = client._run
         self._twin = client._run(make())
+        atexit.register(self._flush_at_exit)
+
+    def close(self, *, timeout: Duration = 10.0) -> None:
+        self._run(self._twin.close(timeout=timeout))
+        atexit.unregister(self._flush_at_exit)
+
+    def _flush_at_exit(self) -> None:
+        if self._twin._has_work_here:
+            try:
+                self.flush(EXIT_FLUSH_S)
+            except QuorumCacheError as fault:
+                _log.warning("writes stay in the queue, for another process or the next start: %s", fault)
 
     @property
     def status(self) -> QueueStatus:
@@ -184,7 +203,6 @@ class SyncWriteBehind(SyncReadThrough):
     delete = blocking(WriteBehind.delete)
     delete_many = blocking(WriteBehind.delete_many)
     flush = blocking(WriteBehind.flush)
-    close = blocking(WriteBehind.close)
     dead_letters = blocking(WriteBehind.dead_letters)
     retry_dead = blocking(WriteBehind.retry_dead)
     drop_dead = blocking(WriteBehind.drop_dead)

@@ -12,14 +12,17 @@ from types import TracebackType
 from typing import Any, Final, NamedTuple, Self, TypeVar, overload
 
 from quorumcache.client.client import Client
+from quorumcache.client.database.copies import Copies, Copy
+from quorumcache.client.database.home import Home
 from quorumcache.client.database.repairs import Repairs
 from quorumcache.client.database.store import Change, Store
+from quorumcache.client.namespace.lease import Lease, time_of
 from quorumcache.client.runtime.loader_limit import LoaderLimit
 from quorumcache.client.runtime.single_flight import SharedCall, SingleFlight, new_turn
 from quorumcache.client.values.durations import Duration, seconds_of
+from quorumcache.client.values.integers import limit_of
 from quorumcache.client.values.keys import Key, distinct_keys, key_bytes
 from quorumcache.errors import (
-    CannotOpen,
     InvalidKey,
     InvalidValue,
     Misuse,
@@ -31,8 +34,6 @@ from quorumcache.errors import (
 )
 
 T = TypeVar("T")
-#: The cache did not answer.
-_UNKNOWN: Final = object()
 Loader = Callable[[Key], Awaitable[Any]]
 
 LOADS_MAX: Final = 64
@@ -59,7 +60,8 @@ class ReadThrough:
       A value that somebody puts into the cache is seen at once.
     - `cache_timeout`: how many seconds a read waits for the cache before it asks the database instead.
 
-    If several tasks ask for one key at a time, it is loaded once.
+    If several tasks ask for one key at a time, it is loaded once. A loaded value is not stored if any client has
+    written its key in the meantime.
     """
 
     def __init__(
@@ -79,16 +81,13 @@ class ReadThrough:
         self._client = client
         self._source = source
         self._ttl = ttl
+        self._copies = Copies(client._operations, ttl)
+        self._home: Home | None = None
         self._missing_ttl_s = seconds_of(missing_ttl, "missing_ttl", or_zero=True)
         # Keys that the database lacks, each with the time until which it is not asked again. The oldest come first.
         self._missing: dict[bytes, float] = {}
         self._cache_timeout = seconds_of(cache_timeout, "cache_timeout")
-        # The running loads. They return serialized values, so that each caller decodes its own copy. None stands for no
-        # value.
-        self._calls: SingleFlight[bytes | _Unserializable | None] = SingleFlight()
-        self._loading = asyncio.Semaphore(LOADS_MAX)
-        # The keys that each running `get_many` loads, without those that were written since.
-        self._asked: list[set[bytes]] = []
+        self._forget_loads()
         #: The last problem with the cache, in words.
         self.problem = ""
         self._counts = {"hits": 0, "loads": 0, "cache_failures": 0}
@@ -113,6 +112,7 @@ class ReadThrough:
 
     async def close(self) -> None:
         """Cancel the running loads. The client and the store stay open."""
+        self._enter()
         await self._calls.stop()
 
     @overload
@@ -127,13 +127,14 @@ class ReadThrough:
         Raises the errors of the source: StoreFailed for the built-in stores. During an outage of the cache, the client
         runs at most `outage_loaders_max` loads at a time. Raises Unavailable if this load has to wait too long.
         """
-        value = await self._cached(key)
-        if value is None and self._is_missing(key):
-            return default
-        if value is not None and value is not _UNKNOWN:
+        self._enter()
+        cached = (await self._read([key])).get(key)
+        if cached is not None and cached.value is not None:
             self._counts["hits"] += 1
-            return value
-        data = await self._calls.run(key_bytes(key), partial(self._load, key))
+            return cached.value
+        if cached is not None and self._has_no_value(key, cached):
+            return default
+        data = await self._load_once(key, cached or Copy())
         return default if data is None else self._value_in(data)
 
     async def get_many(self, keys: Iterable[Key]) -> dict[Key, Any]:
@@ -141,40 +142,47 @@ class ReadThrough:
 
         It takes one round trip to the cache, and one query to a store for the missing keys.
         """
+        self._enter()
         wanted = distinct_keys(keys)
-        cached = await self._cached_many(wanted)
-        found = cached or {}
+        cached = await self._read(wanted)
+        found = {key: one.value for key, one in cached.items() if one.value is not None}
         self._counts["hits"] += len(found)
-        missing = [key for key in wanted if key not in found and (cached is None or not self._is_missing(key))]
+        missing = {
+            key: cached.get(key, Copy())
+            for key in wanted
+            if key not in found and not (key in cached and self._has_no_value(key, cached[key]))
+        }
         if not missing:
             return found
-        if not isinstance(self._source, Store):
-            loads = [self._calls.run(key_bytes(key), partial(self._load, key)) for key in missing]
-            for key, data in zip(missing, await asyncio.gather(*loads), strict=True):
-                if data is not None:
-                    found[key] = self._value_in(data)
-            return found
-        # If a key is written during the query, its loaded value may be old, and stays out of the cache.
-        fresh = {key_bytes(key) for key in missing}
-        self._asked.append(fresh)
-        try:
-            self._counts["loads"] += len(missing)
-            async with self._limit.admit(new_turn()):
-                rows = await self._source.load(missing)
-            loaded = {key: value for key, value in rows.items() if value is not None}
-            self._note_missing(key_bytes(key) for key in missing if key not in loaded and key_bytes(key) in fresh)
-            await self._put_many({key: value for key, value in loaded.items() if key_bytes(key) in fresh})
-        finally:
-            # Compare by identity: `list.remove` could remove an equal set of another call.
-            self._asked = [asked for asked in self._asked if asked is not fresh]
-        return found | {key: self._value_in(self._data_of(value)) for key, value in loaded.items()}
+        if isinstance(self._source, Store):
+            loaded = await self._load_many(self._source, missing)
+            return found | {key: self._value_in(self._data_of(value)) for key, value in loaded.items()}
+        loads = [self._load_once(key, one) for key, one in missing.items()]
+        for key, data in zip(missing, await asyncio.gather(*loads), strict=True):
+            if data is not None:
+                found[key] = self._value_in(data)
+        return found
 
     async def invalidate(self, key: Key) -> None:
         """Delete the key from the cache only, so that the next `get` asks the database. Raises as `Client.delete`."""
+        self._enter()
         self._overtake([key])
         await self._client.delete(key)
 
     # --- for subclasses that write ---
+
+    def _enter(self) -> None:
+        """Start afresh in a forked process, or in the next event loop. Raises Misuse if the last loop still runs."""
+        home = Home.here()
+        if home != self._home:
+            if self._home is not None:
+                self._home.check_left(self)
+            self._begin(self._home)
+            self._home = home
+
+    def _begin(self, before: Home | None) -> None:
+        """Replace all state that belongs to the home `before`."""
+        self._forget_loads()
 
     def _overtake(self, keys: Iterable[Key]) -> None:
         """Record that `keys` are written. Their running loads may return older values, which must not be cached."""
@@ -191,11 +199,19 @@ class ReadThrough:
 
     # --- internals ---
 
-    def _is_missing(self, key: Key) -> bool:
-        """Return whether the database had no value for the key within `missing_ttl`."""
-        return bool(self._missing) and (
-            self._missing.get(key_bytes(key), 0.0) > asyncio.get_running_loop().time() and not self._is_suspect(key)
-        )
+    def _forget_loads(self) -> None:
+        # The running loads. They return serialized values, so that each caller decodes its own copy. None stands for no
+        # value.
+        self._calls: SingleFlight[bytes | _Unserializable | None] = SingleFlight()
+        self._loading = asyncio.Semaphore(LOADS_MAX)
+        # The keys that each running `get_many` loads, without those that were written since.
+        self._asked: list[set[bytes]] = []
+
+    def _has_no_value(self, key: Key, cached: Copy) -> bool:
+        """Return whether a delete of the key waits, or the database had no value for it within `missing_ttl`."""
+        if cached.is_deleted or not self._missing or cached.fault is not None:
+            return cached.is_deleted
+        return self._missing.get(key_bytes(key), 0.0) > asyncio.get_running_loop().time() and not self._is_suspect(key)
 
     def _note_missing(self, names: Iterable[bytes]) -> None:
         if not self._missing_ttl_s:
@@ -207,26 +223,20 @@ class ReadThrough:
         while len(self._missing) > MISSING_MAX:
             del self._missing[next(iter(self._missing))]
 
-    async def _cached(self, key: Key) -> Any | None:
-        """Return what the cache has: a value, None, or _UNKNOWN."""
-        if self._is_suspect(key):
-            return _UNKNOWN
-        try:
-            async with asyncio.timeout(self._cache_timeout):
-                return await self._client.get(key)
-        except (Unavailable, TimeoutError, CannotOpen, InvalidValue) as fault:
-            self._note_failed_read(fault)
-            return _UNKNOWN
-
-    async def _cached_many(self, keys: Sequence[Key]) -> dict[Key, Any] | None:
-        """Return the values that the cache has; None if it did not answer."""
+    async def _read(self, keys: Sequence[Key]) -> dict[Key, Copy]:
+        """Return the cache's copy of each key, except for suspect keys. The result is empty if it did not answer."""
         asked = [key for key in keys if not self._is_suspect(key)]
         try:
             async with asyncio.timeout(self._cache_timeout):
-                return await self._client.get_many(asked)
-        except (Unavailable, TimeoutError, CannotOpen, InvalidValue) as fault:
-            self._note_failed_read(fault)
-            return None
+                copies = await self._copies.read(asked)
+        except (Unavailable, TimeoutError) as fault:
+            self._note_failure(fault)
+            self._limit.note_outage()
+            return {}
+        for one in copies:
+            if one.fault is not None:
+                self._note_failure(one.fault)
+        return dict(zip(asked, copies, strict=True))
 
     def _data_of(self, value: Any) -> bytes | _Unserializable:
         """Return a loaded value in the form that several callers can share."""
@@ -244,33 +254,60 @@ class ReadThrough:
         except TypeError:
             return data.value  # It cannot be copied, for example an open connection.
 
-    async def _load(self, key: Key, call: SharedCall[bytes | _Unserializable | None]) -> bytes | _Unserializable | None:
+    async def _load_once(self, key: Key, cached: Copy) -> bytes | _Unserializable | None:
+        """Join the running load of the key, unless it began before the write that `cached` shows."""
+        self._calls.overtake_older(key_bytes(key), time_of(cached.header))
+        return await self._calls.run(key_bytes(key), partial(self._load, key, cached))
+
+    async def _load(
+        self, key: Key, cached: Copy, call: SharedCall[bytes | _Unserializable | None]
+    ) -> bytes | _Unserializable | None:
         self._counts["loads"] += 1
-        async with self._limit.admit(call.turn), self._loading:
-            if isinstance(self._source, Store):
-                loaded = await self._source.load([key])
-                value = loaded.get(key)
-            else:
-                loading = self._source(key)
-                if not inspect.isawaitable(loading):
-                    raise Misuse(
-                        f"the source returned a {type(loading).__name__}, which cannot be awaited: "
-                        "make it an async function"
-                    )
-                value = await loading
-        if value is None:
-            if not call.is_overtaken:
-                self._note_missing([key_bytes(key)])
-            return None
-        data = self._data_of(value)
-        if isinstance(data, _Unserializable):
-            self._note_failure(data.fault)
-        elif not call.is_overtaken:
-            await call.answer_when(data, self._put_many({key: value}))
+        call.seen_us = time_of(cached.header)
+        async with self._copies.lease({key: cached}) as lease:
+            async with self._limit.admit(call.turn), self._loading:
+                value = await self._from_source(key)
+            if value is None:
+                if not call.is_overtaken:
+                    self._note_missing([key_bytes(key)])
+                return None
+            data = self._data_of(value)
+            if isinstance(data, _Unserializable):
+                self._note_failure(data.fault)
+            elif not call.is_overtaken:
+                await call.answer_when(data, self._put_many(lease, {key: value}, lease.floor_wait_s))
         return data
 
-    async def _put_many(self, values: Mapping[Key, Any]) -> None:
-        """Store loaded values in the cache. If that fails, the next read loads them again."""
+    async def _from_source(self, key: Key) -> Any:
+        if isinstance(self._source, Store):
+            return (await self._source.load([key])).get(key)
+        loading = self._source(key)
+        if not inspect.isawaitable(loading):
+            raise Misuse(
+                f"the source returned a {type(loading).__name__}, which cannot be awaited: make it an async function"
+            )
+        return await loading
+
+    async def _load_many(self, store: Store, missing: Mapping[Key, Copy]) -> dict[Key, Any]:
+        """Load the `missing` keys in one query, store their values in the cache, and return these values."""
+        # If this object writes a key during the query, its loaded value may be old, and stays out of the cache.
+        fresh = {key_bytes(key) for key in missing}
+        self._asked.append(fresh)
+        try:
+            self._counts["loads"] += len(missing)
+            async with self._copies.lease(missing) as lease:
+                async with self._limit.admit(new_turn()):
+                    rows = await store.load(list(missing))
+                loaded = {key: value for key, value in rows.items() if value is not None}
+                self._note_missing(key_bytes(key) for key in missing if key not in loaded and key_bytes(key) in fresh)
+                await self._put_many(lease, {key: value for key, value in loaded.items() if key_bytes(key) in fresh})
+        finally:
+            # Compare by identity: `list.remove` could remove an equal set of another call.
+            self._asked = [asked for asked in self._asked if asked is not fresh]
+        return loaded
+
+    async def _put_many(self, lease: Lease, values: Mapping[Key, Any], longer_s: float = 0.0) -> None:
+        """Store loaded values within `cache_timeout` plus `longer_s`. If that fails, the next read loads them again."""
         fitting = {}
         for key, value in values.items():
             try:
@@ -279,20 +316,14 @@ class ReadThrough:
             except InvalidValue as fault:
                 self._note_failure(fault)  # For example, too large. The database continues to serve it.
         try:
-            async with asyncio.timeout(self._cache_timeout):
-                await self._client.set_many(fitting, ttl=self._ttl)
+            async with asyncio.timeout(self._cache_timeout + longer_s):
+                await self._copies.store(lease, fitting)
         except (QuorumCacheError, TimeoutError) as fault:
             self._note_failure(fault)
 
     @property
     def _limit(self) -> LoaderLimit:
         return self._client._operations.connection.loader_limit
-
-    def _note_failed_read(self, fault: Exception) -> None:
-        """Record that the database has to answer: the cache did not, or its value cannot be decoded."""
-        self._note_failure(fault)
-        if isinstance(fault, Unavailable | TimeoutError):
-            self._limit.note_outage()
 
     def _note_failure(self, fault: Exception) -> None:
         self._counts["cache_failures"] += 1
@@ -326,7 +357,7 @@ class WriteThrough(ReadThrough):
         super().__init__(client, store, ttl=ttl, missing_ttl=missing_ttl, cache_timeout=cache_timeout)
         self._store = store
         self._update = update
-        self._repairs = Repairs(client, keys_max=repairs_max)
+        self._repairs = Repairs(client, keys_max=limit_of(repairs_max, "repairs_max"))
         self._key_locks: dict[bytes, _KeyLock] = {}
         self._last_us = 0
 
@@ -372,10 +403,17 @@ class WriteThrough(ReadThrough):
 
     # --- internals ---
 
+    def _begin(self, before: Home | None) -> None:
+        super()._begin(before)
+        self._key_locks = {}
+        if before is not None:
+            self._repairs = self._repairs.moved(before)
+
     def _is_suspect(self, key: Key) -> bool:
         return key in self._repairs
 
     async def _write(self, writes: list[tuple[Key, Any, bool]]) -> None:
+        self._enter()
         changes = []
         for key, value, deleted in writes:
             changes.append(self._change(key, value, deleted))
@@ -385,7 +423,8 @@ class WriteThrough(ReadThrough):
                 f"{self._repairs.problem}. Nothing was written"
             )
         names = sorted({key_bytes(change.key) for change in changes})
-        key_locks = [self._key_locks.setdefault(name, _KeyLock()) for name in names]
+        all_locks = self._key_locks  # The next event loop gets another dict.
+        key_locks = [all_locks.setdefault(name, _KeyLock()) for name in names]
         for key_lock in key_locks:
             key_lock.users += 1
         held = []
@@ -401,7 +440,7 @@ class WriteThrough(ReadThrough):
             for name, key_lock in zip(names, key_locks, strict=True):
                 key_lock.users -= 1
                 if not key_lock.users:
-                    del self._key_locks[name]
+                    del all_locks[name]
 
     async def _save(self, changes: list[Change]) -> None:
         keys = [change.key for change in changes]

@@ -1,7 +1,7 @@
 """Reads a value, and runs its loader if the cache has none.
 
 One loader runs for a key at a time. It runs again before the value expires, so that no caller has to wait. If it fails,
-callers can get the expired value for a while.
+callers can get the expired value for a while. Its result is stored only if nobody has written the key meanwhile.
 """
 
 from __future__ import annotations
@@ -12,13 +12,14 @@ import math
 import random
 import time
 from collections.abc import Awaitable, Callable
+from contextlib import nullcontext
 from functools import partial
 from numbers import Real
 from typing import Any, Final, Literal, NamedTuple
 
 from quorumcache.client.loaders.loader_lock import check_lock, lock_or_value, release_or_expire
+from quorumcache.client.namespace.lease import Lease, header_of, time_of
 from quorumcache.client.namespace.operations import Operations
-from quorumcache.client.runtime.outcomes import check_written
 from quorumcache.client.runtime.single_flight import SharedCall
 from quorumcache.client.values import envelope
 from quorumcache.client.values.durations import Duration, seconds_of
@@ -26,9 +27,7 @@ from quorumcache.client.values.keys import Key
 from quorumcache.core.client.outcome import Found
 from quorumcache.core.model import header_expires_at
 from quorumcache.errors import (
-    CannotOpen,
     DeadlineExceeded,
-    InvalidValue,
     Misuse,
     OutcomeUnknown,
     Unavailable,
@@ -120,13 +119,14 @@ async def get_or_set(operations: Operations, key: Key, loader: Loader, policy: P
     cached: Cached | None = None
     try:
         async with asyncio.timeout(policy.timeout) as deadline:
-            cached = await _read_cached(operations, slot, policy)
+            cached, seen = await _read_cached(operations, slot, policy)
             if cached is not None and not cached.is_due:
                 return cached.value
             work = partial(
-                _load_and_store if policy.lock is None else _load_with_lock, operations, slot, loader, policy
+                _load_and_store if policy.lock is None else _load_with_lock, operations, slot, seen, loader, policy
             )
             loads = operations.engine.loads
+            loads.overtake_older(slot, time_of(seen))
             if cached is None:
                 return _value_of(operations, await loads.run(slot, work))
             loads.start(slot, work)  # The loader continues after this caller has returned.
@@ -160,26 +160,33 @@ def check_loader(loader: object) -> None:
     raise Misuse(f"a loader of type {type(loader).__name__}: give a function that returns the value, as lambda: value")
 
 
-async def _read_cached(operations: Operations, slot: bytes, policy: Policy) -> Cached | None:
-    """Return the cached value of `slot`. Return None for a miss, an outage, or bytes that cannot be decoded."""
+async def _read_cached(operations: Operations, slot: bytes, policy: Policy) -> tuple[Cached | None, bytes]:
+    """Return the cached value of `slot`, or None for a miss or an outage, and the header that the read found."""
     try:
         async with asyncio.timeout(policy.cache_timeout):
             outcome = await operations.read(slot)
         if type(outcome) is not Found:
             operations.check_miss(outcome)
-            return None
-        stored = envelope.parse(operations.bytes_of(slot, outcome))
-        value = _value_of(operations, stored.data)
-    except (CannotOpen, InvalidValue):
-        return None  # The loader's value replaces it.
+            return None, header_of(outcome)
     except (Unavailable, TimeoutError) as fault:
         operations.connection.loader_limit.note_outage()
         if policy.on_unavailable == "raise":
             if isinstance(fault, TimeoutError):
                 raise DeadlineExceeded(f"the cache did not answer within {policy.cache_timeout:g} s") from None
             raise
+        return None, b""
+    return _cached_in(operations, slot, outcome, policy), outcome.header
+
+
+def _cached_in(operations: Operations, slot: bytes, outcome: Found, policy: Policy) -> Cached | None:
+    """Return the value that a read found. Return None if it cannot be used, so that the loader's value replaces it."""
+    try:
+        data = operations.bytes_of(slot, outcome)
+        stored = envelope.parse(data)
+        value = _value_of(operations, stored.data)
+    except Exception:  # noqa: BLE001 - the application's serializer may raise anything
         return None
-    if stored.data is None and not policy.keep_none:
+    if data == envelope.DELETED or (stored.data is None and not policy.keep_none):
         return None
     now_us = operations.cluster_us()
     until_us = stored.fresh_until_us or header_expires_at(outcome.header)
@@ -189,69 +196,71 @@ async def _read_cached(operations: Operations, slot: bytes, policy: Policy) -> C
     return Cached(value, stored.data, is_expired=False, is_due=is_due)
 
 
-async def _load(loader: Loader) -> Any:
-    value = loader()
-    while inspect.isawaitable(value):  # A function that ran in a thread may return another awaitable.
-        value = await value
+async def _load(operations: Operations, loader: Loader) -> Any:
+    trace = operations.settings.trace
+    with nullcontext(None) if trace is None else trace.operation("load", operations.namespace, 1) as ended:
+        value = loader()
+        while inspect.isawaitable(value):  # A function that ran in a thread may return another awaitable.
+            value = await value
+        if ended is not None:
+            ended("loaded")
+    if inspect.isgenerator(value) or inspect.isasyncgen(value):
+        raise Misuse("the loader gave a generator: it can be used once only, so let it return a list")
     return value
 
 
 async def _load_with_lock(
-    operations: Operations, slot: bytes, loader: Loader, policy: Policy, call: SharedCall[bytes | None]
+    operations: Operations, slot: bytes, seen: bytes, loader: Loader, policy: Policy, call: SharedCall[bytes | None]
 ) -> bytes | None:
     """Do `_load_and_store` under the lock between processes, unless another process stores the value first."""
     assert policy.lock is not None
 
     async def look() -> Cached | None:
-        cached = await _read_cached(operations, slot, policy)
+        nonlocal seen
+        cached, seen = await _read_cached(operations, slot, policy)
         return None if cached is None or cached.is_due else cached
 
     lock, found = await lock_or_value(operations, slot, policy.lock, policy.lock_ttl, look)
     if found is not None:
         return found.data
     try:
-        return await _load_and_store(operations, slot, loader, policy, call)
+        return await _load_and_store(operations, slot, seen, loader, policy, call)
     finally:
         if lock is not None:
             await release_or_expire(lock)
 
 
 async def _load_and_store(
-    operations: Operations, slot: bytes, loader: Loader, policy: Policy, call: SharedCall[bytes | None]
+    operations: Operations, slot: bytes, seen: bytes, loader: Loader, policy: Policy, call: SharedCall[bytes | None]
 ) -> bytes | None:
     """Run the loader, store its value, and return the serialized value. Raises InvalidValue if the serializer refuses
     it.
 
-    Each caller decodes its own copy, so the first call returns the same as later calls.
+    `seen` is the header that the last read found. Each caller decodes its own copy of the value, so the first call
+    returns the same as later calls.
     """
-    async with operations.connection.loader_limit.admit(call.turn):
-        start_s = time.monotonic()
-        trace = operations.settings.trace
-        if trace is None:
-            value = await _load(loader)
-        else:
-            with trace.operation("load", operations.namespace, 1) as ended:
-                value = await _load(loader)
-                ended("loaded")
-    if inspect.isgenerator(value) or inspect.isasyncgen(value):
-        raise Misuse("the loader gave a generator: it can be used once only, so let it return a list")
-    compute_us = round((time.monotonic() - start_s) * 1e6)
-    data = None if value is None else operations.serialize_any_size(value)
-    # Store nothing without a connection: the expiry needs the cluster time, which the client learns from the nodes.
-    if call.is_overtaken or not operations.engine.is_open or (data is None and not policy.keep_none):
-        return data
-    stored = envelope.wrap(data, compute_us, operations.expires_at(policy.ttl))
-    if len(stored) > operations.value_bytes_max:
-        operations.connection.counts["results_too_large"] += 1
-        return data
-    expires_at_us = 0 if policy.ttl is None else operations.expires_at(policy.ttl + policy.stale)
-    await call.answer_when(data, _store(operations, slot, stored, expires_at_us, policy))
+    call.seen_us = time_of(seen)
+    async with Lease(operations, {slot: seen}) as lease:
+        async with operations.connection.loader_limit.admit(call.turn):
+            start_s = time.monotonic()
+            value = await _load(operations, loader)
+        compute_us = round((time.monotonic() - start_s) * 1e6)
+        data = None if value is None else operations.serialize_any_size(value)
+        # Store nothing without a connection: the expiry needs the cluster time, which the client learns from the nodes.
+        if call.is_overtaken or not operations.engine.is_open or (data is None and not policy.keep_none):
+            return data
+        stored = envelope.wrap(data, compute_us, operations.expires_at(policy.ttl))
+        if len(stored) > operations.value_bytes_max:
+            operations.connection.counts["results_too_large"] += 1
+            return data
+        expires_at_us = 0 if policy.ttl is None else operations.expires_at(policy.ttl + policy.stale)
+        await call.answer_when(data, _store(lease, {slot: (stored, expires_at_us)}, policy))
     return data
 
 
-async def _store(operations: Operations, slot: bytes, stored: bytes, expires_at_us: int, policy: Policy) -> None:
+async def _store(lease: Lease, values: dict[bytes, tuple[bytes, int]], policy: Policy) -> None:
     try:
-        async with asyncio.timeout(policy.cache_timeout):
-            check_written(await operations.write_loaded(slot, stored, expires_at_us))
+        async with asyncio.timeout(policy.cache_timeout + lease.floor_wait_s):
+            await lease.store(values)
     except (Unavailable, OutcomeUnknown, TimeoutError):
         pass  # The value is served; the next call tries again.

@@ -28,11 +28,12 @@ from quorumcache.client.values.keyring import Keyring
 from quorumcache.client.values.keys import Key, key_bytes
 from quorumcache.client.values.serializers import Serializer, serializer_of
 from quorumcache.core.client.exact.combined import Joining
-from quorumcache.core.client.exact.draft import Change, Changer
-from quorumcache.core.client.outcome import Decided, Found, Missed, Outcome, Unchanged, Written
+from quorumcache.core.client.exact.draft import Change, Changer, Swap
+from quorumcache.core.client.outcome import Decided, Found, Missed, Outcome, Written
+from quorumcache.core.client.pending_write import Fence
 from quorumcache.core.config import Configuration, NamespaceInfo
 from quorumcache.core.config.model import EXACT
-from quorumcache.core.model import DELETE, KEY_BYTES_MAX, PUT, SALT_BYTES, TIME_US_MAX, VALUE_BYTES_MAX, header_stamp
+from quorumcache.core.model import KEY_BYTES_MAX, PUT, SALT_BYTES, TIME_US_MAX, VALUE_BYTES_MAX, header_stamp
 from quorumcache.core.types.base import is_base_slot
 from quorumcache.errors import InvalidKey, InvalidValue, Misuse, Unavailable
 
@@ -56,6 +57,16 @@ class Settings(NamedTuple):
     timeout: Duration | None = None
     attempts: int = 1
     trace: Trace | None = None
+
+
+class FencedWrite(NamedTuple):
+    """A value that may replace only the entry with `header`, which is empty for an absent slot. See lease.py."""
+
+    slot: bytes
+    value: bytes
+    expires_at_us: int
+    header: bytes
+    fence: Fence
 
 
 class Operations:
@@ -92,6 +103,8 @@ class Operations:
         self.runner: Runner = direct
         if timeout_s is not None or attempts > 1:
             self.runner = RetryingRunner(direct, timeout_s, attempts)
+        #: The runner for reads that the application did not ask for.
+        self.untraced = self.runner
         if settings.trace is not None:
             self.runner = TracingRunner(self.runner, settings.trace, self.namespace)
 
@@ -168,9 +181,23 @@ class Operations:
         self.connection.engine.loads.overtake(slot)
         return self.runner.one(partial(self.queue_write, slot, kind, value, expires_at_us), is_write=True)
 
-    def write_loaded(self, slot: bytes, value: bytes, expires_at_us: int) -> Awaitable[Outcome]:
-        """Store the result of the loader that is running for the slot."""
-        return self.runner.one(partial(self.queue_write, slot, PUT, value, expires_at_us), is_write=True)
+    async def write_fenced(self, writes: Sequence[FencedWrite]) -> list[Outcome]:
+        """Store values unless their slots have newer entries, and return the outcomes: Written, Unchanged or Failed."""
+
+        def begin(token: Token, i: int) -> None:
+            slot, value, expires_at_us, header, fence = writes[i]
+            engine = self.connection.engine
+            if self.is_exact:
+                token = _AsWritten(token)
+                engine.window.weigh(token, EXACT_BYTES + len(value))
+                engine.core.exact(slot, Swap(header, Change(PUT, value, expires_at_us)), token)
+            else:
+                engine.core.write(slot, PUT, value, expires_at_us, token, seal=self._seal, fence=fence)
+                engine.window.weigh(token, len(value))
+
+        if len(writes) == 1:
+            return [await self.runner.one(lambda token: begin(token, 0), is_write=True)]
+        return await self._run_many(len(writes), begin, is_write=True)
 
     async def write_many(self, writes: Sequence[tuple[bytes, bytes]], kind: int, expires_at_us: int) -> list[Outcome]:
         """Do `write` for each pair of slot and value, and return the outcomes in order."""
@@ -377,13 +404,9 @@ def _namespace_in(configuration: Configuration, name: str | None) -> NamespaceIn
 
 def _overwrite(kind: int, value: bytes, expires_at_us: int) -> Changer:
     """Return a plain write or delete as a compare-and-set that accepts any current value."""
-
-    def change(header: bytes, salted: bytes, cluster_us: int) -> Change | None:
-        if kind == DELETE:
-            return Change(DELETE) if header else None
-        return Change(PUT, value, expires_at_us)
-
-    return Joining(change)
+    # A missing key gets a tombstone too, which tells the running loaders of other clients about the delete.
+    change = Change(kind, value, expires_at_us)
+    return Joining(lambda header, salted, cluster_us: change)
 
 
 class _AsWritten:
@@ -400,6 +423,4 @@ class _AsWritten:
     def set_result(self, outcome: Outcome, /) -> None:
         if isinstance(outcome, Decided):
             outcome = Written(header_stamp(outcome.header))
-        elif isinstance(outcome, Unchanged):
-            outcome = Written(b"")
         self._token.set_result(outcome)

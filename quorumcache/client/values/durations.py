@@ -6,7 +6,7 @@ import re
 from datetime import timedelta
 from decimal import Decimal
 from numbers import Real
-from typing import Final
+from typing import Any, Final
 
 from quorumcache.errors import InvalidValue
 
@@ -40,6 +40,8 @@ def seconds_of(duration: Duration, name: str, *, or_zero: bool = False) -> float
 def _seconds_of(duration: object) -> float | None:
     if type(duration) is bool:
         return None
+    if getattr(getattr(duration, "dtype", None), "kind", None) == "m":
+        return _numpy_seconds_of(duration)
     if isinstance(duration, (int, Real, Decimal)):
         try:
             return float(duration)
@@ -51,3 +53,11 @@ def _seconds_of(duration: object) -> float | None:
         parts = _PART.findall(duration) if _TEXT.fullmatch(duration) else ()
         return sum(float(number) * _UNITS_S[unit] for number, unit in parts) if parts else None
     return None
+
+
+def _numpy_seconds_of(duration: Any) -> float | None:
+    """Return the seconds of a `numpy.timedelta64`. It counts as an integer, but of its own unit."""
+    try:
+        return float(duration / type(duration)(1, "s")) if "[" in duration.dtype.name else None
+    except (TypeError, ValueError, OverflowError):  # Months and years have no fixed length, and arrays no single value.
+        return None

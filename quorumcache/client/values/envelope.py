@@ -21,6 +21,8 @@ _ENVELOPE: Final = struct.Struct(">4sBIQ")
 BYTES: Final = _ENVELOPE.size
 _PLAIN, _COMPUTED, _NONE = 0, 1, 2
 _COMPUTE_US_MAX: Final = (1 << 32) - 1
+#: Stands for a delete that waits in a write-behind queue: the value None, expired long ago. Readers see a miss.
+DELETED: Final = _ENVELOPE.pack(MAGIC, _NONE, 0, 1)
 
 
 class Envelope(NamedTuple):

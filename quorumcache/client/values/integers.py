@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import operator
+import sys
 
 from quorumcache.errors import InvalidValue
 
@@ -21,3 +22,13 @@ def integer_of(number: object, name: str, least: int, most: int | None = None) -
         bounds = f"of {least} or more" if most is None else f"from {least} to {most}"
         raise InvalidValue(f"{name} is {given}; it has to be a whole number {bounds}")
     return int(integer)
+
+
+def limit_of(number: object, name: str, least: int = 1) -> int:
+    """Return a limit as an int of `least` or more. It may be given as a float, such as 1e6 or `math.inf`.
+
+    Raises InvalidValue.
+    """
+    if isinstance(number, float) and number >= least:
+        return sys.maxsize if number >= sys.maxsize else int(number)
+    return min(integer_of(number, name, least), sys.maxsize)

@@ -459,7 +459,7 @@ async def test_pending_cache_repairs_survive_a_restart(fake: FakeClient, tmp_pat
 async def test_files_that_are_no_queue_or_in_use_are_refused(fake: FakeClient, tmp_path: Path) -> None:
     store = FakeStore()
     async with opened(fake, store, tmp_path):
-        with pytest.raises(Misuse, match="is in use, by another process or object"):
+        with pytest.raises(Misuse, match="is in use by another object of this process"):
             opened(fake, store, tmp_path)
     fake.namespace_name = "other"
     with pytest.raises(Misuse, match=r"belongs to cluster 'fake', namespace 'default', not .* 'other'"):

@@ -19,6 +19,7 @@ from quorumcache.client import Client, SyncClient
 from quorumcache.client.database import ReadThrough
 from quorumcache.client.loaders import get_or_set
 from quorumcache.client.values.envelope import wrap
+from quorumcache.core.model import PUT
 from quorumcache.errors import DeadlineExceeded, InvalidKey, InvalidValue, Misuse, Unavailable
 from quorumcache.testing import LocalCluster
 
@@ -671,6 +672,6 @@ async def test_functions_with_different_defaults_share_no_key_even_through_two_n
 
 
 async def test_touch_does_not_revive_a_stale_value(client: Client) -> None:
-    await client._operations.write_loaded(client._operations.slot("k"), wrap(b"old", 0, 1), 0)
+    await client._operations.write(client._operations.slot("k"), PUT, wrap(b"old", 0, 1), 0)
     assert not await client.touch("k", 60)
     assert await client.get("k") is None
