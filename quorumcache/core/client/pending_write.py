@@ -44,6 +44,7 @@ class PendingWrite:
         "time_min_us",
         "tokens",
         "value",
+        "was_sent",
         "wipes",
     )
 
@@ -80,6 +81,8 @@ class PendingWrite:
         self.wipes = False
         #: In mode primary: node -> how often it claimed to have a newer entry. None before the first claim.
         self.newer: dict[int, int] | None = None
+        #: In mode primary: whether nodes of an earlier epoch may have stored it.
+        self.was_sent = False
         #: Called when the write has ended.
         self.on_end: Callable[[PendingWrite, Outcome], None] | None = None
         #: Why the last attempt was refused, for the error.

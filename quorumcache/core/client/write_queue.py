@@ -132,7 +132,8 @@ class WriteQueue:
         """End `write`, and make the next write of its slot ready."""
         if isinstance(outcome, Failed):
             # A field may have been committed under an earlier generation, where readers can see it.
-            outcome = of_write(outcome, may_take_effect=isinstance(write, FieldWrite) and bool(write.committed))
+            is_committed = isinstance(write, FieldWrite) and bool(write.committed)
+            outcome = of_write(outcome, may_take_effect=is_committed or write.was_sent)
         self.finish(write.tokens, outcome)
         del self._in_flight[write.slot]
         if write.on_end is not None:
@@ -162,6 +163,7 @@ class WriteQueue:
             if before.kind == DELETE and self.is_keyed(write.slot) and is_base_slot(write.slot):
                 return  # A later time to live does not undo the deletion of a key. It is ordered before the deletion.
             write.tokens = before.tokens
+            write.was_sent |= before.was_sent
             if isinstance(write, FieldWrite) and isinstance(before, FieldWrite):
                 write.committed = write.committed or before.committed
         queue[write.slot] = write
