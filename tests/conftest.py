@@ -10,6 +10,7 @@ Tests of attacks, of restarts and of the command line use TLS. So does one test 
 """
 
 import gc
+import inspect
 import os
 from collections.abc import Generator, Iterator
 from functools import lru_cache
@@ -19,6 +20,7 @@ import pytest_timeout
 from hypothesis import HealthCheck, settings
 from nacl.bindings import crypto_sign_open
 
+from tests.support.drivers import is_for_both_drivers, use_blocking_driver
 from tests.support.forked import Forked
 from tests.support.standstill import Watch, is_excused
 from tests.support.watchdog import Watchdog
@@ -48,6 +50,23 @@ def _verify_each_signature_once() -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("quorumcache.wire.keys.crypto_sign_open", lru_cache(maxsize=2048)(crypto_sign_open))
         yield
+
+
+@pytest.fixture(autouse=True)
+def _driver(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Run the short calls of `Client` on the blocking driver, if the test has that parameter."""
+    if getattr(request, "param", "loop") == "loop":
+        yield
+        return
+    with pytest.MonkeyPatch.context() as patch:
+        use_blocking_driver(patch)
+        yield
+
+
+def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
+    if is_for_both_drivers(metafunc.definition.nodeid) and inspect.iscoroutinefunction(metafunc.function):
+        drivers = ["loop", pytest.param("blocking", marks=pytest.mark.thorough)]
+        metafunc.parametrize("_driver", drivers, indirect=True)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

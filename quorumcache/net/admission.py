@@ -18,6 +18,8 @@ class Admission:
 
     Clients without a key may have half of them, and each writer a quarter. Each node of the cluster may have three
     sessions, even if no place is left.
+
+    A *spare* session only makes its client faster. It gets a free place, and ends when another session needs that.
     """
 
     def __init__(self, sessions_max: int, nodes: frozenset[bytes], *, openings_max: int = OPENINGS_MAX) -> None:
@@ -28,11 +30,14 @@ class Admission:
         self._openings: dict[object, Callable[[], None]] = {}
         self._counts: dict[bytes, int] = {}
         self._total = 0
+        #: For each key, its spare sessions with the functions that end them, the oldest first.
+        self._spares: dict[bytes, dict[object, Callable[[], None]]] = {}
+        self._spares_count = 0
         self.given_up_count = 0
 
     @property
     def clients_count(self) -> int:
-        """The number of sessions, without those of the cluster's nodes."""
+        """The number of sessions, without spare ones and those of the cluster's nodes."""
         return self._total - sum(self._counts.get(key, 0) for key in self.nodes)
 
     def begin_handshake(self, session: object, give_up: Callable[[], None]) -> None:
@@ -47,27 +52,33 @@ class Admission:
         """Stop counting a handshake: the session is open, or it ended early."""
         self._openings.pop(session, None)
 
-    def refusal(self, key: bytes) -> str:
+    def refusal(self, key: bytes, *, is_spare: bool = False) -> str:
         """Return why the node accepts no further session of this key, or an empty string if it does.
 
         The key is empty for a client without one.
         """
-        count = self._counts.get(key, 0)
-        if key in self.nodes:
+        count, total = self._counts.get(key, 0), self._total
+        if is_spare:
+            count, total = count + len(self._spares.get(key, ())), total + self._spares_count
+        elif key in self.nodes:
             # One session each for pings, anti-entropy and forwarding. Further sessions get no privilege.
-            return "" if count < 3 or self._total < self._sessions_max else self._full()
-        if self._total >= self._sessions_max:
+            return "" if count < 3 or total < self._sessions_max else self._full()
+        if total >= self._sessions_max:
             return self._full()
-        bound = max(1, self._sessions_max // 4 if key else self._sessions_max // 2)
+        bound = self._bound(key)
         if count >= bound:
             whose = "of your key" if key else "of clients without a key"
             return f"the node allows {bound} sessions {whose}; close one, or try again later"
         return ""
 
     def enter(self, key: bytes) -> None:
-        """Count a new session of this key."""
+        """Count a new session of this key, and end a spare session if that has its place."""
         self._counts[key] = self._counts.get(key, 0) + 1
         self._total += 1
+        if key in self._spares and self._counts[key] + len(self._spares[key]) > self._bound(key):
+            self._end_spare(key)
+        elif self._spares and self._total + self._spares_count > self._sessions_max:
+            self._end_spare(next(iter(self._spares)))
 
     def leave(self, key: bytes) -> None:
         """Stop counting a session of this key."""
@@ -75,6 +86,26 @@ class Admission:
         self._counts[key] -= 1
         if not self._counts[key]:
             del self._counts[key]
+
+    def enter_spare(self, key: bytes, session: object, give_up: Callable[[], None]) -> None:
+        """Count a new spare session of this key. `give_up()` is called if it has to end."""
+        self._spares.setdefault(key, {})[session] = give_up
+        self._spares_count += 1
+
+    def leave_spare(self, key: bytes, session: object) -> None:
+        """Stop counting a spare session, if it still counts."""
+        if self._spares.get(key, {}).pop(session, None) is not None:
+            self._spares_count -= 1
+            if not self._spares[key]:
+                del self._spares[key]
+
+    def _end_spare(self, key: bytes) -> None:
+        session, give_up = next(iter(self._spares[key].items()))
+        self.leave_spare(key, session)
+        give_up()
+
+    def _bound(self, key: bytes) -> int:
+        return max(1, self._sessions_max // 4 if key else self._sessions_max // 2)
 
     def _full(self) -> str:
         return f"the node allows {self._sessions_max} sessions; try again later"

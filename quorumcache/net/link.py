@@ -19,7 +19,7 @@ import ssl
 from collections import deque
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import Final
+from typing import Any, Final
 
 import aiohttp
 
@@ -93,6 +93,8 @@ class Link:
         self.is_away = False
         #: The versions of the protocol that the node named in its last session. Empty before the first.
         self.protocols = range(0)
+        #: The socket address of the node in the last session.
+        self.peer: tuple[Any, ...] = ()
         self.sent_count = 0
         self.dropped_count = 0
         self._configuration = configuration
@@ -117,6 +119,7 @@ class Link:
         self._backlog: deque[tuple[int, bytes]] = deque()
         self._backlog_bytes = 0
         self._waiting: set[int] = set()  # The ids of the requests in the backlog.
+        self._websocket: aiohttp.ClientWebSocketResponse | None = None
         self._wake: asyncio.Future[None] | None = None
         self._task: asyncio.Task[None] | None = None
 
@@ -143,6 +146,8 @@ class Link:
         task, self._task = self._task, None
         if task is not None:
             task.cancel()
+            if self._websocket is not None and not task.get_loop().is_running():
+                cut(self._websocket)  # The loop may never run again, and the node has few places for sessions.
 
     def send(self, request_id: int, encoded: bytes) -> None:
         """Send a request with the next frame, or keep it for the next session.
@@ -371,7 +376,8 @@ class Link:
         # The credit is how many bytes of requests may be unanswered. A faulty node may offer 1 GiB and answer nothing.
         self._credit_bytes = min(answer.credit_bytes, BACKLOG_BYTES_MAX)
         self.forget()
-        self.up = True
+        self.peer = websocket.get_extra_info("peername") or ()
+        self.up, self._websocket = True, websocket
         # Unanswered requests of the last session go first, with the same ids.
         again = list(self._under_way.items())
         self._under_way.clear()
@@ -468,6 +474,7 @@ class Link:
         self._heard_count += 1
 
     def _go_down(self) -> None:
+        self._websocket = None
         if self.up:
             self.up = False
             self._on_change(self.node.index, False, 0)

@@ -25,7 +25,7 @@ PINGS_MAX: Final = 32
 #: A client pings sooner if it waits for an answer (liveness.py).
 IDLE_S: Final = 10.0
 PONG_S_MAX: Final = 20.0
-_NO_LINGER: Final = struct.pack("HH" if sys.platform == "win32" else "ii", 1, 0)
+NO_LINGER: Final = struct.pack("HH" if sys.platform == "win32" else "ii", 1, 0)
 _KINDS: Final = (aiohttp.WSMsgType.PING, aiohttp.WSMsgType.PONG)
 
 
@@ -95,5 +95,5 @@ def cut(websocket: Any) -> None:
         return
     # uvloop's socket object has no `shutdown`, so call it on a copy. An OSError means that the peer has left.
     with contextlib.suppress(OSError), socket.fromfd(connection.fileno(), connection.family, connection.type) as copy:
-        copy.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _NO_LINGER)
+        copy.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, NO_LINGER)
         copy.shutdown(socket.SHUT_RDWR)

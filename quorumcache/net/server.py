@@ -37,7 +37,7 @@ from quorumcache.wire import handshake as h
 from quorumcache.wire.codec import Unreadable
 from quorumcache.wire.frame import FRAME_BYTES_MAX
 from quorumcache.wire.keys import SigningKey
-from quorumcache.wire.versions import OWN_PROTOCOLS, PROTOCOLS_HEADER, mismatch, protocols_in
+from quorumcache.wire.versions import OWN_PROTOCOLS, PROTOCOLS_HEADER, SPARE_HEADER, mismatch, protocols_in
 
 SESSIONS_MAX: Final = 1024
 CREDIT_BYTES: Final = 16 << 20
@@ -246,10 +246,14 @@ class NodeServer:
 
         admission.begin_handshake(websocket, give_up)
         protocols = protocols_in(request.headers.get(PROTOCOLS_HEADER))
+        is_spare = SPARE_HEADER in request.headers
         try:
             channel = await self._open(websocket, protocols)
             if channel is not None:
                 admission.end_handshake(websocket)
+                if is_spare and admission.refusal(channel.client, is_spare=True):
+                    await self._close(websocket, aiohttp.WSCloseCode.TRY_AGAIN_LATER, "no place for a spare session")
+                    return websocket
                 if refusal := admission.refusal(channel.client):
                     # Several clients asked for the last places at the same time.
                     self.sessions_refused_count += 1
@@ -257,7 +261,10 @@ class NodeServer:
                     await self._close(websocket, aiohttp.WSCloseCode.TRY_AGAIN_LATER, refusal)
                     return websocket
                 client = connection.client = channel.client
-                admission.enter(client)
+                if is_spare:
+                    admission.enter_spare(client, websocket, give_up)
+                else:
+                    admission.enter(client)
                 self._outdated_count += PROTOCOL not in protocols
                 await self._serve(websocket, channel, connection)
         except Unreadable as fault:
@@ -273,7 +280,10 @@ class NodeServer:
             self.sessions_count -= 1
             admission.end_handshake(websocket)
             if client is not None:
-                admission.leave(client)
+                if is_spare:
+                    admission.leave_spare(client, websocket)
+                else:
+                    admission.leave(client)
                 self._outdated_count -= PROTOCOL not in protocols
             self._sockets.discard(websocket)
             connection.on_large = None

@@ -7,9 +7,11 @@ operation has no task and no lock. It has a token, whose `set_result` takes the 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import time
-from collections.abc import Callable
+from collections import Counter
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final, Protocol
 
@@ -23,7 +25,8 @@ from quorumcache.client.runtime.witness import Witness
 from quorumcache.core.client.coordinator import Coordinator
 from quorumcache.core.client.epoch_change import move_to_epoch
 from quorumcache.core.client.outcome import Outcome
-from quorumcache.core.config import NodeInfo, SignedConfiguration
+from quorumcache.core.config import Configuration, NodeInfo, SignedConfiguration
+from quorumcache.core.config.succession import valid_configurations
 from quorumcache.core.messages import AnyReply
 from quorumcache.core.proofs.certificate import Verifier
 from quorumcache.net.link import Link
@@ -74,9 +77,18 @@ class Engine:
     loop: asyncio.AbstractEventLoop
 
     def __init__(
-        self, signed: SignedConfiguration, key: SigningKey | None, *, compress: bool, cluster_file: Path | None
+        self,
+        signed: SignedConfiguration,
+        key: SigningKey | None,
+        *,
+        compress: bool,
+        cluster_file: Path | None,
+        known: Sequence[Configuration] = (),
     ) -> None:
-        """`cluster_file`: the file that `signed` is from, if any. The files of earlier epochs may be beside it."""
+        """`cluster_file`: the file that `signed` is from, if any. The files of earlier epochs may be beside it.
+
+        `known`: the earlier configurations, the oldest first.
+        """
         self.configuration = configuration = signed.configuration
         self.key = key
         #: The known configurations, by their digests.
@@ -84,13 +96,14 @@ class Engine:
         self.cluster_file = cluster_file
         self.core = Coordinator(
             configuration,
-            Verifier(verify, [configuration]),
+            Verifier(verify, valid_configurations(configuration, known)),
             writer=key.public if key is not None else None,
             sign=key.sign if key is not None else None,
             nonce=int.from_bytes(os.urandom(8), "big"),
             random_bytes=os.urandom,
             first_id=int.from_bytes(os.urandom(7), "big"),
             guess_us=time.time_ns() // 1000 - now_us(),
+            known=known,
         )
         self.links: dict[int, Link] = {}
         #: The running loaders, by slot.
@@ -104,13 +117,17 @@ class Engine:
         self.closed = False
         #: Set whenever a session comes up or ends.
         self.changed = asyncio.Event()
+        #: How often that has happened, or the epoch has changed.
+        self.changes_count = 0
         #: Whether `begin` was called, in whatever process and event loop.
         self.has_begun = False
         self._process = this_process()
         self._stopping: asyncio.Task[None] | None = None
-        self._compress = compress
+        self.compress = compress
         self._http: Http | None = None
         self._witness: Witness | None = None
+        self._testifies = key is not None
+        self._paces: tuple[Pace, ...] = ()
         self._flushing = False
         self._timer: asyncio.TimerHandle | None = None
         self._timer_us = 0
@@ -138,13 +155,43 @@ class Engine:
         for info in self.configuration.nodes:
             self._connect(info)
         self._clean()
-        if self.key is not None:
+        if self.key is not None and self._testifies:
             self._witness = Witness(self.key, self.statistics, self._http, now_us())
 
     def renewed(self, signed: SignedConfiguration | None = None) -> Engine:
         """Return an unstarted engine with the same settings, for `signed` or else the current configuration."""
         signed = signed or self.signed[self.configuration.digest]
-        return Engine(signed, self.key, compress=self._compress, cluster_file=self.cluster_file)
+        return Engine(signed, self.key, compress=self.compress, cluster_file=self.cluster_file)
+
+    def beside(self) -> Engine:
+        """Return an unstarted engine with a coordinator of its own, for another thread.
+
+        Its operations count as those of this engine. Pass the lies that it finds to `take_findings`.
+        """
+        core = self.core
+        other = Engine(
+            self.signed[self.configuration.digest],
+            self.key,
+            compress=self.compress,
+            cluster_file=self.cluster_file,
+            known=core.epoch_watcher.known,
+        )
+        other.signed, other.statistics, other._testifies = self.signed, self.statistics.beside(), False
+        other.core.counts, other.core.evidence, other.core.upgraded = core.counts, core.evidence, set(core.upgraded)
+        return other
+
+    def take_findings(self, other: Coordinator) -> None:
+        """Take over the lies and outvoted nodes that `other` has found. Call this in the thread that drives `other`."""
+        digest, lies, outvoted = other.configuration.digest, other.lies, other.outvoted
+        other.lies, other.outvoted = Counter(), {}
+
+        def take() -> None:
+            if digest == self.configuration.digest:  # In another epoch, the nodes have other numbers.
+                self.core.lies.update(lies)
+                self.core.outvoted.update(outvoted)
+
+        with contextlib.suppress(RuntimeError):  # The client is closed.
+            self.loop.call_soon_threadsafe(take)
 
     def _connect(self, info: NodeInfo) -> None:
         assert self._http is not None
@@ -155,7 +202,7 @@ class Engine:
             on_replies=self._on_replies,
             on_change=self._on_change,
             key=self.key,
-            compress=self._compress,
+            compress=self.compress,
             is_wanted=lambda request_id: self.core.is_wanted(request_id),
         )
         self.core.reachable(info.index, False)
@@ -167,6 +214,7 @@ class Engine:
             self.signed[step.successor.configuration.digest] = step.successor
         self.core = move_to_epoch(self.core, self.core.epoch_watcher.chain, now_us())
         self.configuration = self.core.configuration
+        self.changes_count += 1
         links = {link.node.key: link for link in self.links.values()}
         self.links = {}
         for info in self.configuration.nodes:
@@ -246,16 +294,19 @@ class Engine:
     async def _stop(self) -> None:
         await self.loads.stop()
         self._stop_timers()
-        # No more replies will come, so each open operation gets its outcome here.
-        self.window.close()  # First, or the places of the abandoned operations would let further ones begin.
-        self.core.abandon(now_us())
-        self._collect()
+        self.abandon_operations()
         if self._witness is not None:
             await self._witness.stop(self.core, self.links.values(), now_us())
         await asyncio.gather(*(link.stop() for link in self.links.values()), *self._leaving)
         if self._http is not None:
             await self._http.close()
             self._http = None
+
+    def abandon_operations(self) -> None:
+        """Give each open operation its outcome, as if all nodes were silent. No further operation may begin."""
+        self.window.close()  # First, or the places of the abandoned operations would let further ones begin.
+        self.core.abandon(now_us())
+        self.collect()
 
     def ask_for_next_epoch(self, *, rounds: int | None = None) -> None:
         """Ask the nodes whether there is a later epoch: until all have answered, or `rounds` times."""
@@ -286,6 +337,21 @@ class Engine:
             await self.window.wait()
         return self.loop.create_future()
 
+    def flush_at_once(self) -> int:
+        """Start the queued operations without pacing, and return the time. The caller sends the outbox."""
+        core, sending = self.core, self.statistics.sending
+        reads, writes, exact = core.ready_counts()
+        if reads and not writes and not exact:
+            at_us = sending("read", reads, core.ready_read)
+            core.flush_reads(at_us)
+            return at_us
+        if writes:
+            sending("write", writes, core.ready_write)
+        if exact:
+            sending("compare_and_set", exact, core.ready_exact)
+        core.flush(at_us := now_us())
+        return at_us
+
     def _flush(self) -> None:
         self._flushing = False
         core, at_us = self.core, now_us()
@@ -311,7 +377,7 @@ class Engine:
             if self.is_lost:
                 self.loop.call_soon(self._answer_for_silent)
         if core.done:
-            self._collect()
+            self.collect()
         if core.has_ready(writes=not self._writes.is_holding, exact=not self._exact.is_holding):
             self.kick()
         deadline_us = core.deadline_us
@@ -321,7 +387,8 @@ class Engine:
             self._timer_us = deadline_us
             self._timer = self.loop.call_later(max(0, deadline_us - now_us()) / 1e6, self._wake)
 
-    def _collect(self) -> None:
+    def collect(self) -> None:
+        """Give the core's outcomes to their tokens."""
         done, self.core.done = self.core.done, []
         self.statistics.ended(done)
         for token, outcome in done:
@@ -369,6 +436,7 @@ class Engine:
             self._look_at_s = min(self._look_at_s, self.loop.time() + CLEAN_S)
         self.core.reachable(node, up)
         self._check_quorum()
+        self.changes_count += 1
         self.changed.set()
 
     def _note_protocol(self, node: int) -> None:

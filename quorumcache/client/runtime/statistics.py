@@ -6,6 +6,7 @@ estimates. One random operation of a batch stands for all operations that were s
 
 from __future__ import annotations
 
+import copy
 from collections import defaultdict
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -52,6 +53,12 @@ class Statistics:
         self._samplers: defaultdict[str, _Sampler] = defaultdict(_Sampler)
         #: Token -> operation, slot, how many operations it stands for, and the time when it was sent.
         self._timed: dict[object, tuple[str, bytes, int, int]] = {}
+
+    def beside(self) -> Statistics:
+        """Return the statistics for an engine in another thread. They add to the totals of these."""
+        other = copy.copy(self)
+        other._samplers, other._timed = defaultdict(_Sampler), {}
+        return other
 
     @property
     def outcomes(self) -> dict[str, int]:

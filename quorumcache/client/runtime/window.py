@@ -92,6 +92,10 @@ class Window:
         self._count += count
         return True
 
+    def enter(self, count: int) -> None:
+        """Take `count` places, whether they are free or not."""
+        self._count += count
+
     async def wait(self) -> None:
         """Wait in line for a place, and take it. Raises Misuse if the client is closed first."""
         place: asyncio.Future[None] = asyncio.get_running_loop().create_future()

@@ -104,8 +104,8 @@ class Witness:
         # The histograms' last bucket has no upper bound, so report one minute as its bound.
         bounds_us = [*(round(bound_s * 1e6) for bound_s in BOUNDS_S), MINUTE_US]
         latencies_us = Counter[int]()
-        for histogram in statistics.timings.histograms.values():
+        for histogram in statistics.timings.histograms.copy().values():  # Another thread may add to the original.
             latencies_us.update(dict(zip(bounds_us, histogram.counts, strict=True)))
-        namespaces = Counter(statistics.namespaces)
+        namespaces = Counter(statistics.namespaces.copy())
         self._totals.append(_Figures(counts, namespaces, latencies_us))
         return _Figures(counts - before.counts, namespaces - before.namespaces, latencies_us - before.latencies_us)

@@ -1,6 +1,7 @@
 """`SyncClient`: the methods of `Client`, blocking, for any thread.
 
-It runs a `Client` on an event loop in a separate thread. So it also works if a loop already runs, as in Jupyter.
+It runs a `Client` on an event loop in a separate thread. So it also works if a loop already runs, as in Jupyter. Short
+calls can run in the caller's own thread instead (dispatcher.py).
 """
 
 from __future__ import annotations
@@ -22,13 +23,14 @@ from quorumcache.client.namespace.tracing import Trace
 from quorumcache.client.near_cache import NEAR_BYTES_MAX, NEAR_ENTRIES_MAX
 from quorumcache.client.runtime.loader_limit import OUTAGE_LOADERS_MAX
 from quorumcache.client.sync.collections import SyncCounter, SyncMap, SyncSet, SyncSiblings
+from quorumcache.client.sync.dispatcher import Dispatcher
 from quorumcache.client.sync.loaders import SyncCachedFunction, SyncDecorator, blocking_get_or_set
 from quorumcache.client.sync.locks import SyncLock
 from quorumcache.client.sync.loop_thread import LoopThread
 from quorumcache.client.sync.near_cache import SyncNearCache
 from quorumcache.client.sync.transaction import SyncTransaction, blocking_transact
 from quorumcache.client.sync.watch import SyncWatch
-from quorumcache.client.sync.wrappers import blocking, documented_as
+from quorumcache.client.sync.wrappers import blocking, documented_as, short
 from quorumcache.client.values.durations import Duration
 from quorumcache.client.values.keyring import DataKeysSource
 from quorumcache.client.values.keys import Key
@@ -83,6 +85,7 @@ class SyncClient:
             del key, data_keys  # Keep them out of tracebacks: a caller may give a secret instead of its path.
         self._thread = LoopThread()
         self._run = self._thread.run
+        self._dispatcher = Dispatcher(self._twin, self._thread)
 
     def __enter__(self) -> Self:
         try:
@@ -132,24 +135,24 @@ class SyncClient:
     def within(self, namespace: str) -> Self:
         return self.namespace(namespace)
 
-    get_many = blocking(Client.get_many)
-    exists = blocking(Client.exists)
-    ttl = blocking(Client.ttl)
-    set = blocking(Client.set)
+    get_many = short(Client.get_many)
+    exists = short(Client.exists)
+    ttl = short(Client.ttl)
+    set = short(Client.set)
     set_many = blocking(Client.set_many)
-    delete = blocking(Client.delete)
-    delete_many = blocking(Client.delete_many)
+    delete = short(Client.delete)
+    delete_many = short(Client.delete_many)
     touch = blocking(Client.touch)
     scan = blocking(Client.scan)
     delete_prefix = blocking(Client.delete_prefix)
     clear = blocking(Client.clear)
-    add = blocking(Client.add)
-    cas = blocking(Client.cas)
-    incr = blocking(Client.incr)
-    append = blocking(Client.append)
+    add = short(Client.add)
+    cas = short(Client.cas)
+    incr = short(Client.incr)
+    append = short(Client.append)
     update = blocking(Client.update, "`function` runs in the client's own thread, so it must not call the client.")
-    read = blocking(Client.read)
-    write = blocking(Client.write)
+    read = short(Client.read)
+    write = short(Client.write)
 
     def __contains__(self, key: Key) -> bool:
         return self.exists(key)
@@ -172,8 +175,8 @@ class SyncClient:
 
     def get(self, key: Key, default: Any = None, *, strict: bool | None = None, with_proof: bool = False) -> Any:
         if with_proof:
-            return self._run(self._twin.get(key, default, strict=strict, with_proof=True))
-        return self._run(self._twin.get(key, default, strict=strict))
+            return self._dispatcher.run(lambda client: client.get(key, default, strict=strict, with_proof=True))
+        return self._dispatcher.run(lambda client: client.get(key, default, strict=strict))
 
     def counter(self, key: Key, *, ttl: Duration | None = None) -> SyncCounter:
         return SyncCounter(self._twin.counter(key, ttl=ttl), self._run)
@@ -266,6 +269,7 @@ class SyncClient:
         other._twin = self._twin.namespace(
             name, serializer=serializer, ttl=ttl, timeout=timeout, attempts=attempts, trace=trace, strict=strict
         )
+        other._dispatcher = self._dispatcher.of(other._twin)
         return other
 
     def near(

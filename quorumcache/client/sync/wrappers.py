@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import inspect
 import re
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable, Coroutine, Iterator, Sized
 from typing import Any, Concatenate, Final, ParamSpec, Protocol, TypeVar
 
 P = ParamSpec("P")
@@ -14,6 +14,8 @@ T = TypeVar("T")
 
 #: The keywords to remove from examples.
 _ASYNC: Final = re.compile(r"\bawait |\basync (?=with |for |def )")
+#: A call for more keys is not short: it needs the window of the event loop, which limits the load.
+SHORT_KEYS_MAX: Final = 64
 
 
 class Run(Protocol):
@@ -44,6 +46,24 @@ def blocking(
         return result
 
     call.__doc__ = _without_async(method, note)
+    return call
+
+
+def short(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, R]]) -> Callable[Concatenate[Any, P], R]:
+    """Do the same as `blocking` for a method of `Client` that awaits nothing but its operations.
+
+    The objects of its class also need `_dispatcher`.
+    """
+    name, in_loop = method.__name__, blocking(method)
+    takes_keys = name.endswith("_many")
+
+    @functools.wraps(in_loop)
+    def call(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> R:
+        if takes_keys and not (args and isinstance(args[0], Sized) and len(args[0]) <= SHORT_KEYS_MAX):
+            return in_loop(self, *args, **kwargs)
+        result: R = self._dispatcher.run(lambda client: getattr(client, name)(*args, **kwargs))
+        return result
+
     return call
 
 

@@ -6,6 +6,7 @@ import asyncio
 import gc
 import os
 import sys
+import time
 from collections.abc import Callable, Coroutine
 from pathlib import Path
 from typing import Any
@@ -58,6 +59,7 @@ def test_each_job_may_have_a_loop_of_its_own(distant_cluster: LocalCluster, new_
 def test_a_near_cache_does_not_wait_for_a_read_of_the_previous_loop(distant_cluster: LocalCluster) -> None:
     client = Client(distant_cluster.signed)
     near, first = client.near(staleness=60), asyncio.new_event_loop()
+    sessions_count = distant_cluster.node(0).server.sessions["clients"]
 
     async def leave_a_read() -> asyncio.Task[Any]:
         await client.get("connected")
@@ -67,6 +69,10 @@ def test_a_near_cache_does_not_wait_for_a_read_of_the_previous_loop(distant_clus
 
     first.run_until_complete(leave_a_read())
     assert _job(asyncio.wait_for(near.get("left", "nothing"), 30)) == "nothing"
+    end_s = time.monotonic() + 20
+    while distant_cluster.node(0).server.sessions["clients"] > sessions_count:  # Nobody has closed the first loop.
+        assert time.monotonic() < end_s
+        time.sleep(0.005)
     for task in (left := asyncio.all_tasks(first)):
         task.cancel()
     first.run_until_complete(asyncio.wait(left))

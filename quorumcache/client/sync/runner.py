@@ -1,0 +1,75 @@
+"""Lets the methods of `Client` run on the blocking driver. Nothing here suspends, so one step ends a coroutine."""
+
+from __future__ import annotations
+
+import copy
+import math
+import time
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager
+from typing import Any
+
+from quorumcache.client.client import Client
+from quorumcache.client.namespace.runners import DirectRunner
+from quorumcache.client.runtime.bulk import Begin
+from quorumcache.client.runtime.connection import Connection
+from quorumcache.client.runtime.engine import Engine, Token, now_us
+from quorumcache.client.sync.driver import BlockingDriver
+from quorumcache.client.sync.wrappers import Run
+from quorumcache.core.client.outcome import Outcome
+
+
+def client_on(driver: BlockingDriver, client: Client, in_loop: Run) -> Client:
+    """Return a copy of `client` whose operations block on `driver`."""
+    connection = _DriverConnection(client._operations.connection, driver.engine)
+    other = copy.copy(client)
+    other._operations = client._operations.through(connection, BlockingRunner(connection, driver, in_loop))
+    return other
+
+
+class _DriverConnection(Connection):
+    """Shares the counts of a connection, but has the driver's engine, and does not own it."""
+
+    def __init__(self, connection: Connection, engine: Engine) -> None:
+        vars(self).update(vars(connection))
+        self.engine = engine
+
+    def __del__(self, _warn: object = None) -> None:
+        """Leave the engine to its driver."""
+
+
+class BlockingRunner(DirectRunner):
+    """Runs each operation once, and blocks until it has ended."""
+
+    def __init__(self, connection: Connection, driver: BlockingDriver, in_loop: Run) -> None:
+        super().__init__(connection, None)
+        self._driver = driver
+        self._in_loop = in_loop
+
+    async def open(self) -> Engine:
+        return self._driver.engine
+
+    async def one(self, begin: Callable[[Token], None], *, is_write: bool) -> Outcome:
+        outcomes: list[Any] = [None]
+        self._driver.run(lambda token, _: begin(token), (0,), outcomes, self._in_loop)
+        outcome: Outcome = outcomes[0]
+        return outcome
+
+    async def some(self, begin: Begin, indexes: Sequence[int], outcomes: list[Any]) -> list[Outcome]:
+        self._driver.run(begin, indexes, outcomes, self._in_loop)
+        return outcomes
+
+    @asynccontextmanager
+    async def limit(self, seconds: float | None) -> AsyncIterator[None]:
+        driver, outer_us = self._driver, self._driver.limit_us
+        driver.limit_us = min(outer_us, math.inf if seconds is None else now_us() + seconds * 1e6)
+        try:
+            yield
+        finally:
+            driver.limit_us = outer_us
+
+    async def pause(self, seconds: float) -> None:
+        left_s = (self._driver.limit_us - now_us()) / 1e6
+        time.sleep(max(0.0, min(seconds, left_s)))  # noqa: ASYNC251 - no event loop runs this
+        if left_s <= seconds:
+            raise TimeoutError
