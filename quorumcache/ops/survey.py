@@ -16,12 +16,15 @@ from typing import Any, Final
 import aiohttp
 
 from quorumcache.core.config import Configuration, NodeInfo, SignedConfiguration
+from quorumcache.core.testimony import has_correct_node
 from quorumcache.net.epoch_change import chain_from
 from quorumcache.net.link import words_of
 from quorumcache.net.peers import Http, open_http
 from quorumcache.net.tls import NodePin, WrongNodeKey
 
 STATUS_BYTES_MAX: Final = 1 << 20
+#: A node that is asked again gets this many times the first timeout.
+PATIENCE: Final = 3
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,6 +40,8 @@ class NodeReport:
     clock_offset_us: int = 0
     #: The key of another node that answered at the address, if it showed one. Over TLS, it has proven this key.
     other: bytes = b""
+    #: Whether the problem is only that no answer came in time.
+    is_late: bool = False
 
 
 async def survey(configuration: Configuration, *, timeout_s: float) -> list[NodeReport]:
@@ -48,10 +53,13 @@ async def survey(configuration: Configuration, *, timeout_s: float) -> list[Node
 async def survey_latest(
     trusted: Configuration, *, timeout_s: float
 ) -> tuple[list[SignedConfiguration], list[NodeReport]]:
-    """Return the proven configurations that follow `trusted`, the oldest first, and a survey of the latest epoch."""
+    """Return the proven configurations that follow `trusted`, the oldest first, and a survey of the latest epoch.
+
+    A node that is late is asked again, unless its peers have lost it too.
+    """
     chain: list[SignedConfiguration] = []
     while True:
-        reports = await survey(trusted, timeout_s=timeout_s)
+        reports = await _ask_again(trusted, await survey(trusted, timeout_s=timeout_s), PATIENCE * timeout_s)
         statuses = [report.status for report in reports if report.status is not None]
         is_over = any(number_of(status, "epoch") > trusted.epoch or status.get("has_left") for status in statuses)
         if not is_over or not (later := await chain_from(trusted, timeout_s=timeout_s)):
@@ -72,6 +80,22 @@ def table_of(status: dict[str, Any], name: str) -> dict[str, Any]:
     return value if isinstance(value, dict) else {}
 
 
+async def _ask_again(configuration: Configuration, reports: list[NodeReport], timeout_s: float) -> list[NodeReport]:
+    """Return `reports` with a second try for the late nodes. One late answer may only mean that a machine is busy."""
+
+    def is_lost(name: str) -> bool:
+        views = {x.node.index: table_of(table_of(x.status or {}, "peers"), name) for x in reports}
+        return has_correct_node(configuration, [node for node, view in views.items() if view.get("reachable") is False])
+
+    late = [x.node for x in reports if x.is_late and not is_lost(x.node.name)]
+    if not late:
+        return reports
+    async with open_http() as http:
+        again = await asyncio.gather(*(_ask(http, configuration, node, timeout_s) for node in late))
+    by_index = {x.node.index: x for x in again}
+    return [by_index.get(x.node.index, x) for x in reports]
+
+
 async def _ask(http: Http, configuration: Configuration, node: NodeInfo, timeout_s: float) -> NodeReport:
     if not node.address:
         return NodeReport(node, None, "the cluster file has no address for it")
@@ -86,7 +110,7 @@ async def _ask(http: Http, configuration: Configuration, node: NodeInfo, timeout
                 while len(body) < STATUS_BYTES_MAX and (more := await response.content.read(STATUS_BYTES_MAX)):
                     body += more
     except TimeoutError:
-        return NodeReport(node, None, f"no answer within {timeout_s:g} s")
+        return NodeReport(node, None, f"no answer within {timeout_s:g} s", is_late=True)
     except (aiohttp.ClientError, OSError, ValueError) as problem:
         other = problem.shown if isinstance(problem, WrongNodeKey) else b""
         words = words_of(problem, tls=configuration.tls) or type(problem).__name__

@@ -1,11 +1,14 @@
-"""Asking all nodes for their status shows if another node answers at a node's address."""
+"""Asking all nodes for their status shows if another node answers at a node's address. Late nodes are asked again."""
+
+from typing import Any
 
 import pytest
 
 from quorumcache.core.config import amend
-from quorumcache.ops.survey import survey
+from quorumcache.ops import survey as module
+from quorumcache.ops.survey import NodeReport, survey, survey_latest
 from quorumcache.testing import LocalCluster
-from tests.support.cluster import key_of
+from tests.support.cluster import configuration_of, key_of
 
 
 @pytest.mark.parametrize("tls", [True, False])
@@ -17,3 +20,25 @@ async def test_a_wrong_node_at_an_address_is_reported(tls: bool) -> None:
         reports = await survey(after, timeout_s=10.0)
     assert [report.other for report in reports] == [b"", old.key, b"", b""]
     assert [report.status is None for report in reports] == [False, True, False, False]
+
+
+@pytest.mark.parametrize(
+    ("late_count", "lost_by", "is_down", "asked_count"),
+    [(1, 0, False, 2), (1, 1, False, 2), (2, 0, True, 2), (1, 2, True, 1)],
+)
+async def test_a_late_node_is_asked_again_unless_its_peers_have_lost_it(
+    late_count: int, lost_by: int, is_down: bool, asked_count: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    four, asked = configuration_of(), []
+    last = four.nodes[3]
+
+    async def ask(_http: Any, _configuration: Any, node: Any, _timeout_s: float) -> NodeReport:
+        asked.append(node)
+        if node == last and asked.count(last) <= late_count:
+            return NodeReport(node, None, "no answer", is_late=True)
+        return NodeReport(node, {"peers": {last.name: {"reachable": node.index >= lost_by}}})
+
+    monkeypatch.setattr(module, "_ask", ask)
+    _, reports = await survey_latest(four, timeout_s=1)
+    assert [report.status is None for report in reports] == [False, False, False, is_down]
+    assert len(asked) == 3 + asked_count
