@@ -1,23 +1,43 @@
 """Tests one node's answers about one slot, and finds only faults that no correct node can have.
 
 An answer that differs from the other nodes' answers shows nothing, because a correct node may be behind. A node lies
-only if it sends an entry that nobody certified, or if it contradicts itself.
+only if it sends an entry that nobody certified, signs what it must not, or contradicts itself.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Generator
+from functools import partial
 from typing import Final
 
+from quorumcache.core import merkle
 from quorumcache.core import messages as m
 from quorumcache.core.config import Configuration
-from quorumcache.core.model import ABSENT_DIGEST, Entry, Malformed, digest_of, header_time, slot_parts
-from quorumcache.core.proofs.certificate import Verifier
-from quorumcache.core.testimony import FALSE_READ, FORGED_ENTRY, HIDDEN_WRITE
+from quorumcache.core.model import (
+    ABSENT_DIGEST,
+    HASH_BYTES,
+    PUT,
+    Entry,
+    Malformed,
+    digest_of,
+    encode_header,
+    header_expires_at,
+    header_is_delete,
+    header_is_mark,
+    header_time,
+    slot_of,
+    slot_parts,
+    stamp_of,
+)
+from quorumcache.core.proofs.certificate import Verifier, grant_string
+from quorumcache.core.testimony import FALSE_GRANT, FALSE_LISTING, FALSE_READ, FORGED_ENTRY, HIDDEN_WRITE
 
 #: The results of a check that found no offence.
 PASSED: Final = "passed"
 UNANSWERED: Final = "unanswered"
+
+#: How many keys `check_grants` tries to find one that the node serves.
+_KEYS_TRIED_MAX: Final = 4096
 
 #: Yields each request, receives its reply, and returns the result.
 Steps = Generator[m.Request, m.Reply, str]
@@ -50,19 +70,14 @@ def cross_check(
     answers, and look like a liar.
     """
     digest = configuration.digest
-
-    def read_in_full() -> Generator[m.Request, m.Reply, m.FullAnswer | None]:
-        reply = yield m.ReadFull(new_id(), digest, [slot])
-        return reply.answers[0] if isinstance(reply, m.ReadFullReply) and len(reply.answers) == 1 else None
-
+    read_in_full = partial(_read_in_full, configuration, new_id, slot)
     first = yield from read_in_full()
     if first is None:
         return UNANSWERED
     if first.entry is not None and forgery_in(configuration, verifier, first.entry, slot):
         return FORGED_ENTRY
-    space = configuration.namespace(slot_parts(slot)[0])
-    if space is None or space.mode != "quorum" or space.type not in ("register", "exact"):
-        return PASSED  # The checks below need a plain key that never goes back to an earlier entry.
+    if not _is_plain(configuration, slot):
+        return PASSED
     if known is not None and _lacks(first, known):
         item = m.Item(known.position, known.header, known.salted, known.path)
         stored = yield m.Commit(new_id(), digest, [m.Bundle(known.certificate, b"", [item])])
@@ -79,6 +94,71 @@ def cross_check(
         return PASSED
     # A write may have come between the two answers. Then the next full read differs from the first.
     return FALSE_READ if (yield from read_in_full()) == first else PASSED
+
+
+def check_grants(configuration: Configuration, new_id: Callable[[], int], node: int) -> Steps:
+    """Ask `node` to grant a write that nobody signed. A correct node rejects it, and changes nothing."""
+    namespace, writer = configuration.namespaces[0].name.encode(), configuration.nodes[node].key
+    for number in range(_KEYS_TRIED_MAX):
+        slot = slot_of(namespace, b"%d" % number)
+        if node in (group := configuration.group_of(slot)).members:
+            header = encode_header(slot, stamp_of(1, writer, 0), PUT, bytes(HASH_BYTES), 0, 0)
+            reply = yield m.Prepare(new_id(), configuration.digest, group.id, writer, bytes(64), [header])
+            return FALSE_GRANT if isinstance(reply, m.PrepareReply) and any(reply.bitmap) else PASSED
+    return PASSED
+
+
+def check_signature(
+    configuration: Configuration, verifier: Verifier, new_id: Callable[[], int], node: int, slot: bytes
+) -> Steps:
+    """Repeat the prepare of the entry that `node` holds in `slot`, and verify the grant. It changes nothing there.
+
+    Only a write that was alone in its batch can be repeated, because an entry lacks the batch's other headers.
+    """
+    held = yield from _read_in_full(configuration, new_id, slot)
+    if held is None or held.entry is None or not _is_plain(configuration, slot):
+        return PASSED
+    if forgery_in(configuration, verifier, held.entry, slot):
+        return FORGED_ENTRY
+    made, root = held.entry.certificate, merkle.root_of(digest_of(held.entry.header))
+    if made.ballot or (made.configuration, made.root) != (configuration.digest, root):
+        return PASSED
+    reply = yield m.Prepare(new_id(), made.configuration, made.group, made.writer, made.signature, [held.entry.header])
+    if not isinstance(reply, m.PrepareReply) or not any(reply.bitmap):
+        return PASSED
+    message = grant_string(configuration.digest, made.group, root, reply.bitmap)
+    return PASSED if verifier.is_signed(configuration.nodes[node].key, message, reply.signature) else FALSE_GRANT
+
+
+def check_listing(configuration: Configuration, verifier: Verifier, new_id: Callable[[], int], slot: bytes) -> Steps:
+    """Check that a node lists the key of `slot` as it shows that key in a read."""
+    first = yield from _read_in_full(configuration, new_id, slot)
+    if first is None or first.entry is None or not _is_plain(configuration, slot):
+        return PASSED
+    if forgery_in(configuration, verifier, first.entry, slot):
+        return FORGED_ENTRY
+    header, (namespace, key, _) = first.entry.header, slot_parts(slot)
+    # No other key with this prefix is as short, so the listing has to begin with the key itself.
+    group, start = configuration.group_of(slot), m.Position(configuration.shard_of(slot))
+    listed = yield m.Scan(new_id(), configuration.digest, group.id, namespace, key, start, 1)
+    if not isinstance(listed, m.ScanReply) or (listed.keys, listed.digests) == ([key], digest_of(header)):
+        return PASSED
+    if header_is_delete(header) or header_is_mark(header) or 0 < header_expires_at(header) <= listed.clock_us:
+        return PASSED
+    return FALSE_LISTING if (yield from _read_in_full(configuration, new_id, slot)) == first else PASSED
+
+
+def _read_in_full(
+    configuration: Configuration, new_id: Callable[[], int], slot: bytes
+) -> Generator[m.Request, m.Reply, m.FullAnswer | None]:
+    reply = yield m.ReadFull(new_id(), configuration.digest, [slot])
+    return reply.answers[0] if isinstance(reply, m.ReadFullReply) and len(reply.answers) == 1 else None
+
+
+def _is_plain(configuration: Configuration, slot: bytes) -> bool:
+    """Return whether `slot` is a key without fields that never goes back to an earlier entry."""
+    space = configuration.namespace(slot_parts(slot)[0])
+    return space is not None and space.mode == "quorum" and space.type in ("register", "exact")
 
 
 def _lacks(answer: m.FullAnswer, entry: Entry) -> bool:

@@ -18,6 +18,8 @@ from quorumcache.core.model import Malformed, Sign, Verify
 FORGED_ENTRY: Final = "forged_entry"
 FALSE_READ: Final = "false_read"
 HIDDEN_WRITE: Final = "hidden_write"
+FALSE_GRANT: Final = "false_grant"
+FALSE_LISTING: Final = "false_listing"
 WITHHELD_VALUE: Final = "withheld_value"
 INVALID_REPLY: Final = "invalid_reply"
 #: Offence -> its description, which completes the sentence "The node ...".
@@ -25,6 +27,8 @@ OFFENCES: Final = {
     FORGED_ENTRY: "sent a forged or damaged entry",
     FALSE_READ: "answered a fast read with a value that it does not hold",
     HIDDEN_WRITE: "confirmed a write and then hid it",
+    FALSE_GRANT: "granted a write that nobody signed, or gave a grant a false signature",
+    FALSE_LISTING: "listed its keys differently from the entries that it holds",
     WITHHELD_VALUE: "withheld a value",
     INVALID_REPLY: "sent a reply with a false signature, proof or form",
 }

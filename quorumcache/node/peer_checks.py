@@ -19,7 +19,7 @@ from typing import Any, Final
 
 from quorumcache.core import messages as m
 from quorumcache.core.config import NodeInfo
-from quorumcache.core.cross_check import PASSED, UNANSWERED, Steps, cross_check
+from quorumcache.core.cross_check import PASSED, UNANSWERED, Steps, check_grants, cross_check
 from quorumcache.core.node.node import Node
 from quorumcache.core.testimony import OFFENCES
 from quorumcache.net.peers import Peers
@@ -102,6 +102,12 @@ class PeerChecks:
             self._on_lie(self._node.configuration.nodes[index], result)
 
     def _check(self, index: int) -> Steps:
+        result = yield from self._check_reads(index)
+        if result != PASSED:
+            return result
+        return (yield from check_grants(self._node.configuration, self._new_id, index))
+
+    def _check_reads(self, index: int) -> Steps:
         """Check the peer `index` with a key that both nodes serve, or only ping it if this node has no such key."""
         node, configuration = self._node, self._node.configuration
         shards = [x for x in node.slots.shards if x.slots and index in configuration.shard_groups[x.number].members]

@@ -81,5 +81,6 @@ async def examine(
         # lied.
         plain = judge(configuration, reports)
         known += [x for x in sample.problems if x.kind == "lies" or plain.gravest(x.node) is None]
+        known += sample.slow
     health = judge(configuration, reports, known, testimonies=testimonies, trusted_writers=trusted_writers)
     return Examination(configuration, reports, health, writers, divergence, sample)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import os
+import time
 from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import asynccontextmanager
 from typing import TypeVar
@@ -38,6 +39,8 @@ class Sessions:
         self.configuration = configuration
         #: Nodes that let a request time out. They are not asked again, so each of them costs one timeout at most.
         self.silent: set[int] = set()
+        #: How many seconds each node took for its latest answer.
+        self.trips_s: dict[int, float] = {}
         self._peers = peers
         self._timeout_s = timeout_s
         self._ids = itertools.count(int.from_bytes(os.urandom(7), "big"))
@@ -56,11 +59,13 @@ class Sessions:
         links = self._peers.links
         waiting = {node for node in requests if node not in self.silent and not links[node].is_away}
         replies: dict[int, m.AnyReply] = {}
+        sent_s = time.perf_counter()
 
         def receive(node: int, reply: m.AnyReply) -> None:
             if node in waiting and reply.id == requests[node].id:
                 waiting.remove(node)
                 replies[node] = reply
+                self.trips_s[node] = time.perf_counter() - sent_s
 
         self._peers.on_reply = receive
         self._peers.send(((node,), requests[node]) for node in waiting)

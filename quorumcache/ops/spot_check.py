@@ -1,4 +1,4 @@
-"""Reads some stored keys from every node and verifies the answers, to find nodes that lie to readers.
+"""Tests every node's reads, listings, grants and clock with a few requests that change nothing, to find nodes that lie.
 
 Nodes do not sign these answers. The result is certain for the operator who asked, but is no proof for anybody else.
 """
@@ -7,20 +7,25 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections import Counter
+from collections import Counter, defaultdict
+from collections.abc import Mapping
 from dataclasses import dataclass, field
+from typing import Final
 
 from quorumcache.core import messages as m
 from quorumcache.core.config import Configuration, Group
 from quorumcache.core.config.rights import READ
-from quorumcache.core.cross_check import UNANSWERED, cross_check, forgery_in
+from quorumcache.core.cross_check import Steps, check_grants, check_listing, check_signature, cross_check, forgery_in
 from quorumcache.core.model import ABSENT_DIGEST, HASH_BYTES, header_time, slot_of
 from quorumcache.core.proofs.certificate import Verifier
 from quorumcache.core.testimony import OFFENCES
 from quorumcache.ops.divergence import PAUSE_S
-from quorumcache.ops.health import Kind, Problem
+from quorumcache.ops.health import SLOW_ANSWER_S_MIN, Kind, Problem
 from quorumcache.ops.sessions import Sessions, open_sessions
 from quorumcache.wire.keys import SigningKey
+
+#: A node is slow, or has a wrong clock, only if this many pings in a row show it.
+PINGS: Final = 3
 
 #: A node's answers for one slot: the digest from a fast read, and the header from a full read.
 _Answer = tuple[bytes, bytes]
@@ -33,6 +38,8 @@ class SpotCheck:
     """The result of a spot check."""
 
     problems: list[Problem] = field(default_factory=list)
+    #: Nodes that answer correctly, but much later than others.
+    slow: list[Problem] = field(default_factory=list)
     #: How many keys were read.
     keys_count: int = 0
     #: Namespaces that were left out, because the asker may not read them.
@@ -57,6 +64,9 @@ class _Checker:
         groups = list(configuration.groups.values())
         random.shuffle(groups)
         doubts = []
+        await self._ping()
+        nodes = range(len(configuration.nodes))
+        await self._run({node: check_grants(configuration, self._sessions.new_id, node) for node in nodes})
         for space in configuration.namespaces:
             if not configuration.rights_table.may(reader, READ, space.name.encode(), b""):
                 self._result.unreadable.append(space.name)
@@ -68,13 +78,12 @@ class _Checker:
                     self._result.keys_count += len(slots)
                     if dissents := await self._read(group, slots):
                         doubts.append((group, slots, dissents))
+                    await self._check_listings_and_signatures(group, slots[:2])
         if doubts:
             await asyncio.sleep(PAUSE_S)  # A write that was under way reaches all nodes meanwhile.
         for group, slots, dissents in doubts:
             for node, slot, _, _ in dissents & await self._read(group, slots):
-                if offence := OFFENCES.get(await self._cross_check(node, slot)):
-                    self._note(node, "lies", f"it {offence}")
-                else:
+                if not await self._run({node: cross_check(configuration, self._verifier, self._sessions.new_id, slot)}):
                     self._note(node, "lagging", "it keeps answering reads differently from the rest of its group")
         return self._result
 
@@ -120,22 +129,58 @@ class _Checker:
                         dissents.add((node, slot, answer, usual))
         return dissents
 
-    async def _cross_check(self, node: int, slot: bytes) -> str:
-        sessions = self._sessions
-        steps = cross_check(self._configuration, self._verifier, sessions.new_id, slot)
-        try:
-            request = next(steps)
-            while replies := await sessions.ask({node: request}):
-                request = steps.send(replies[node])
-        except StopIteration as end:
-            return str(end.value)
-        return UNANSWERED
+    async def _check_listings_and_signatures(self, group: Group, slots: list[bytes]) -> None:
+        known = (self._configuration, self._verifier, self._sessions.new_id)
+        for slot in slots:
+            await self._run({node: check_listing(*known, slot) for node in group.members})
+            await self._run({node: check_signature(*known, node, slot) for node in group.members})
+
+    async def _run(self, checks: Mapping[int, Steps]) -> bool:
+        """Run each node's check, all at once. Record the offences, and return whether there were any."""
+        replies: Mapping[int, m.Reply | None] = dict.fromkeys(checks)
+        has_lied = False
+        while replies:
+            requests = {}
+            for node, reply in replies.items():
+                try:
+                    requests[node] = next(checks[node]) if reply is None else checks[node].send(reply)
+                except StopIteration as end:
+                    if end.value in OFFENCES:
+                        has_lied = True
+                        self._note(node, "lies", f"it {OFFENCES[end.value]}")
+            replies = await self._sessions.ask(requests)
+        return has_lied
+
+    async def _ping(self) -> None:
+        """Record the nodes that are always much slower than the fastest, or always far from most other clocks."""
+        configuration, sessions = self._configuration, self._sessions
+        trips_s: dict[int, list[float]] = defaultdict(list)
+        offs_s: dict[int, list[float]] = defaultdict(list)
+        for _ in range(PINGS):
+            request = m.Ping(sessions.new_id(), configuration.digest)
+            pongs = await sessions.ask_all(range(len(configuration.nodes)), request, m.Pong)
+            for node, pong in pongs.items():
+                trips_s[node].append(sessions.trips_s[node])
+                # Each node read its clock at some moment of its round trip.
+                margins_s = {x: max(sessions.trips_s[x], sessions.trips_s[node]) for x in pongs}
+                gaps_s = {x: abs(pong.clock_us - other.clock_us) / 1e6 for x, other in pongs.items()}
+                far_s = [gap for x, gap in gaps_s.items() if gap > margins_s[x] + 2 * configuration.max_skew_us / 1e6]
+                if len(far_s) > max(configuration.f, len(pongs) // 2):
+                    offs_s[node].append(min(far_s))
+        for node, off_s in offs_s.items():
+            if len(off_s) == PINGS:
+                self._note(node, "clock", f"the clock in its replies is off by {min(off_s):.1f} s")
+        fastest_s = min(map(min, trips_s.values()), default=0.0)
+        for node, own_s in trips_s.items():
+            if len(own_s) == PINGS and min(own_s) - fastest_s >= SLOW_ANSWER_S_MIN:
+                detail = f"it needs {1000 * min(own_s):.0f} ms to answer a ping"
+                self._result.slow.append(Problem(configuration.nodes[node].name, "slow", detail))
 
     def _note_missing(self, group: Group, answered: set[int]) -> None:
         for node in sorted(set(group.members) - answered):
             self._note(node, "mute", "it reports its status, but does not answer reads")
 
     def _note(self, node: int, kind: Kind, detail: str) -> None:
-        problem = Problem(self._configuration.nodes[node].name, kind, detail)
-        if problem not in self._result.problems:
-            self._result.problems.append(problem)
+        name = self._configuration.nodes[node].name
+        if not any(x.node == name and x.kind in (kind, "lies") for x in self._result.problems):
+            self._result.problems.append(Problem(name, kind, detail))

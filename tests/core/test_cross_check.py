@@ -4,11 +4,21 @@ import itertools
 from collections.abc import Callable
 
 import pytest
+from msgspec.structs import replace
 
 from quorumcache.core import messages as m
 from quorumcache.core import testimony as t
 from quorumcache.core.client.inquiry import Inquiry
-from quorumcache.core.cross_check import PASSED, UNANSWERED, cross_check, forgery_in
+from quorumcache.core.cross_check import (
+    PASSED,
+    UNANSWERED,
+    Steps,
+    check_grants,
+    check_listing,
+    check_signature,
+    cross_check,
+    forgery_in,
+)
 from quorumcache.core.model import Entry
 from quorumcache.core.proofs.certificate import Verifier
 from quorumcache.testing.byzantine import BEHAVIOURS
@@ -18,11 +28,15 @@ from tests.support.cluster import START_US, Cluster, configuration_of, key_of, s
 
 FOUR = configuration_of()
 VERIFIER = Verifier(verify, [FOUR])
+NEW_ID = itertools.count().__next__
 OLD, KNOWN, NEW = (Draft(FOUR).put("k", b"%d" % i, at_us=START_US - 10 + i).entry() for i in range(3))
 
 
 def _check(answer: Callable[[m.Request], m.Reply], known: Entry | None = KNOWN) -> str:
-    steps = cross_check(FOUR, VERIFIER, itertools.count().__next__, slot("k"), known)
+    return _run(cross_check(FOUR, VERIFIER, NEW_ID, slot("k"), known), answer)
+
+
+def _run(steps: Steps, answer: Callable[[m.Request], m.Reply]) -> str:
     try:
         request = next(steps)
         while True:
@@ -102,3 +116,38 @@ def test_a_client_tells_an_outvoted_liar_from_a_node_that_is_behind(behaviour: s
     client.run()
     assert client.core.lies == lies
     assert client.core.is_idle
+
+
+@pytest.mark.parametrize("is_false", [False, True])
+def test_a_false_grant_is_caught_at_a_node_that_rejects_unsigned_writes(is_false: bool) -> None:
+    node = Cluster().nodes[0]
+    node.handle(passed_on(KNOWN, FOUR), START_US)
+
+    def answer(request: m.Request) -> m.Reply:
+        reply = node.handle(request, START_US)
+        return replace(reply, signature=bytes(64)) if is_false and isinstance(reply, m.PrepareReply) else reply
+
+    assert _run(check_grants(FOUR, NEW_ID, 0), answer) == PASSED
+    assert _run(check_signature(FOUR, VERIFIER, NEW_ID, 0, slot("k")), answer) == (
+        t.FALSE_GRANT if is_false else PASSED
+    )
+    assert not node.slots.promises
+    assert not node.denied_counts
+
+
+@pytest.mark.parametrize("event", ["nothing", "write", "eviction", "expiry"])
+def test_a_listing_that_differs_for_a_reason_is_no_lie(event: str) -> None:
+    node, end_us = Cluster().nodes[0], START_US + 1000
+    node.handle(
+        passed_on(Draft(FOUR).put("k", b"v", at_us=START_US - 20, expires_at_us=end_us).entry(), FOUR), START_US
+    )
+    assert slot("k") in node.slots.current
+
+    def answer(request: m.Request) -> m.Reply:
+        if isinstance(request, m.Scan) and event == "write":
+            node.handle(passed_on(NEW, FOUR), START_US)
+        elif isinstance(request, m.Scan) and event == "eviction":
+            node.slots.drop(slot("k"))
+        return node.handle(request, end_us if event == "expiry" else START_US)
+
+    assert _run(check_listing(FOUR, VERIFIER, NEW_ID, slot("k")), answer) == PASSED

@@ -1,36 +1,12 @@
-"""A spot check names the node that lies to readers, and never a correct node."""
+"""A spot check never names a correct node. tests/e2e/test_every_lie.py has the liars."""
 
 from pathlib import Path
 
-import pytest
-
 from quorumcache.client import Client
 from quorumcache.core.config import NamespaceInfo, amend
-from quorumcache.ops import spot_check as module
 from quorumcache.ops.spot_check import spot_check
 from quorumcache.testing import LocalCluster
 from tests.support.changing_cluster import Load, live
-
-
-@pytest.mark.parametrize(
-    ("behaviour", "kind"),
-    [
-        ("forged-value", "lies"),
-        ("forged-stamp", "lies"),
-        ("corrupted-certificate", "lies"),
-        ("stale", "lagging"),
-        ("lying-floor", "lagging"),
-        ("withholds-values", "lagging"),
-        ("refuses-everything", "mute"),
-    ],
-)
-async def test_the_liar_is_named(behaviour: str, kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "PAUSE_S", 0.01)
-    async with LocalCluster(byzantine={1: behaviour}) as cluster, await cluster.client() as client:
-        for value in (b"old", b"new"):
-            await client.set("k", value)
-        found = await spot_check(cluster.configuration, None, timeout_s=10)
-        assert {(x.node, x.kind) for x in found.problems} == {("n1", kind)}
 
 
 async def test_load_evictions_and_earlier_epochs_make_no_node_look_bad(tmp_path: Path) -> None:
