@@ -30,14 +30,19 @@ TrustWriterOption: TypeAlias = Annotated[
     list[str] | None,
     typer.Option(metavar="NAME", help="A writer whose word alone is enough to accuse a node. May be repeated."),
 ]
-NodeTimeoutOption: TypeAlias = Annotated[float, typer.Option(min=0.1, max=600, help="Seconds to wait for each node.")]
+NodeTimeoutOption: TypeAlias = Annotated[
+    float,
+    typer.Option(
+        min=0.1, max=600, help="Seconds to wait for each node. A late node is asked again, with three times as long."
+    ),
+]
 
 
 def status(
     cluster: ClusterOption = None,
     as_json: Annotated[bool, typer.Option("--json", help="Print the verdict and the nodes' reports as JSON.")] = False,
     deep: Annotated[
-        bool, typer.Option("--deep", help="Also compare the nodes' data, and verify their answers to some reads.")
+        bool, typer.Option("--deep", help="Also compare the nodes' data, and test their answers to a few requests.")
     ] = False,
     key: ReaderKeyOption = None,
     evidence: EvidenceOption = None,
@@ -45,6 +50,8 @@ def status(
     trust_writer: TrustWriterOption = None,
 ) -> None:
     """Show the state of each node, how many more failures the cluster survives, and what to do next.
+
+    It also says whether the stored data survives a restart or a power cut of all nodes, and whether data was lost.
 
     A node counts as failed if it is down or unreachable, lags, takes no writes, has a wrong clock, lies, or is accused
     or convicted. Exit status 0 if at most f nodes of each group have failed, otherwise 3. With --deep also 3 if the
@@ -118,6 +125,8 @@ def _print_json(found: Examination) -> None:
         "f": configuration.f,
         "works": found.health.works,
         "failures_left": found.health.failures_left,
+        "data_survives": None if found.health.survival is None else found.health.survival.event,
+        "data_lost": msgspec.to_builtins(found.health.loss),
         "problems": described(found.health.problems),
         "notes": described(found.health.notes),
         "accusations": msgspec.to_builtins(found.health.cases),
@@ -210,6 +219,7 @@ def _print_verdict(found: Examination) -> None:
 
     from quorumcache.core.config import warnings_of
     from quorumcache.net.link import printable
+    from quorumcache.ops.durability import LOSS_REMEDY
 
     console, configuration, reports, health = console_of(), found.configuration, found.reports, found.health
     for name in dict.fromkeys(problem.node for problem in health.problems):
@@ -229,7 +239,13 @@ def _print_verdict(found: Examination) -> None:
         f"{configuration.q} of them have to work."
     )
     left = health.failures_left
-    console.print(health.verdict, style="green" if left > 0 else "yellow" if left == 0 else "red")
+    console.print(health.verdict, style="red" if left < 0 or health.has_lost_data else "green" if left else "yellow")
+    if health.loss is not None and health.loss.is_recent:
+        console.print(f"[red]Data was lost:[/red] {health.loss.summary}\n  {LOSS_REMEDY}")
+    elif health.loss is not None:
+        console.print(f"Earlier loss of data: {health.loss.summary}")
+    if health.survival is not None:
+        console.print(health.survival.summary, style=None if health.survival.event == "power cut" else "yellow")
     if count := health.failed_operations_count:
         console.print(f"[yellow]Clients report {count_text(count)} failed operations in the last minute.[/yellow]")
     for warning in warnings_of(configuration):
@@ -241,8 +257,9 @@ def _state(report: NodeReport, health: Health) -> str:
 
     if (problem := health.gravest(report.node.name)) is not None:
         return f"[red]{problem.state}[/red]"
-    if any((note.node, note.kind) == (report.node.name, "slow") for note in health.notes):
-        return "[yellow]slow[/yellow]"
+    for note in health.notes:
+        if note.node == report.node.name and note.kind != "reported":
+            return f"[yellow]{note.state}[/yellow]"
     if count := max(unconfirmed_writes(report).values(), default=0):
         return f"[yellow]others lack {count_text(count)} of its writes[/yellow]"
     if (report.status or {}).get("evidence"):

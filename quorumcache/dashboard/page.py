@@ -18,6 +18,7 @@ from quorumcache.dashboard.figures import LATENCY_MS_MAX, Sample
 from quorumcache.dashboard.plots import plots_of
 from quorumcache.errors import ConfigurationError
 from quorumcache.net.link import printable
+from quorumcache.ops.durability import LOSS_REMEDY
 from quorumcache.ops.examination import Examination
 from quorumcache.ops.survey import NodeReport, number_of, table_of
 from quorumcache.wire.signing import read_draft
@@ -70,6 +71,7 @@ class _Node:
         self.problems = [x for x in about if x.node == report.node.name]
         self.has_failed = found.health.gravest(report.node.name) is not None
         self.digest = printable(str(status.get("configuration"))[:8])
+        self.storage = ", ".join(str(status[x])[:16] for x in ("storage", "durability") if x in status)
         self.is_current = status.get("configuration") == found.configuration.digest.hex()
         self.offset_ms = round((report.clock_offset_us - usual_offset_us) / 1000)
         differing = table_of(status, "differing")
@@ -89,6 +91,7 @@ def render(found: Examination, samples: Sequence[Sample], draft: Draft | None) -
         sample=samples[-1],
         latency_ms_max=LATENCY_MS_MAX,
         plots=plots_of(samples),
+        loss_remedy=LOSS_REMEDY,
         draft=draft,
         warnings=warnings_of(found.configuration),
     )

@@ -15,6 +15,7 @@ from typing import Final, Literal
 from quorumcache.core.config import Configuration
 from quorumcache.core.model import Malformed
 from quorumcache.core.testimony import Board, Case, Testimony, cases_in, has_correct_node, open_testimony
+from quorumcache.ops.durability import Loss, Survival, loss_of, survival_of
 from quorumcache.ops.survey import NodeReport, number_of, table_of
 from quorumcache.wire.keys import verify
 
@@ -44,6 +45,7 @@ Kind = Literal[
     "loss",
     "recovering",
     "lagging",
+    "incomplete",
     "slow",
     "reported",
 ]
@@ -75,6 +77,7 @@ REMEDIES: Final[dict[Kind, str]] = {
     ),
     "recovering": "It takes its entries from the other nodes. Wait for that: quorumcache admin wait --ready",
     "lagging": f"Check its network and its log. If this lasts for minutes, replace it: {_REPLACE}",
+    "incomplete": "When all other nodes are up, stop it and start it without its data directory.",
     "slow": "Check the load and the network of its machine.",
     "reported": "Either the node or these witnesses lie. Check it yourself: quorumcache status --deep",
 }
@@ -88,6 +91,7 @@ _STATES: Final[dict[Kind, str]] = {
     "clock": "wrong clock",
     "floor": "its clock was ahead",
     "loss": "lost exact keys",
+    "incomplete": "lacks older entries",
 }
 
 
@@ -118,12 +122,15 @@ class Health:
     problems: tuple[Problem, ...]
     #: The names of a group's nodes -> how many more of them may fail. Negative if more than f have failed.
     groups: dict[tuple[str, ...], int]
-    #: Problems that do not count against f: slow nodes, and reports of lies that may all be false.
+    #: Problems that do not count against f: slow or incomplete nodes, and reports of lies that may all be false.
     notes: tuple[Problem, ...] = ()
     #: The verified testimonies, the accusations that follow from them, and the median of the nodes' clocks.
     testimonies: tuple[Testimony, ...] = ()
     cases: tuple[Case, ...] = ()
     now_us: int = 0
+    #: None if too few nodes answer to tell.
+    survival: Survival | None = None
+    loss: Loss | None = None
 
     @property
     def failures_left(self) -> int:
@@ -136,13 +143,19 @@ class Health:
         return self.failures_left >= 0
 
     @property
+    def has_lost_data(self) -> bool:
+        """Return whether data was lost lately."""
+        return self.loss is not None and self.loss.is_recent
+
+    @property
     def verdict(self) -> str:
         """Return whether the cluster works and how many more failures it survives, for people."""
         left = self.failures_left
+        works = "It works, but it has lost data." if self.has_lost_data else "It works."
         if left > 0:
-            return f"It works. It survives {left} more failure{'s' if left > 1 else ''}."
+            return f"{works} It survives {left} more failure{'s' if left > 1 else ''}."
         if left == 0:
-            return "It works. One more failure stops it."
+            return f"{works} One more failure stops it."
         failed = [name for name in min(self.groups, key=self.groups.__getitem__) if self.gravest(name)]
         return (
             f"It does not work reliably: {', '.join(failed)} count as failed, but at most "
@@ -193,8 +206,16 @@ def judge(
         found.append(Problem(name, "lagging", f"it does not confirm the writes that {len(claims)} nodes forward to it"))
     found += [Problem(case.node, "accused", case.summary) for case in cases if case.is_accused]
     found += list(_wrong_clocks(configuration, reports)) or _hidden_clocks(configuration, reports)
-    found += [*_losses(configuration, reports), *known]
-    notes = [Problem(name, "slow", f"it needs {1000 * min(x):.0f} ms to answer a read") for name, x in slow.items()]
+    known = list(known)
+    found += [*_losses(configuration, reports), *(x for x in known if x.kind != "slow")]
+    loss = loss_of(configuration, reports, now_us)
+    notes = [
+        Problem(x.node.name, "incomplete", "it lacks older entries, because too few nodes answered in its recovery")
+        for x in reports
+        if table_of(x.status or {}, "empty_start").get("gave_up") is True and not (loss and x.node.name in loss.nodes)
+    ]
+    notes += [Problem(name, "slow", f"it needs {1000 * min(x):.0f} ms to answer a read") for name, x in slow.items()]
+    notes += [x for x in known if x.kind == "slow" and x.node not in slow]
     notes += [Problem(case.node, "reported", case.summary) for case in cases if not case.is_accused]
     first: dict[tuple[str, Kind], Problem] = {}
     for problem in sorted(found, key=lambda problem: list(REMEDIES).index(problem.kind)):
@@ -202,7 +223,8 @@ def judge(
     failed = {problem.node for problem in found}
     groups = (tuple(configuration.nodes[i].name for i in group.members) for group in configuration.groups.values())
     left = {names: configuration.f - len(failed.intersection(names)) for names in groups}
-    return Health(tuple(first.values()), left, tuple(notes), verified, cases, now_us)
+    survival = survival_of(configuration, reports)
+    return Health(tuple(first.values()), left, tuple(notes), verified, cases, now_us, survival, loss)
 
 
 def _verified(

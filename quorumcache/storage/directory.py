@@ -58,6 +58,8 @@ class Directory:
         self.path = path
         self.database = path / "entries.sqlite"
         self._boot = boot_id() if boot is None else boot
+        #: Whether the node can tell a crash of its process from a crash of its machine.
+        self.knows_boot = bool(self._boot)
         #: Whether the machine has not rebooted since the node last ran. `distrust` sets this.
         self.is_same_boot = False
         try:

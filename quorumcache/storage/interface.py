@@ -24,6 +24,17 @@ class Identity(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fiel
     key: bytes
 
 
+class EmptyStart(msgspec.Struct, frozen=True):
+    """A start at which the node had lost its entries. `recovered_us` is 0 until the node has all of them again.
+
+    That never happens if it `gave_up` some, because too few nodes answered.
+    """
+
+    started_us: int
+    recovered_us: int = 0
+    gave_up: bool = False
+
+
 #: A function that returns empty slots for the earlier configuration with this digest, or None if there is none.
 Earlier = Callable[[bytes], Slots | None]
 
@@ -83,6 +94,12 @@ class Storage(Protocol):
 
     def probe(self) -> None:
         """Test whether storage takes writes again after a failure. Raises NotStored if it does not."""
+
+    def keep_empty_start(self, start: EmptyStart) -> None:
+        """Store `start` for `last_empty_start`. A failure is only logged."""
+
+    def last_empty_start(self) -> EmptyStart | None:
+        """Return what `keep_empty_start` stored last, in this run or an earlier one."""
 
     def status(self) -> dict[str, Any]:
         """Return what operators see in the node's status, as JSON."""

@@ -8,7 +8,7 @@ from typing import Any
 from quorumcache.core.node.store.held import Held
 from quorumcache.core.node.store.journal import Journal
 from quorumcache.core.node.store.slots import Slots
-from quorumcache.storage.interface import Earlier, Identity
+from quorumcache.storage.interface import Earlier, EmptyStart, Identity
 
 
 class MemoryStorage:
@@ -40,6 +40,13 @@ class MemoryStorage:
 
     def probe(self) -> None:
         """Do nothing, because this storage never fails."""
+
+    def keep_empty_start(self, start: EmptyStart) -> None:
+        """Do nothing."""
+
+    def last_empty_start(self) -> EmptyStart | None:
+        """Report that nothing is stored."""
+        return None
 
     def status(self) -> dict[str, Any]:
         """Return the name of this storage."""

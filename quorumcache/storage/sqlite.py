@@ -14,6 +14,7 @@ import logging
 import os
 import shutil
 import sqlite3
+from codecs import BOM_UTF8
 from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from pathlib import Path
@@ -30,11 +31,11 @@ from quorumcache.storage import rows
 from quorumcache.storage.database import checkpoint, connect
 from quorumcache.storage.departed_shards import DepartedEntries
 from quorumcache.storage.directory import BROKEN, RUNNING, STOPPED, Directory
-from quorumcache.storage.interface import DURABILITIES, Earlier, Identity, NotStored
+from quorumcache.storage.interface import DURABILITIES, Earlier, EmptyStart, Identity, NotStored
 from quorumcache.storage.rows import Damaged
 from quorumcache.storage.syncing import Syncer
 from quorumcache.storage.wal import committed_frames, is_damaged
-from quorumcache.wire.disk import sync, sync_directory
+from quorumcache.wire.disk import replace_file, sync, sync_directory
 
 #: Each time the log has grown by LOG_BYTES_STEP, a thread moves it into the database file. If the thread cannot keep up
 #: and the log reaches LOG_BYTES_MAX, the node waits for it once.
@@ -44,6 +45,8 @@ LOG_BYTES_MAX: Final = 64 << 20
 _PAGE_BYTES: Final = 2048
 _PROBE_BYTES: Final = 256 << 10
 _CACHE_KIB: Final = 4 << 10
+_EMPTY_START_FILE: Final = "empty-start.json"
+_EMPTY_START_BYTES_MAX: Final = 4096
 
 _log = logging.getLogger("quorumcache.storage")
 
@@ -365,6 +368,26 @@ class SqliteStorage:
             raise self._not_stored(database, fault) from fault
         self._failed = False
 
+    def keep_empty_start(self, start: EmptyStart) -> None:
+        """See `Storage.keep_empty_start`."""
+        file = self._path / _EMPTY_START_FILE
+        try:
+            replace_file(file, msgspec.json.encode(start).decode() + "\n")
+        except OSError as fault:
+            _log.warning("%s cannot be written, so a restart may hide a loss of data: %s", file, fault.strerror)
+
+    def last_empty_start(self) -> EmptyStart | None:
+        """See `Storage.last_empty_start`."""
+        file = self._path / _EMPTY_START_FILE
+        try:
+            with file.open("rb") as opened:
+                return msgspec.json.decode(opened.read(_EMPTY_START_BYTES_MAX).removeprefix(BOM_UTF8), type=EmptyStart)
+        except FileNotFoundError:
+            return None
+        except (OSError, ValueError, RecursionError, msgspec.MsgspecError) as fault:
+            _log.warning("%s cannot be read, so the status may hide an earlier loss of data: %s", file, fault)
+            return None
+
     def status(self) -> dict[str, Any]:
         """See `Storage.status`."""
         database = self._directory.database if self._directory is not None else self._path
@@ -377,6 +400,7 @@ class SqliteStorage:
         return {
             "storage": "sqlite",
             "durability": self.durability,
+            "storage_knows_boot": self._directory is not None and self._directory.knows_boot,
             "storage_takes_writes": not self._failed,
             "storage_set_aside": self.set_aside,
             "storage_values_read": self.fetched_count,

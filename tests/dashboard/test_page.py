@@ -66,6 +66,7 @@ def test_counts_survive_a_node_restart_and_samples_are_kept_for_an_hour() -> Non
 @pytest.mark.parametrize("junk", ["<img src=x>\ud800", None, -1e17, 1e-300, float("nan"), 10**30, [1], {"FULL": "x"}])
 def test_any_status_is_shown_as_text(junk: object) -> None:
     fields = "configuration epoch clock_us bytes_used bytes_max evicted refused differing disk_bytes disk_free_bytes"
+    fields += " storage durability empty_start"
     page = _page(_found(first=dict.fromkeys(fields.split(), junk)))
     assert "One more failure stops it" in page
     assert "<img" not in page
@@ -103,3 +104,14 @@ async def test_other_sites_cannot_read_the_page(tmp_path: Path) -> None:
                         assert response.status == status
     finally:
         await dashboard.stop()
+
+
+def test_the_page_says_what_the_data_survives_and_that_some_was_lost() -> None:
+    kept = WELL | {"storage": "sqlite", "durability": "process"}
+    page = _page(_found(first=kept, rest=kept))
+    assert "but not a power cut" in page
+    assert "lost" not in page
+    emptied = kept | {"empty_start": {"started_us": START_US - 1}}
+    page = _page(_found(first=emptied, rest=emptied))
+    for text in ("It works, but it has lost data", "Data was lost", "quorumcache restore"):
+        assert text in page
