@@ -26,6 +26,7 @@ from quorumcache.client.loaders.cached import CachedFunction, CachedOptions, Dec
 from quorumcache.client.loaders.function_keys import KeyMaker, Known
 from quorumcache.client.loaders.get_or_set import CACHE_TIMEOUT_S, Loader, Policy, get_or_set, policy_of
 from quorumcache.client.loaders.loader_lock import LOCK_TTL_S
+from quorumcache.client.namespace.lease import touch
 from quorumcache.client.namespace.operations import Operations, Settings
 from quorumcache.client.namespace.tracing import Trace
 from quorumcache.client.near_cache import NEAR_BYTES_MAX, NEAR_ENTRIES_MAX, NearCache
@@ -34,7 +35,7 @@ from quorumcache.client.runtime.engine import Engine
 from quorumcache.client.runtime.loader_limit import OUTAGE_LOADERS_MAX
 from quorumcache.client.runtime.outcomes import check_all_written, check_written, values_of
 from quorumcache.client.values.durations import Duration, seconds_of
-from quorumcache.client.values.envelope import STALE_VALUE, parse, touched
+from quorumcache.client.values.envelope import STALE_VALUE, parse
 from quorumcache.client.values.integers import integer_of
 from quorumcache.client.values.keyring import DataKeysSource, secrets_of
 from quorumcache.client.values.keys import Key, distinct_keys
@@ -459,19 +460,9 @@ class Client:
     async def touch(self, key: Key, ttl: Duration | None) -> bool:
         """Give the key a new time to live. Return False if the key does not exist. `ttl`: as in `set`.
 
-        Not atomic: a write by another client during the call is lost.
+        A write by another client during the call stays.
         """
-        operations = self._operations
-        slot = operations.slot(key)
-        outcome = await operations.read(slot)
-        if type(outcome) is not Found:
-            operations.check_miss(outcome)
-            return False
-        data, expires_at_us = operations.bytes_of(slot, outcome), operations.expires_at(ttl)
-        if operations.left_s(parse(data).fresh_until_us) is None:
-            return False  # The value has expired, and is kept only in case its loader fails.
-        check_written(await operations.write(slot, PUT, touched(data, expires_at_us), expires_at_us))
-        return True
+        return await touch(self._operations, key, ttl)
 
     # --- listing and watching ---
 
