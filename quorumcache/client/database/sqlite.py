@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import sqlite3
 import time
@@ -16,13 +17,17 @@ from quorumcache.client.values.integers import limit_of
 from quorumcache.client.values.keys import Key, key_bytes
 from quorumcache.client.values.serializers import Serializer, serializer_of
 from quorumcache.errors import ChangesFailed, InvalidValue, Misuse, StoreFailed
-from quorumcache.storage.database import connect
+from quorumcache.storage.database import checkpoint, connect
 
 T = TypeVar("T")
 
 BUSY_S: Final = 5.0
 #: The paths of databases that end with their connection.
 _IN_MEMORY: Final = ("", ":memory:")
+#: A longer write-ahead log is moved into the database file.
+CHECKPOINT_BYTES: Final = 4 << 20
+
+_log = logging.getLogger("quorumcache.database")
 
 #: The database will never take these changes. The codes: https://www.sqlite.org/rescode.html
 _REFUSED_CODES: Final = (sqlite3.SQLITE_CONSTRAINT, sqlite3.SQLITE_MISMATCH, sqlite3.SQLITE_TOOBIG)
@@ -128,6 +133,9 @@ class SqliteStore(Store):
             # Sync each commit, because write-behind drops its copy of a saved write. Some builds of SQLite sync less
             # often by default.
             connection.execute("PRAGMA synchronous=FULL")
+            # SQLite's own checkpoint can damage a file that another process writes too: see `checkpoint`.
+            connection.execute("PRAGMA wal_autocheckpoint=0").fetchall()
+            connection.execute(f"PRAGMA journal_size_limit={CHECKPOINT_BYTES // 2}").fetchall()
             self._inspect_table(connection)
         except BaseException:
             connection.close()
@@ -188,7 +196,17 @@ class SqliteStore(Store):
             if connection.in_transaction:
                 connection.execute("ROLLBACK")
             raise
+        self._keep_log_short()
         return overtaken
+
+    def _keep_log_short(self) -> None:
+        log = f"{os.path.realpath(self._path)}-wal"
+        try:
+            if os.path.exists(log) and os.path.getsize(log) > CHECKPOINT_BYTES:
+                checkpoint(self._path)
+        except (OSError, sqlite3.Error) as fault:
+            # The changes are saved. The next save tries again.
+            _log.warning("%s could not be moved into the database: %s", log, fault)
 
     def _put(self, connection: sqlite3.Connection, key: str | bytes, value: str | bytes | None, version: int) -> bool:
         """Update the key's row, or insert one. Return whether the row has this value: it may have a newer one."""

@@ -134,3 +134,10 @@ async def test_a_value_of_another_kind_is_a_clear_error(store: SqliteStore, tmp_
         await store.load(["n"])
     with pytest.raises(InvalidKey):
         await store.load([b"\xff"])
+
+
+async def test_the_log_stays_short_without_the_checkpoints_of_sqlite(store: SqliteStore, tmp_path: Path) -> None:
+    for version in range(1, 13):
+        await store.save([put("k", bytes([version]) * (1 << 20), version)])
+    assert (tmp_path / "app.db-wal").stat().st_size < 7 << 20
+    assert await store.load(["k"]) == {"k": bytes([12]) * (1 << 20)}
