@@ -11,6 +11,7 @@ from quorumcache.client import Client
 from quorumcache.client.exact.compare_and_set import ABSENT
 from quorumcache.client.values.envelope import wrap
 from quorumcache.core.client.outcome import UNKNOWN, Failed, Outcome
+from quorumcache.core.model import PUT
 from quorumcache.core.proofs.certificate import Verifier
 from quorumcache.errors import InvalidValue, Misuse, OutcomeUnknown, Unavailable
 from quorumcache.net import answers, server
@@ -247,7 +248,7 @@ async def test_a_deadline_holds_for_compare_and_set_too(exact: tuple[LocalCluste
 async def test_values_of_loaders_can_be_compared_and_updated(exact: tuple[LocalCluster, Client]) -> None:
     client = exact[1].namespace(serializer="json")
     for key, data in (("one", b"1"), ("none", None)):
-        await client._operations.write_loaded(client._operations.slot(key), wrap(data, 0, 0), 0)
+        await client._operations.write(client._operations.slot(key), PUT, wrap(data, 0, 0), 0)
     assert await client.cas("one", 1, 2)
     assert await client.cas("none", ABSENT, 2) is None
     assert await client.update("none", lambda value: [value]) == [None]
