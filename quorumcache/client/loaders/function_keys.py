@@ -25,6 +25,7 @@ from uuid import UUID
 
 import msgspec
 
+from quorumcache.client.loaders.argument_text import Shortened, hidden_in
 from quorumcache.errors import InvalidKey, Misuse
 
 KeyMaker = str | Callable[..., str | bytes]
@@ -192,9 +193,10 @@ class _Template:
     def key_of(self, arguments: Mapping[str, Any]) -> str:
         """Return the template with the arguments filled in. Append a hash if other arguments could give the same text.
 
-        For example, "{tenant}:{name}" gives "a:b:c" both for ("a:b", "c") and for ("a", "b:c").
+        For example, "{tenant}:{name}" gives "a:b:c" both for ("a:b", "c") and for ("a", "b:c"). Two arrays can have the
+        same text, too.
         """
-        key, texts, shapes = self._literals[0], [], []
+        key, texts, shapes, hidden = self._literals[0], [], [], []
         for (field, template), literal in zip(self.fields, self._literals[1:], strict=True):
             value = arguments[field] if field in arguments else _FORMATTER.get_field(field, (), arguments)[0]
             if template:
@@ -208,9 +210,18 @@ class _Template:
                     f"the key {self._text!r} of {self._name} would hold a memory address, {text[:80]!r}, which differs "
                     f"in each process: use a stable attribute, such as {{{field}.id}}"
                 )
+            try:
+                hidden += hidden_in(value, text)
+            except Shortened:
+                raise Misuse(
+                    f"the key {self._text!r} of {self._name} would hold shortened text, which another "
+                    f"{type(value).__name__} can have too: name an attribute that identifies it, or give a key function"
+                ) from None
             key += text + literal
             texts.append(text)
             shapes.append("\0" if isinstance(value, _FIXED_FORM) else text)
+        if hidden:
+            return f"{key}#{_hash([texts, hidden])}"
         return key if len(texts) < 2 or _splits_one_way(shapes, self._literals[1:-1]) else f"{key}#{_hash(texts)}"
 
     def all_keys(self) -> tuple[str, re.Pattern[bytes]]:

@@ -32,8 +32,8 @@ class OpenTelemetry:
     """A `Trace` that makes a span of each operation: `client.namespace(trace=OpenTelemetry())`.
 
     Spans are of kind CLIENT, named as "quorumcache read", with the attributes `db.system.name`, `db.namespace`,
-    `db.operation.name`, `db.operation.batch.size` and `quorumcache.outcome`; never with keys or values. Needs
-    `pip install "quorumcache[opentelemetry]"`. The application's SDK exports the spans.
+    `db.operation.name`, `db.operation.batch.size`, `quorumcache.outcome` and `error.type`; never with keys or values.
+    Needs `pip install "quorumcache[opentelemetry]"`. The application's SDK exports the spans.
     """
 
     def __init__(self, provider: TracerProvider | None = None) -> None:
@@ -56,11 +56,26 @@ class OpenTelemetry:
         }
         if name.endswith("_many"):
             attributes["db.operation.batch.size"] = keys
-        with self._tracer.start_as_current_span(f"quorumcache {name}", kind=self._kind, attributes=attributes) as span:
+        # The text of an exception may have keys or values, so the span gets only its type.
+        with self._tracer.start_as_current_span(
+            f"quorumcache {name}",
+            kind=self._kind,
+            attributes=attributes,
+            record_exception=False,
+            set_status_on_exception=False,
+        ) as span:
 
             def ended(word: str) -> None:
                 span.set_attribute("quorumcache.outcome", word)
                 if word in ("unavailable", "unknown", "denied", "mismatch"):
+                    span.set_attribute("error.type", word)
                     span.set_status(self._failed, word)
 
-            yield ended
+            try:
+                yield ended
+            except Exception as fault:
+                kind = type(fault)
+                module = "" if kind.__module__ == "builtins" else f"{kind.__module__}."
+                span.set_attribute("error.type", module + kind.__qualname__)
+                span.set_status(self._failed)
+                raise
