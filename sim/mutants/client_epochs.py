@@ -5,7 +5,9 @@ from __future__ import annotations
 from typing import Any
 
 from quorumcache.core.client import epoch_change
+from quorumcache.core.client.coordinator import Coordinator
 from quorumcache.core.client.epoch_change import CommittedAgain
+from quorumcache.core.client.exact.draft import Item
 from quorumcache.core.client.pending_write import FieldWrite, PendingWrite
 from quorumcache.core.client.write import WriteBatch
 from sim.mutants.base import Catalogue, Patches
@@ -59,3 +61,17 @@ def _answers_counted_across_epochs(patches: Patches) -> None:
 
     patches.wrap(WriteBatch, "committing", make)
     patches.set(epoch_change, "CommittedAgain", Keeping)
+
+
+@add(
+    "17, epoch rule 13: a proposed compare-and-set keeps its header in the next epoch",
+    features_add=(*EPOCHS, "exact", "contention", "far"),
+    features_drop=("revoke",),
+)
+def _exact_proposed_anew(patches: Patches) -> None:
+    def mutant(self: Coordinator, items: list[Item], now_us: int) -> None:
+        for item in items:
+            for change, token in item.asked:
+                self.exact(item.slot, change, token)
+
+    patches.set(Coordinator, "resume_exact", mutant)

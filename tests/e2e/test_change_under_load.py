@@ -12,7 +12,6 @@ import pytest
 
 from quorumcache.client import Client
 from quorumcache.core.config import NamespaceInfo
-from quorumcache.errors import OutcomeUnknown
 from tests.support.node_processes import Processes
 
 STORED = {f"stored {i}": b"%0100d" % i for i in range(20_000)}
@@ -51,11 +50,7 @@ class _Load:
         assert await fields.get("field") == b"%d" % number
 
     async def incr(self, number: int) -> None:
-        epoch = self._client.configuration.epoch
-        try:
-            assert await self._client.namespace("exact").incr(f"count {number % 20}") > 1000
-        except OutcomeUnknown:
-            assert self._client.configuration.epoch > epoch, "only the end of an epoch leaves an outcome open"
+        assert await self._client.namespace("exact").incr(f"count {number % 20}") > 1000
 
 
 @pytest.mark.slow

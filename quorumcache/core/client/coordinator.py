@@ -18,7 +18,7 @@ from typing import Any, Final
 from quorumcache.core import messages as m
 from quorumcache.core.client.context import Context
 from quorumcache.core.client.epoch_watcher import EpochWatcher
-from quorumcache.core.client.exact.draft import Changer, Swap
+from quorumcache.core.client.exact.draft import Changer, Item, Swap
 from quorumcache.core.client.exact.last_entries import LastEntries
 from quorumcache.core.client.exact.queue import ExactQueue
 from quorumcache.core.client.failures import (
@@ -373,6 +373,10 @@ class Coordinator(Context):
         )
         queues = ((self._reads, False), (self._full_reads, True))
         return [(slot, tokens, full) for queue, full in queues for slot, tokens in queue.items()]
+
+    def resume_exact(self, items: list[Item], now_us: int) -> None:
+        """Continue compare-and-sets that one operation has proposed in an earlier epoch."""
+        (self._swaps if type(items[0].change) is Swap else self._exact).resume(items, now_us)
 
     def unsent_exact(self) -> list[tuple[bytes, Changer, Token]]:
         """Remove and return the compare-and-sets that have not begun, as (slot, change, token)."""

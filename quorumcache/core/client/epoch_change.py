@@ -1,16 +1,18 @@
 """Moves a client's open operations to the next epoch (protocol 9).
 
 Answers of two epochs never count together. Reads start again. Writes start again with new stamps, unless their
-certificate was sent. Such a certificate is sent again unchanged.
+certificate was sent. Such a certificate is sent again unchanged. A compare-and-set keeps its header.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from itertools import pairwise, starmap
 from typing import Final
 
 from quorumcache.core.client.coordinator import Coordinator
 from quorumcache.core.client.exact.batch import ExactBatch
+from quorumcache.core.client.exact.draft import Item
 from quorumcache.core.client.exact.write import ExactWrite
 from quorumcache.core.client.full_read import commit_of
 from quorumcache.core.client.outcome import UNKNOWN, Failed, Written
@@ -18,6 +20,7 @@ from quorumcache.core.client.overtaken import Overtaken
 from quorumcache.core.client.pending_write import FieldWrite, PendingWrite, generation_of_write
 from quorumcache.core.client.write import WriteBatch
 from quorumcache.core.config import Configuration
+from quorumcache.core.config.succession import all_nodes_rejoin
 from quorumcache.core.model import Entry
 
 _MOVED: Final = "the cluster changed its configuration in the meantime"
@@ -26,8 +29,7 @@ _MOVED: Final = "the cluster changed its configuration in the meantime"
 def move_to_epoch(old: Coordinator, chain: Sequence[Configuration], now_us: int) -> Coordinator:
     """Return the coordinator for the last configuration in `chain`, with all operations of `old` that were open.
 
-    Do not use `old` afterwards. Open listings fail, and watches continue as if no node had answered yet. In mode
-    primary, a write that was sent may have been stored, so its outcome is unknown.
+    Do not use `old` afterwards. Open listings fail, and watches continue as if no node had answered yet.
     """
     known = [*old.epoch_watcher.known, old.configuration, *chain[:-1]]
     new = old.successor(chain[-1], known, now_us)
@@ -35,6 +37,7 @@ def move_to_epoch(old: Coordinator, chain: Sequence[Configuration], now_us: int)
         for token in tokens:
             new.read(slot, token, full=full)
     committing: dict[bytes, tuple[PendingWrite, Entry]] = {}
+    may_resume = all(starmap(keeps_entries, pairwise([old.configuration, *chain])))
     for operation in old.operations():
         for slot, tokens, full in operation.open_reads():
             for token in tokens:
@@ -47,8 +50,7 @@ def move_to_epoch(old: Coordinator, chain: Sequence[Configuration], now_us: int)
             new.finish(tokens, outcome)
         operation.finished = True
         if isinstance(operation, ExactBatch | ExactWrite):
-            for slot, change, token in operation.unsent():
-                new.exact(slot, change, token)
+            _move_exact(new, operation.open_items(), may_resume, now_us)
     for slot, change, token in old.unsent_exact():
         new.exact(slot, change, token)
     is_primary = old.configuration.is_primary
@@ -59,13 +61,37 @@ def move_to_epoch(old: Coordinator, chain: Sequence[Configuration], now_us: int)
             if isinstance(write, FieldWrite):
                 _give_base(old, new, write)
             _commit_again(new, *found, now_us)
-        elif is_sent and is_primary(write.slot):
-            new.finish(write.tokens, Failed(UNKNOWN, _MOVED))
         else:
+            write.was_sent |= is_sent and is_primary(write.slot)
             new.enqueue(_untried_copy(write))
     if new.epoch_watcher.lacks_history:
         new.epoch_watcher.ask_for_next_epoch(now_us)  # This also fetches the missing earlier configurations.
     return new
+
+
+def keeps_entries(before: Configuration, after: Configuration) -> bool:
+    """Return whether nodes take all exact entries and locks from the epoch of `before` into that of `after`."""
+    return not (
+        any(each.status == "revoked" and not before.is_revoked(each.key) for each in after.writers)
+        or after.oldest_epoch != before.oldest_epoch
+        or after.loss_accepted_epoch != before.loss_accepted_epoch
+        or all_nodes_rejoin(after, before)
+    )
+
+
+def _move_exact(new: Coordinator, items: list[Item], may_resume: bool, now_us: int) -> None:
+    """Give the `items` of one operation to `new`, or end them as unknown (protocol 17, epoch rule 13)."""
+    resumed = []
+    for item in items:
+        if item.proposal is None:
+            for change, token in item.asked:
+                new.exact(item.slot, change, token)
+        elif may_resume and not item.has_dropped:
+            resumed.append(item)
+        else:
+            new.finish(item.tokens, Failed(UNKNOWN, _MOVED))
+    if resumed:
+        new.resume_exact(resumed, now_us)
 
 
 def _untried_copy(write: PendingWrite) -> PendingWrite:
@@ -79,7 +105,7 @@ def _untried_copy(write: PendingWrite) -> PendingWrite:
             anew.committed, anew.stamp = write.committed, write.stamp
     else:
         anew = PendingWrite(write.slot, write.kind, write.value, write.expires_at_us, write.metadata, write.tokens)
-    anew.seal = write.seal
+    anew.seal, anew.was_sent = write.seal, write.was_sent
     return anew
 
 

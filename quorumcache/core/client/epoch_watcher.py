@@ -116,6 +116,10 @@ class EpochWatcher:
                 # these nodes, and f rejections are too few to fail it.
                 self._sealed.add(node)
                 return False
+            # A correct node has sealed. So end a rest, or the long pause of a question that a dead node leaves open.
+            self.ask_for_next_epoch(now_us)
+            assert self._looking is not None
+            self._looking.hurry(now_us)
             return True
         # WRONG_CONFIGURATION means that the node is behind, so there is no reason to ask for a later epoch.
         return reply.code == m.WRONG_CONFIGURATION and (

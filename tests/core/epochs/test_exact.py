@@ -1,7 +1,7 @@
 """Protocol 17 when the epoch changes and the groups stay the same.
 
 Nodes keep their votes and locks. Locks of the old epoch are finished in the next one, unless their writer is revoked.
-A client never decides from entries of another epoch whether its operation won.
+A client's proposal continues in the next epoch, unless that epoch drops entries.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from dataclasses import replace
 import pytest
 
 from quorumcache.core import messages as m
+from quorumcache.core.client.epoch_change import keeps_entries
 from quorumcache.core.client.full_read import commit_of
 from quorumcache.core.client.outcome import NO_PERMISSION, UNKNOWN, Decided, Failed, Unchanged
 from quorumcache.core.config import Configuration, NamespaceInfo, amend
@@ -20,7 +21,7 @@ from quorumcache.core.proofs.certificate import EPOCHS_BACK, Verifier
 from quorumcache.wire.keys import verify
 from sim.world.split_requests import entry_in
 from tests.support.cluster import key_of
-from tests.support.exact import LOCKS, add, exact_configuration, lock_slot, plus, put
+from tests.support.exact import COMMITS, LOCKS, add, exact_configuration, lock_slot, plus, put
 from tests.support.exact_epochs import ask, begin, dies_before_its_commit, everything, revoking, value, without
 from tests.support.membership import Person, World, harmless, order
 
@@ -141,24 +142,88 @@ def test_a_lock_beside_a_live_entry_is_finished_many_epochs_later() -> None:
     assert isinstance(ask(Person(world, "w2"), put(b"new")), Decided)
 
 
-def test_a_change_sent_in_the_previous_epoch_ends_unknown() -> None:
-    """A change that was sent before the change of epoch ends as unknown. A change that was not sent yet continues.
-
-    A client learns whether its change won by looking at the slot's later entries. This is not safe across epochs,
-    because nodes drop the entries of revoked writers when an epoch begins.
-    """
+@pytest.mark.parametrize("keys", [["k"], ["k", "other"]])
+@pytest.mark.parametrize("nodes", [range(4), range(2)])
+@pytest.mark.parametrize("lost", [(m.Vote, m.VoteAll), LOCKS, COMMITS])
+def test_a_change_sent_in_the_previous_epoch_takes_effect_once(
+    lost: tuple[type[m.Request], ...], nodes: range, keys: list[str]
+) -> None:
+    """Rule 13. The epoch ends in each phase of a batch. The change that waits behind it comes second."""
     world = World(FIRST)
     person = Person(world, "w1")
-    without(world, LOCKS)
-    sent, behind = begin(person, plus()), begin(person, plus())
+    without(world, lost, nodes)
+    sent, behind = ([begin(person, plus(), key) for key in keys] for _ in range(2))
     world.pump()
+    assert not person.outcomes
+    order(world, harmless(FIRST))
+    world.advance(100_000)
+    everything(world)
+    world.advance(2_000_000)
+    assert {value(person.outcomes[token]) for token in sent} == {b"1"}
+    assert {value(person.outcomes[token]) for token in behind} == {b"2"}
+
+
+@pytest.mark.parametrize(("lost", "others"), [(LOCKS, 3), (COMMITS, 3), (COMMITS, 40)])
+def test_a_client_that_follows_late_learns_what_became_of_its_change(
+    lost: tuple[type[m.Request], ...], others: int
+) -> None:
+    """Rule 13. Another client has finished or beaten the proposal. Grants prove a win even beyond the entry's line."""
+    world = World(FIRST)
+    late, other = Person(world, "w1"), Person(world, "w2")
+    without(world, lost)
+    token = begin(late, plus(100))
+    world.pump()
+    world.clients.remove(late)
     everything(world)
     order(world, harmless(FIRST))
+    for _ in range(others):
+        assert isinstance(ask(other, plus()), Decided)
+    world.clients.append(late)
     world.advance(2_000_000)
-    outcome = person.outcomes[sent]
+    assert value(late.outcomes[token]) == (b"100" if lost is COMMITS else b"103")
+    assert value(ask(other, plus(0))) == b"%d" % (100 + others)
+
+
+def test_a_change_sent_before_a_revocation_ends_unknown() -> None:
+    """Rule 13. The proposal has won, and a revoked writer's entry took its place. The slot then looks untouched."""
+    world = World(FIRST)
+    late, revoked, third = (Person(world, name) for name in ("w1", "w2", "w3"))
+    world.is_lost = lambda _source, target: target == late.key and bool(locks)
+    locks = without(world, LOCKS)
+    token = begin(late, add(b"first"))
+    world.pump()
+    everything(world)
+    for info in FIRST.nodes:
+        world.ask(late.key, info.key, locks[0])
+    assert value(ask(revoked, add(b"second"))) == b"first"
+    assert isinstance(ask(revoked, put(b"revoked")), Decided)
+    order(world, revoking(FIRST, "w2"))
+    world.advance(100_000)
+    assert isinstance(ask(third, add(b"third")), Decided)
+    world.is_lost = lambda _source, _target: False
+    world.advance(2_500_000)
+    outcome = late.outcomes[token]
     assert isinstance(outcome, Failed)
     assert outcome.kind == UNKNOWN
-    assert value(person.outcomes[behind]) in (b"1", b"2")
+    assert "changed its configuration" in outcome.detail
+
+
+@pytest.mark.parametrize(
+    ("changes", "keeps"),
+    [
+        ({"grace_us": 1}, True),
+        ({"oldest_epoch": 2}, False),
+        ({"loss_accepted_epoch": 2}, False),
+        ({"shards": 3}, False),
+    ],
+)
+def test_which_epochs_let_a_proposal_continue(changes: dict[str, int], keeps: bool) -> None:
+    assert keeps_entries(FIRST, replace(harmless(FIRST), **changes)) is keeps
+
+
+def test_an_earlier_revocation_does_not_stop_a_proposal() -> None:
+    second = revoking(FIRST, "w2")
+    assert keeps_entries(second, harmless(second))
 
 
 def test_a_denied_header_stays_denied_in_the_next_epoch() -> None:

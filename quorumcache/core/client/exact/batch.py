@@ -7,7 +7,7 @@ continues in an `ExactWrite`, with the same header.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
@@ -15,7 +15,6 @@ from quorumcache.core import merkle
 from quorumcache.core import messages as m
 from quorumcache.core.client.context import Context
 from quorumcache.core.client.exact.draft import (
-    Changer,
     Item,
     Proposal,
     change_of,
@@ -54,7 +53,7 @@ _STRINGS: Final = {_VOTE_PHASE: vote_string, _LOCK_PHASE: exact_grant_string}
 
 
 class ExactBatch(Operation):
-    """Changes different slots of one group.
+    """Changes different slots of one group. If the items have proposals from an earlier epoch, it continues with these.
 
     - `ended(item, outcome, now_us)` is called for each item that ends in the batch.
     - `alone(item, is_contended, now_us)` is called for each item that has to continue alone.
@@ -101,22 +100,19 @@ class ExactBatch(Operation):
         self._lacking: dict[int, set[int]] = {}  # node -> positions that it refused to vote for or lock
         self._values: list[bytes] = []
         self._value_node = context.ranking.first(group)[0]  # This node is also asked for the values.
-        if not self._vote_without_read(now_us):
+        if items[0].proposal is not None:
+            self._vote([(each.header, each.salted) for each in self._proposals()], now_us)
+        elif not self._vote_without_read(now_us):
             slots = [item.slot for item in items]
             self._begin(_READ_PHASE, m.Read(context.new_id(self), context.configuration.digest, slots), now_us)
 
-    def unsent(self) -> list[tuple[bytes, Changer, Any]]:
-        """Return (slot, change, token) for each caller, unless the proposals were sent."""
-        if self._phase != _READ_PHASE:
-            return []
-        return [(item.slot, change, token) for item in self._items for change, token in item.asked]
-
-    def outcomes_at_epoch_end(self, why: str) -> list[tuple[list[Any], Outcome]]:
-        """End all items as unknown if their proposals were sent, as `ExactWrite` does."""
-        if self._phase == _READ_PHASE:
-            return []
-        unknown = Failed(UNKNOWN, why)
-        return [(item.tokens, unknown) for item in self._items]
+    def open_items(self) -> list[Item]:
+        """Return the items in their present state, so that they can continue in the next epoch."""
+        if isinstance(request := self._request, m.CommitAll):
+            proofs = proofs_of(request.grants, self._to_sign.leaves)
+            for item, own, grants in zip(self._items, self._proposals(), proofs, strict=True):
+                item.certified = own.entry(request.configuration, request.group, grants, header_stamp(own.header))
+        return self._items
 
     # --- rounds ---
 

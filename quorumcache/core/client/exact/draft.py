@@ -7,6 +7,7 @@ from typing import Any, Final
 
 import msgspec
 
+from quorumcache.core import merkle
 from quorumcache.core.client.context import Context
 from quorumcache.core.client.outcome import is_gone
 from quorumcache.core.model import (
@@ -16,12 +17,14 @@ from quorumcache.core.model import (
     Certificate,
     Entry,
     Grant,
+    digest_of,
     encode_header,
     header_is_mark,
     header_time,
     stamp_of,
     value_hash_of,
 )
+from quorumcache.core.proofs.certificate import intent_string
 from quorumcache.core.proofs.lineage import successor_of
 
 #: A first ballot's time may be in the past (see `first_ballot_us`), but by at most op_time / `_EARLY_PART`, because
@@ -103,9 +106,23 @@ class Item:
     - `proposal`: None until a proposal was sent.
     - `replaced`: the header that the proposal replaces. Empty if the slot is absent.
     - `may_be_locked`: whether a node may have locked the proposal.
+    - `certified`: the proposal with its certificate, if it was decided in an earlier epoch.
+    - `has_dropped`: whether the client gave up an earlier proposal only because of the nodes' floors.
     """
 
-    __slots__ = ("asked", "change", "end_us", "is_guess", "known", "may_be_locked", "proposal", "replaced", "slot")
+    __slots__ = (
+        "asked",
+        "certified",
+        "change",
+        "end_us",
+        "has_dropped",
+        "is_guess",
+        "known",
+        "may_be_locked",
+        "proposal",
+        "replaced",
+        "slot",
+    )
 
     def __init__(
         self, slot: bytes, change: Changer, asked: Asked, end_us: int, known: tuple[bytes, bytes] | None = None
@@ -118,7 +135,8 @@ class Item:
         self.is_guess = False
         self.replaced = b""
         self.proposal: Proposal | None = None
-        self.may_be_locked = False
+        self.may_be_locked = self.has_dropped = False
+        self.certified: Entry | None = None
 
     @property
     def tokens(self) -> list[Any]:
@@ -185,6 +203,15 @@ def draft(
     expires_at_us = 0 if is_delete else change.expires_at_us
     raw = encode_header(slot, stamp, change.kind, value_hash, len(value), expires_at_us, successor_of(before))
     return raw, salted
+
+
+def signed_alone(context: Context, group: bytes, header: bytes, salted: bytes) -> Proposal:
+    """Return the proposal of `header`, with the client's intent for its present epoch. `group` is an id."""
+    assert context.writer is not None
+    assert context.sign is not None
+    root = merkle.root_of(digest_of(header))
+    signature = context.sign(intent_string(context.configuration.digest, group, root))
+    return Proposal(header, salted, signature, root, context.writer)
 
 
 def grants_of(signatures: dict[int, bytes], count: int) -> tuple[Grant, ...]:

@@ -13,7 +13,7 @@ from typing import Any, Final
 from quorumcache.core.client.context import Context
 from quorumcache.core.client.exact.batch import ExactBatch
 from quorumcache.core.client.exact.combined import ROW_MAX, Joining, Row
-from quorumcache.core.client.exact.draft import Asked, Changer, Item, Swap
+from quorumcache.core.client.exact.draft import Asked, Changer, Item, Swap, signed_alone
 from quorumcache.core.client.exact.last_entries import LastEntries
 from quorumcache.core.client.exact.write import ExactWrite
 from quorumcache.core.client.failures import of_write
@@ -96,6 +96,22 @@ class ExactQueue:
         for slot in free:
             self._next(slot, now_us)
         return self._start(now_us)
+
+    def resume(self, items: list[Item], now_us: int) -> None:
+        """Continue the `items` of one operation of an earlier epoch with their proposals. Call this before `add`."""
+        context = self._context
+        for item in items:
+            self._waiting[item.slot] = deque()
+            item.may_be_locked = True
+        if len(items) > 1:
+            self._starting += items
+            self._start(now_us)
+            return
+        (item,) = items
+        assert item.proposal is not None
+        group = context.configuration.group_of(item.slot)
+        item.proposal = signed_alone(context, group.id, item.proposal.header, item.proposal.salted)
+        self._alone(item, False, now_us)
 
     def _next(self, slot: bytes, now_us: int, known: tuple[bytes, bytes] | None = None) -> None:
         """Prepare the next item of `slot` for `_start`.

@@ -7,14 +7,13 @@ left the slot locked, it finishes that client's proposal first.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Final
 
 from quorumcache.core import merkle
 from quorumcache.core import messages as m
 from quorumcache.core.client.context import Context
 from quorumcache.core.client.exact.draft import (
     Change,
-    Changer,
     Item,
     Proposal,
     Unconditional,
@@ -22,6 +21,7 @@ from quorumcache.core.client.exact.draft import (
     draft,
     first_ballot_us,
     grants_of,
+    signed_alone,
     visible,
 )
 from quorumcache.core.client.exact.obstacles import Obstacles
@@ -40,14 +40,13 @@ from quorumcache.core.model import (
     VALUE_BYTES_MAX,
     Entry,
     Grant,
-    digest_of,
     header_stamp,
     header_time,
     parse_header,
     stamp_of,
     stamp_time,
 )
-from quorumcache.core.proofs.certificate import exact_grant_string, intent_string, vote_string
+from quorumcache.core.proofs.certificate import exact_grant_string, vote_string
 from quorumcache.core.round_trips import VALUE_COST
 from quorumcache.core.turns import ticket_of
 
@@ -151,23 +150,20 @@ class ExactWrite(Operation):
         self._phase = _READ_PHASE
         if item.proposal is None:
             self._read(now_us)
+        elif item.certified is not None:
+            self._proposal, self._is_sent = item.proposal, True
+            self._send_commit(item.certified, now_us)
         else:
             self._proposal = item.proposal
             self._vote(self._ballot_at(header_time(item.proposal.header) + 1, now_us), now_us)
 
-    def unsent(self) -> list[tuple[bytes, Changer, Any]]:
-        """Return (slot, change, token) for each caller, unless the proposal was sent."""
-        return [] if self._is_sent else [(self._slot, change, token) for change, token in self._item.asked]
-
-    def outcomes_at_epoch_end(self, why: str) -> list[tuple[list[Any], Outcome]]:
-        """End as unknown if the proposal was sent.
-
-        A read in the next epoch cannot tell the outcome. `verdict_of` needs nodes to keep entries for `gap + life`, but
-        a new epoch drops the entries of revoked writers at once.
-        """
-        if not self._is_sent:
-            return []
-        return [(self._item.tokens, Failed(UNKNOWN, why))]
+    def open_items(self) -> list[Item]:
+        """Return the item in its present state, so that it can continue in the next epoch."""
+        item, mine = self._item, self._mine
+        item.proposal, item.replaced = mine, self._replaced
+        if self._phase == _COMMIT_PHASE and self._proposal is mine:
+            item.certified = self._commit
+        return [item]
 
     # --- the read, and the proposal ---
 
@@ -203,7 +199,6 @@ class ExactWrite(Operation):
     def _begin(self, entry: Entry | None, now_us: int) -> None:
         """Compute the replacement of `entry`, and propose it."""
         context = self._context
-        configuration = context.configuration
         self._before, self._mine, self._is_sent = entry, None, False
         self._replaced = b"" if entry is None else entry.header
         self._obstacles.forget()
@@ -220,14 +215,10 @@ class ExactWrite(Operation):
             detail = f"a value has at most {VALUE_BYTES_MAX} bytes, not {len(change.value)}"
             self._end(Failed(UNAVAILABLE, detail), now_us)
             return
-        assert context.writer is not None
-        assert context.sign is not None
         ballot_us = 0 if entry is None else stamp_time(entry.certificate.ballot)
         time_us = first_ballot_us(context, ballot_us, now_us)
         raw, new_salted = draft(context, self._slot, self._replaced, change, time_us, self._floor_us, now_us)
-        root = merkle.root_of(digest_of(raw))
-        signature = context.sign(intent_string(configuration.digest, self._group.id, root))
-        self._mine = self._proposal = Proposal(raw, new_salted, signature, root, context.writer)
+        self._mine = self._proposal = signed_alone(context, self._group.id, raw, new_salted)
         self._attempts += 1
         self._vote(self._ballot_at(header_time(raw) + 1, now_us), now_us)
 
@@ -358,7 +349,10 @@ class ExactWrite(Operation):
         proposal, context = self._proposal, self._context
         assert proposal is not None
         grants = grants_of(self._signed, self._tally.needed)
-        entry = proposal.entry(context.configuration.digest, self._group.id, grants, self._ballot)
+        self._send_commit(proposal.entry(context.configuration.digest, self._group.id, grants, self._ballot), now_us)
+
+    def _send_commit(self, entry: Entry, now_us: int) -> None:
+        context = self._context
         self._new_round(_COMMIT_PHASE, now_us)
         self._commit = entry
         self._request = commit_of(context.new_id(self), context.configuration.digest, entry)
@@ -574,7 +568,7 @@ class ExactWrite(Operation):
         if self._proposal is self._mine and not self._replaced and self._obstacles.locked is None and too_low >= q:
             # f+1 correct nodes have no entry and a floor above the header. So the header can never be decided.
             self._floor_us = max(self._floor_us, sorted(self._floors.values())[-1 - self._context.configuration.f])
-            self._is_sent = False
+            self._is_sent, self._item.has_dropped = False, True
             self._begin(None, now_us)
             return
         if self._answers_with(m.AHEAD) > self._context.configuration.f:
