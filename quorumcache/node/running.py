@@ -26,6 +26,7 @@ from quorumcache.net.server import NodeServer
 from quorumcache.net.testimonies import routes_of
 from quorumcache.node.accusations import Accusations
 from quorumcache.node.convictions import Convictions
+from quorumcache.node.empty_start import EmptyStarts
 from quorumcache.node.job_tasks import JobTasks
 from quorumcache.node.no_record import NoRecord
 from quorumcache.node.peer_watch import PeerWatch
@@ -98,6 +99,7 @@ class RunningNode:
             is_unused=is_unused,
             limits=limits,
         )
+        self._empty_starts = EmptyStarts(self.lifecycle, self.storage, notes, is_unused=is_unused)
         self.membership = self.lifecycle.membership
         self.configuration = self.membership.configuration
         self.info = self.configuration.nodes[self.node.index]
@@ -249,7 +251,7 @@ class RunningNode:
     def status(self) -> dict[str, Any]:
         """Return the node's status for operators, ready for JSON."""
         status = status_of(self.lifecycle, self.storage, self._peer_watch, self.started_us, self.clock_us())
-        return status | self._accusations.status()
+        return status | self._accusations.status() | self._empty_starts.status(self.clock_us())
 
     # --- start and stop ---
 
@@ -261,6 +263,7 @@ class RunningNode:
         try:
             self.lifecycle.load(self.clock_us())
             self.started_us = self.clock_us()
+            self._empty_starts.note_start(self.started_us)
             self.lifecycle.start(self.started_us)
             self._journal = self.node.slots.journal
             self._convictions.load(self.node)
@@ -306,6 +309,7 @@ class RunningNode:
                     await waiting
                 if waiting is not False:
                     self.lifecycle.tick_stored()
+                    self._empty_starts.update(self.clock_us())
                 await asyncio.sleep(TICK_US / 1e6)
         except Exception as fault:
             # Any error ends the background work, so the program that runs the node has to see it and end the node.
