@@ -225,7 +225,7 @@ class Link:
         """Return when `_spares` has a session."""
         loop, is_first = asyncio.get_running_loop(), True
         while not self._spares:
-            if len(self._attempts) >= liveness.ATTEMPTS_MAX:
+            if len(self._attempts) >= liveness.DIALS_MAX:
                 self._attempts[1].cancel()
             attempt = loop.create_task(self._attempt(is_first), name=f"dialing {self.node.name}")
             self._attempts.append(attempt)

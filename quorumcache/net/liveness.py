@@ -9,7 +9,7 @@ network works. A new connection works at once. So a driver follows these rules:
 3. If the second session opens while the first is still stalled, it resets the first and sends its requests again.
 4. While it dials, it starts an attempt every `DIAL_EVERY_S`, and gives each `CONNECT_S_MAX`. The first to open is used.
    An attempt from the time of the cut may hang for long, and a slow handshake must still be able to finish. If
-   `ATTEMPTS_MAX` run, the second oldest makes room.
+   `DIALS_MAX` run, the second oldest makes room.
 5. After an attempt that failed before that limit, or after the end of a session, it pauses as `Redial` says.
 """
 
@@ -29,7 +29,7 @@ BYTES_PER_LOOK: Final = 64 << 10
 SLOW_LOOKS_MAX: Final = 8
 
 DIAL_EVERY_S: Final = 0.8
-ATTEMPTS_MAX: Final = 3
+DIALS_MAX: Final = 3
 CONNECT_S_MAX: Final = 5.0
 RETRY_S_MIN: Final = 0.1
 RETRY_S_MAX: Final = 5.0
