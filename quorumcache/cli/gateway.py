@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import signal
 import sys
 from collections.abc import Iterator
 from contextlib import AsyncExitStack, ExitStack, contextmanager
@@ -109,6 +110,13 @@ def gateway(
             "to live), or noeviction (for queues).",
         ),
     ] = "allkeys-lru",
+    no_scripts: Annotated[bool, typer.Option("--no-scripts", help="Refuse Lua scripts: EVAL and SCRIPT.")] = False,
+    script_timeout: Annotated[
+        float,
+        typer.Option(
+            metavar="SECONDS", help="End a Lua script after this much processor time. All clients wait for a script."
+        ),
+    ] = 2.0,
     strict: Annotated[
         bool, typer.Option("--strict", help="Answer with an error instead of a miss that too few nodes confirm.")
     ] = False,
@@ -145,6 +153,8 @@ def gateway(
             idle_s=idle,
             maxmemory_policy=maxmemory_policy,
             connections_max=connections_max,
+            scripts=not no_scripts,
+            script_s_max=script_timeout,
         )
         if sys.platform == "win32" and (processes > 1 or unix_socket is not None):
             raise Misuse("--processes and --unix-socket do not work on Windows")
@@ -285,6 +295,7 @@ async def _serve(
     collect_seldom()
     async with await Client.connect(cluster, **connect) as client, AsyncExitStack() as stack:
         gateway = RedisGateway(client, settings, worker)
+        _interrupt_on_signals(gateway)
         await stack.enter_async_context(monitored(Monitoring(client, partial(redis_metrics, gateway)), metrics))
         with _explained(settings):
             await gateway.start()
@@ -297,11 +308,22 @@ async def _serve(
         await gateway.stop()
 
 
+def _interrupt_on_signals(gateway: RedisGateway) -> None:
+    """Let SIGINT and SIGTERM end a running script. The event loop cannot handle them while it waits for a script."""
+
+    def handle(loop_handler: Any, number: int, frame: object) -> None:
+        gateway.lua.interrupt()
+        loop_handler(number, frame)
+
+    for number in (signal.SIGINT, signal.SIGTERM):
+        signal.signal(number, partial(handle, signal.getsignal(number)))
+
+
 @contextmanager
 def _explained(settings: Settings) -> Iterator[None]:
     """Turn the error for an address that is not available into advice."""
     from quorumcache.cli.event_loops import words_of
-    from quorumcache.errors import Misuse
+    from quorumcache.cli.exit_codes import CannotListen
 
     try:
         yield
@@ -310,7 +332,7 @@ def _explained(settings: Settings) -> Iterator[None]:
             where, advice = problem.filename, "Another path: --unix-socket"
         else:
             where, advice = f"{settings.host} port {settings.port}", "Another port: --port"
-        raise Misuse(f"cannot listen on {where}: {words_of(problem)}. {advice}") from None
+        raise CannotListen(f"cannot listen on {where}: {words_of(problem)}. {advice}") from None
 
 
 def _announce(gateway: RedisGateway, log_format: str) -> None:

@@ -9,9 +9,12 @@ from __future__ import annotations
 import asyncio
 import logging
 import multiprocessing
+import os
+import signal
 import socket
 import sys
 import tempfile
+import threading
 from collections import deque
 from collections.abc import Callable
 from contextlib import ExitStack
@@ -50,7 +53,7 @@ def run_workers(sockets: list[socket.socket], count: int, serve: Callable[[Worke
             processes.append(forked)
         run_loop(_hand_out(sockets, channels, watch_stdin))
     for process in processes:
-        if code := process.exitcode:
+        if (code := process.exitcode) and code != -signal.SIGTERM:
             how = f"was killed by signal {-code}" if code < 0 else f"ended with exit code {code}"
             _LOG.error("the gateway has stopped, because its process %s %s", process.pid, how)
             raise typer.Exit(code if code > 0 else exit_codes.EXIT_OTHER)
@@ -74,11 +77,20 @@ def take_connections(worker: Worker, adopt: Callable[[socket.socket], None], end
 def _work(serve: Callable[[Worker], None], worker: Worker, inherited: list[socket.socket]) -> None:
     for each in inherited:
         each.close()  # Otherwise the worker would not notice the parent's end, and would keep the port.
+    threading.Thread(target=_end_with_parent, daemon=True).start()
     try:
         serve(worker)
     except QuorumCacheError as error:
         _LOG.error("%s", error, extra={"event": "failed"})
         sys.exit(exit_codes.code_of(error))
+
+
+def _end_with_parent() -> None:
+    """Send SIGTERM to this worker if its parent is killed. A worker that waits for a script reads no channel."""
+    parent = multiprocessing.parent_process()
+    assert parent is not None
+    parent.join()
+    os.kill(os.getpid(), signal.SIGTERM)
 
 
 async def _hand_out(sockets: list[socket.socket], channels: list[socket.socket], watch_stdin: bool) -> None:
@@ -112,6 +124,8 @@ def _accept(server: socket.socket, turns: deque[socket.socket]) -> None:
 def _stop(channels: list[socket.socket], processes: list[BaseProcess]) -> None:
     for channel in channels:
         channel.close()
+    for process in processes:
+        process.terminate()  # A process that waits for a script does not read its channel.
     for process in processes:
         process.join(STOP_S_MAX)
         process.kill()

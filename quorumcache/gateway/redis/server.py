@@ -67,7 +67,8 @@ class RedisGateway(SharedState):
         self._sweep()
 
     async def stop(self) -> None:
-        """Stop listening, and close all connections."""
+        """Stop listening, close all connections, and end the Lua worker."""
+        self.lua.close()
         if self._sweeper is not None:
             self._sweeper.cancel()
         for server in self._servers:

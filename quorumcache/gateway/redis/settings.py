@@ -8,11 +8,14 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from ipaddress import ip_address
 from pathlib import Path
+from typing import Final
 
 from quorumcache.client.redis_data.database import DatabaseNames
 from quorumcache.client.redis_data.executor.eviction import POLICIES
 from quorumcache.client.redis_data.executor.executor import STEP_S_MAX
 from quorumcache.errors import Misuse
+
+SCRIPT_S_RANGE: Final = (0.1, 60.0)
 
 
 @dataclass(frozen=True)
@@ -50,12 +53,16 @@ class Settings:
     maxmemory_policy: str = POLICIES[0]
     #: The path of a Unix socket, which only this user can connect to.
     unix_socket: Path | None = None
-    #: The processor time of one run of a Lua script, with its commands. All clients wait meanwhile.
+    #: The processor time of one run of a Lua script, and again that of its commands. All clients wait meanwhile.
     script_s_max: float = 2.0
+    #: If False, EVAL and SCRIPT are refused, and no Lua worker starts.
+    scripts: bool = True
 
     def __post_init__(self) -> None:
         if self.maxmemory_policy not in POLICIES:
             raise Misuse(f"there is no policy {self.maxmemory_policy[:80]!r}: choose one of {', '.join(POLICIES)}")
+        if not SCRIPT_S_RANGE[0] <= self.script_s_max <= SCRIPT_S_RANGE[1]:
+            raise Misuse("the time limit of scripts has to be between {:g} and {:g} seconds".format(*SCRIPT_S_RANGE))
         if self.port is None and self.unix_socket is None:
             raise Misuse("the gateway needs a port or a Unix socket")
         if self.password == "":

@@ -44,7 +44,7 @@ async def test_a_unix_socket_is_private_and_replaces_only_an_abandoned_one(clien
 
 
 async def test_processes_share_their_scripts(tmp_path: Path) -> None:
-    first, second, third = (Scripts(tmp_path) for _ in range(3))
+    first, second, third = (Scripts(lambda source: None, tmp_path) for _ in range(3))
     sha = first.load(b"return 1")
     assert second.get(sha.upper()) == b"return 1"
     second.clear()

@@ -1,8 +1,7 @@
-"""EVAL and SCRIPT. A script is one atomic command, and may use any keys. lua/scripting.py runs its code."""
+"""EVAL and SCRIPT. A script is one atomic command, and may use any keys. lua/runner.py runs its code."""
 
 from __future__ import annotations
 
-import re
 from functools import partial
 from typing import Any, Final
 
@@ -24,7 +23,8 @@ from quorumcache.gateway.redis.execution.table import (
     counted_keys,
     find,
 )
-from quorumcache.gateway.redis.lua.scripting import run
+from quorumcache.gateway.redis.lua.scripting import Scripts
+from quorumcache.gateway.redis.lua.shebang import NO_WRITES, flags_of
 from quorumcache.gateway.redis.protocol.encoding import OK
 from quorumcache.gateway.redis.protocol.numbers import (
     integer,
@@ -32,7 +32,6 @@ from quorumcache.gateway.redis.protocol.numbers import (
 
 #: The commands that a script may run although they are not atomic.
 _WITHOUT_KEYS: Final = ("select", "publish", "ping", "echo", "time", "info")
-_NO_WRITES: Final = re.compile(rb"#!lua[^\n]*\bno-writes\b")
 _script: Final = partial(atomic, arity=-3, keys=counted_keys(2), group="scripting")
 
 
@@ -42,7 +41,7 @@ _script: Final = partial(atomic, arity=-3, keys=counted_keys(2), group="scriptin
 @_script("evalsha_ro", flags="readonly no_script", summary="Runs a loaded script that only reads.")
 def eval_(call: Call, keys: Keys) -> object:
     _, source, word, *words = call.arguments
-    scripts, count = call.session.gateway.scripts, integer(word)
+    scripts, count = _scripts_of(call), integer(word)
     if count < 0:
         raise Fault("ERR Number of keys can't be negative")
     if count > len(words):
@@ -51,10 +50,13 @@ def eval_(call: Call, keys: Keys) -> object:
         source = scripts.get(source)
     else:
         scripts.load(source)
-    may_write = call.command.is_write and not _NO_WRITES.match(source)
+    flags = flags_of(source)
+    if flags is not None and NO_WRITES not in flags and not call.command.is_write:
+        raise Fault("ERR Can not execute a script with write flag using *_ro command.")
+    commands = _Commands(call, keys, call.command.is_write and NO_WRITES not in (flags or ()))
     undo = keys.view.checkpoint()
     try:
-        return run(source, words[:count], words[count:], _Commands(call, keys, may_write).answer)
+        return call.session.gateway.lua.run(source, words[:count], words[count:], commands.answer)
     except Fault:
         undo()
         raise
@@ -62,7 +64,7 @@ def eval_(call: Call, keys: Keys) -> object:
 
 @command("script", -2, "no_script", group="scripting", summary="Manages loaded scripts: LOAD, EXISTS, FLUSH.")
 def script(call: Call) -> object:
-    scripts, words = call.session.gateway.scripts, call.arguments[2:]
+    scripts, words = _scripts_of(call), call.arguments[2:]
     what = call.arguments[1].upper()
     if what == b"LOAD":
         if len(words) != 1:
@@ -78,6 +80,12 @@ def script(call: Call) -> object:
         scripts.clear()
         return OK
     raise unknown_subcommand("SCRIPT", call.arguments[1])
+
+
+def _scripts_of(call: Call) -> Scripts:
+    if not call.session.gateway.settings.scripts:
+        raise Fault("ERR scripts are turned off: start the gateway without --no-scripts")
+    return call.session.gateway.scripts
 
 
 class _Commands:

@@ -1,1 +1,1 @@
-"""Runs Lua scripts within limits."""
+"""Keeps Lua scripts, and runs them in a worker process (gateway/lua_worker/)."""

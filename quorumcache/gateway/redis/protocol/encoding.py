@@ -11,6 +11,8 @@
 | `NULL_ARRAY` | null; in RESP2 the null array |
 | `Pairs` | array of pairs; in RESP2 one flat array |
 | `Rows` | map; in RESP2 an array of pairs |
+| `Map`, `Members` | map and set, whose keys may be any reply |
+| `BigNumber`, `Verbatim` | the same in RESP3; in RESP2 bulk strings |
 | `Push` | push message, for subscribers |
 | `Several` | several replies to one request |
 | `Fault` | error |
@@ -19,7 +21,7 @@
 from __future__ import annotations
 
 from itertools import groupby
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from quorumcache.client.redis_data.errors import Fault
 from quorumcache.gateway.redis.protocol.numbers import double_text
@@ -39,6 +41,25 @@ class Pairs(list[tuple[Any, Any]]):
 
 class Rows(list[tuple[Any, Any]]):
     """Streams with their entries."""
+
+
+class Map(list[Any]):
+    """The keys and values of a map, in turn."""
+
+
+class Members(list[Any]):
+    """The members of a set."""
+
+
+class BigNumber(bytes):
+    """The digits of a number of any size. They must not contain a line break."""
+
+
+class Verbatim(NamedTuple):
+    """A text with its format, which has three bytes, such as `txt`."""
+
+    form: bytes
+    text: bytes
 
 
 NULL_ARRAY: Final = object()
@@ -93,10 +114,26 @@ def encode(out: list[bytes], value: Any, resp3: bool) -> None:
         encode(out, list(value) if resp3 else [item for pair in value for item in pair], resp3)
     elif kind is Rows:
         encode(out, dict(value) if resp3 else list(value), resp3)
+    elif kind in (Map, Members, BigNumber, Verbatim):
+        _encode_result(out, value, resp3)
     else:
         assert kind is float, f"no reply is a {kind.__name__}"
         text = double_text(value)
         out.append(b",%b\r\n" % text if resp3 else b"$%d\r\n%b\r\n" % (len(text), text))
+
+
+def _encode_result(out: list[bytes], value: Map | Members | BigNumber | Verbatim, resp3: bool) -> None:
+    """Append a reply of a type that only scripts return."""
+    if isinstance(value, BigNumber):
+        out.append(b"(%b\r\n" % value if resp3 else b"$%d\r\n%b\r\n" % (len(value), value))
+    elif isinstance(value, Verbatim):
+        head = b"=%d\r\n%b:" % (len(value.text) + 4, value.form) if resp3 else b"$%d\r\n" % len(value.text)
+        out += (head, value.text, b"\r\n")
+    else:
+        head = b"%%%d\r\n" % (len(value) // 2) if isinstance(value, Map) else b"~%d\r\n" % len(value)
+        out.append(head if resp3 else b"*%d\r\n" % len(value))
+        for item in value:
+            encode(out, item, resp3)
 
 
 def joined(out: list[bytes]) -> list[bytes]:

@@ -10,6 +10,7 @@ from quorumcache.client import Client
 from quorumcache.client.redis_data.database import databases_of
 from quorumcache.client.redis_data.executor.executor import Executor
 from quorumcache.client.redis_data.executor.memory import ReplyBudget, ReplyMemory
+from quorumcache.gateway.redis.lua.runner import Runner
 from quorumcache.gateway.redis.lua.scripting import Scripts
 from quorumcache.gateway.redis.settings import Settings, Worker
 from quorumcache.gateway.redis.state.activity import Activity
@@ -52,8 +53,9 @@ class SharedState:
         #: CONFIG SET can change these settings.
         self.idle_s, self.connections_max = settings.idle_s, settings.connections_max
         self.cursors = Cursors()
-        self.scripts = Scripts(worker.scripts if worker else None)
         self.loop = asyncio.get_running_loop()
+        self.lua = Runner(settings.script_s_max, self.loop.call_soon)
+        self.scripts = Scripts(self.lua.compile, worker.scripts if worker else None)
         self.began_s = time.monotonic()
         self.commands_count = 0
         self.connections_count = 0

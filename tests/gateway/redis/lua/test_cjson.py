@@ -10,11 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from quorumcache.client.redis_data.errors import Fault
-from quorumcache.gateway.redis.lua.scripting import run
-
-
-def plainly(source: str, *argv: bytes) -> Any:
-    return run(source.encode(), [], list(argv), lambda words: None)
+from tests.support.lua import plainly
 
 
 def again(text: bytes) -> Any:
@@ -105,20 +101,10 @@ def test_a_thousand_levels_of_nesting_are_allowed() -> None:
     assert again(text) == text
 
 
-@pytest.mark.parametrize(
-    "source",
-    [
-        "cjson.decode('[' .. string.rep('1,', 1e6) .. '1]')",
-        "while true do pcall(cjson.decode, '[1') end",
-        "local t = {} for n = 1, 900 do t = {t, t} end cjson.encode(t)",
-        r"cjson.decode('\"' .. string.rep('\\n', 3e6) .. '\"')",
-        r"cjson.encode(string.rep('\1', 5e6))",
-    ],
-)
-@pytest.mark.usefixtures("small_limits")
-def test_the_limits_of_a_script_also_hold_inside_cjson(source: str) -> None:
-    with pytest.raises(Fault, match="more than"):
-        plainly(source)
+@pytest.mark.thorough
+def test_the_memory_limit_also_holds_inside_cjson() -> None:
+    with pytest.raises(Fault, match="more than 64 MiB"):
+        plainly("local t = {} for n = 1, 900 do t = {t, t} end cjson.encode(t)")
 
 
 def test_cjson_works_if_a_script_overwrites_luas_functions() -> None:

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from quorumcache.client.redis_data.errors import Fault
-from quorumcache.gateway.redis.lua.scripting import run
+from tests.support.lua import run
 
 
 @pytest.mark.parametrize(

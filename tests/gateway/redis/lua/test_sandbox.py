@@ -1,4 +1,4 @@
-"""Scripts stay within their limits, and see nothing of the machine (docs/redis-scripts.md)."""
+"""Scripts see nothing of the machine or of each other, and cannot reach the faults that Redis has patched."""
 
 from __future__ import annotations
 
@@ -7,63 +7,9 @@ from typing import Any
 import pytest
 
 from quorumcache.client.redis_data.errors import Fault
-from quorumcache.gateway.redis.lua.scripting import SCRIPTS_MAX, Scripts, run
-
-pytestmark = pytest.mark.usefixtures("small_limits")
-
-
-def plainly(source: str, *argv: bytes) -> Any:
-    def ask(words: list[bytes]) -> Any:
-        raise Fault("ERR not here")
-
-    return run(source.encode(), [], list(argv), ask)
-
-
-@pytest.mark.parametrize(
-    "source",
-    [
-        "while true do end",
-        "while true do pcall(function() while true do end end) end",
-        "while true do xpcall(function() while true do end end, function() end) end",
-        "xpcall(function() while true do end end, function() while true do end end)",
-        "local function f() return f() end return f()",
-        "while true do local x = string.rep('x', 1000000) end",
-        "local t = setmetatable({}, {__index = function(t, k) while true do end end}) return t.x",
-        "repeat redis.pcall('get', 'x') until false",
-        "table.sort({3, 2, 1}, function() while true do end end)",
-    ],
-)
-def test_an_endless_script_is_stopped(source: str) -> None:
-    """A script that runs too long is stopped."""
-    with pytest.raises(Fault, match="ran for more than"):
-        plainly(source)
-
-
-@pytest.mark.parametrize(
-    "source",
-    [
-        "local t = {} while true do t[#t + 1] = 'x' .. #t end",
-        "return string.rep('x', 1e9)",
-        "local x = 'x' while true do x = x .. x end",
-    ],
-)
-def test_a_script_that_takes_too_much_memory_is_stopped(source: str) -> None:
-    with pytest.raises(Fault, match=r"more than|memory"):
-        plainly(source)
-
-
-@pytest.mark.parametrize(
-    "source",
-    [
-        "return string.find(string.rep('a', 300000), string.rep('a-', 3) .. 'b')",
-        "return string.match(string.rep('a', 9000), '.-b')",
-        "return string.gsub(string.rep('a', 1000), '.*.*b', '')",
-        "return ('x'):rep(100000):find('.-.-y')",
-    ],
-)
-def test_patterns_that_could_take_long_are_refused(source: str) -> None:
-    with pytest.raises(Fault, match="repetitions"):
-        plainly(source)
+from quorumcache.gateway.lua_worker.varargs import padded
+from quorumcache.gateway.redis.lua.scripting import SCRIPTS_MAX, Scripts
+from tests.support.lua import plainly, run
 
 
 @pytest.mark.parametrize(
@@ -74,56 +20,107 @@ def test_patterns_that_could_take_long_are_refused(source: str) -> None:
     ],
 )  # fmt: skip
 def test_nothing_of_this_machine_is_in_reach(name: str) -> None:
-    """Scripts cannot use files, processes or other parts of the system."""
     with pytest.raises(Fault, match=r"nonexistent global variable|a nil value"):
         plainly(f"return {name}.x")
 
 
-def test_a_script_finds_no_way_out() -> None:
-    """Each script has its own Lua state, so it cannot change or see anything of another script."""
-    assert plainly("return getmetatable('').__index == string") == 1
-    plainly("string.rep = nil; redis = nil; rawset(_G, 'leak', 1)")
-    assert plainly("return rawget(_G, 'leak') == nil and string.rep ~= nil and redis ~= nil") == 1
+def test_a_script_leaves_nothing_for_the_next() -> None:
+    plainly("string.rep = nil; redis.setresp(3); redis = nil; rawset(_G, 'leak', 1); getmetatable('').__index = nil")
+    assert plainly("return {rawget(_G, 'leak') == nil, ('x'):rep(2), redis ~= nil, false}") == [1, b"xx", 1, None]
+
+
+def test_bytecode_is_refused() -> None:
     with pytest.raises(Fault, match="bytecode"):
         run(b"\x1bLua", [], [], lambda words: None)
-    assert plainly("return setmetatable({}, {__index = function() error('no') end})") == []
-    assert plainly("local t = {} t[1] = t return 1") == 1
-    with pytest.raises(Fault, match="stack limit"):
-        plainly("local t = {} t[1] = t return t")
+
+
+def test_results_and_errors_call_no_metamethods() -> None:
+    endless = "setmetatable({}, {__index = function() while true do end end, __tostring = error})"
+    assert plainly(f"return {endless}") == []
+    with pytest.raises(Fault, match="failed with a table"):
+        plainly(f"error({endless})")
 
 
 @pytest.mark.parametrize(
-    "source",
+    ("source", "problem"),
     [
-        "string.rep('', 2147483647)",
-        "string.find(string.rep('(', 1000000), '%b()')",
-        "string.find(string.rep('a', 500000), string.rep('a', 1000000) .. 'b')",
-        "return setmetatable({}, {__index = function() while true do end end})",
-        "error(setmetatable({}, {__index = function() while true do end end}))",
-        "error(setmetatable({}, {__tostring = function() while true do end end}))",
-        "local t, text = {}, string.rep('a', 1000000) for i = 1, 100000 do t[i] = text end table.sort(t)",
-        "local t, text = {}, string.rep('a', 1000000) for i = 1, 100000 do t[i] = text end table.sort(t, string.upper)",
-        "string.gsub(string.rep('a', 1000000), 'a', string.gmatch(string.rep('a', 4000), '.-b'))",
-        "local t = {} for i = 1, 300000 do t[i] = i end setmetatable(t, {__index = table.maxn}) "
-        "string.gsub(string.rep('a', 1000000), '', t)",
-        "local t, u = {}, {} for i = 1, 100000 do t[i] = i end for i = 1, 9000 do u[{[t] = math.randomseed}] = "
-        "table.foreach end table.foreach(u, table.foreach)",
-        "local t = {1, 2, 3, 4, 5, 6, 7, 8, 9, 10} for _ = 1, 12 do t = {t, t, t, t, t, t, t, t, t, t} end return t",
+        ("local t = {} t[1] = t return t", "stack limit"),
+        ("local t = {} t.map = {[t] = 1} return t", "stack limit"),
+        ("local x = ('x'):rep(2^24) return {x, x, x, x, x}", "a value has at most"),
+        ("local x = ('x'):rep(2^24) redis.call(x, x, x, x, x)", "the arguments have more than"),
     ],
 )
-def test_no_library_call_or_result_blocks_the_gateway(source: str) -> None:
-    """No call of Lua's library and no value that a script returns may block the gateway.
+def test_values_that_leave_lua_are_bounded(source: str, problem: str) -> None:
+    with pytest.raises(Fault, match=problem):
+        plainly(source)
 
-    Lua's time limit does not work inside such calls. The time limit of the test itself finds a script that hangs.
-    """
-    try:
-        assert plainly(source) in ([], None)
-    except Fault:
-        pass
+
+@pytest.mark.parametrize(
+    "limits",
+    ["0, 2147483647", "-2147483648, 2147483647", "'-2', '2147483647'", "-1, 2^32 + 2^31 - 1", "2^31, -2^31 - 1"],
+)
+def test_unpack_refuses_a_range_that_overflows(limits: str) -> None:
+    with pytest.raises(Fault, match="too many results to unpack"):
+        plainly(f"return {{unpack({{1, 2, 3}}, {limits})}}")
+
+
+@pytest.mark.parametrize(
+    ("limits", "count"),
+    [
+        ("nil", 3),
+        ("2", 2),
+        ("1, 0", 0),
+        ("2147483647, -2147483648", 0),
+        ("-2^31, -2^31 + 1", 2),
+        ("2^31 - 1, 2^31 - 1", 1),
+    ],
+)
+def test_unpack_allows_other_ranges(limits: str, count: int) -> None:
+    assert plainly(f"return select('#', unpack({{1, 2, 3}}, {limits}))") == count
+
+
+def test_missing_arguments_do_not_overrun_the_stack() -> None:
+    names = ", ".join(f"p{number}" for number in range(150))
+    source = f"local function f({names}, ...) return ... end local function g(n) f() return n > 0 and g(n - 1) or 7 end"
+    assert plainly(f"{source} return g(3000)") == 7
+
+
+@pytest.mark.parametrize(
+    ("source", "expected"),
+    [
+        (
+            "local function f(a, b, c, d, ...) return {a, d, select('#', ...)} end return f(1, 2, 3, 4, nil, nil)",
+            [1, 4, 2],
+        ),
+        ("local function f(a, b, c, d, ...) return {d == nil, select('#', ...)} end return f(1)", [1, 0]),
+        ("local t = {n = 5} function t:f(a, b, c, ...) return {self.n, c, ...} end return t:f(1, 2, 3, 4)", [5, 3, 4]),
+        ("local function f(a, b, c, d, ...) return #arg end return f(1, 2, 3, 4, 5, 6)", 2),
+        (
+            "local f = function --[[ ) ]] (a, b, c, d, ... -- , end\n) if a then for _ = 1, 2 do end end "
+            "return 'end\\'' .. [=[ ]] end ]=] .. \"do\" .. (function(e, f, g, h, ...) return e end)(a) end "
+            "return f('!') -- function(",
+            b"end' ]] end do!",
+        ),
+    ],
+)
+def test_a_padded_function_does_the_same(source: str, expected: Any) -> None:
+    assert padded(source.encode()) is not None
+    assert plainly(source) == expected
+
+
+def test_a_padded_script_keeps_its_line_numbers() -> None:
+    with pytest.raises(Fault, match=r"user_script:3: no .* on @user_script:3"):
+        plainly("local function f(a, b, c, d, ...)\n\nerror('no') end\nf()")
+
+
+def test_ordinary_patterns_work_on_long_texts() -> None:
+    text = b"word " * 2000 + b"2026-03-01 12:30:59"
+    assert plainly("return string.match(ARGV[1], '^%s*(.-)%s*$')", b" " + text + b" ") == text
+    assert plainly("return string.match(ARGV[1], '(%d+)-(%d+)-(%d+) (%d+):(%d+):(%d+)')", text) == b"2026"
 
 
 def test_loaded_scripts_are_bounded() -> None:
-    scripts = Scripts()
+    scripts = Scripts(lambda source: None)
     first = scripts.load(b"return 0")
     for number in range(1, SCRIPTS_MAX + 1):
         last = scripts.load(b"return %d" % number)
@@ -132,7 +129,13 @@ def test_loaded_scripts_are_bounded() -> None:
 
 
 @pytest.mark.parametrize(
-    "call", ["redis.pcall('get')", "pcall(redis.call, 'get')", "xpcall(function() redis.call('get') end, redis.call)"]
+    "call",
+    [
+        "redis.pcall('get')",
+        "while true do pcall(redis.call, 'get') end",
+        "xpcall(function() redis.call('get') end, function() while true do end end)",
+        "xpcall(error, function() redis.call('get') end)",
+    ],
 )
 def test_a_script_cannot_catch_an_internal_exception_of_the_gateway(call: str) -> None:
     asked = []
@@ -144,8 +147,4 @@ def test_a_script_cannot_catch_an_internal_exception_of_the_gateway(call: str) -
     with pytest.raises(ValueError, match="not loaded"):
         run(f"{call} redis.call('later')".encode(), [], [], ask)
     assert asked == [[b"get"]]
-
-
-def test_a_reply_beyond_the_memory_limit_stops_only_the_script() -> None:
-    with pytest.raises(Fault, match="more than"):
-        run(b"return {redis.call('get') .. 'x'}", [], [], lambda words: bytes(17 << 20))
+    assert plainly("return 1") == 1

@@ -11,9 +11,9 @@ import pytest
 from redis.asyncio import Redis
 from redis.exceptions import NoScriptError, ResponseError
 
-from quorumcache.gateway.redis.lua.scripting import sha_of
-from tests.support.exact_gateway import client, gateway, r
-from tests.support.redis_gateway import refused
+from quorumcache.gateway.redis.lua.runner import sha_of
+from tests.support.exact_gateway import DATABASES, client, gateway, r
+from tests.support.redis_gateway import refused, serving
 
 __all__ = ["client", "gateway", "r"]
 
@@ -126,6 +126,23 @@ async def test_invalid_scripts_and_arguments_are_refused(r: Any) -> None:
             await r.execute_command("EVAL", *words)
     with refused("Try SCRIPT HELP"):
         await r.execute_command("SCRIPT", "KILL")
+
+
+async def test_a_script_that_runs_too_long_changes_nothing(client: Any, r: Any) -> None:
+    async with serving(client, databases=DATABASES, script_s_max=0.1) as hasty, Redis(port=hasty.port) as other:
+        assert await other.config_get("lua-time-limit") == {"lua-time-limit": "100"}
+        with refused("ran for more than 100 ms"):
+            await other.eval("redis.call('set', KEYS[1], 1) while true do end", 1, "k")
+        assert await other.eval("return redis.call('exists', KEYS[1])", 1, "k") == 0
+    assert hasty.lua.process is None
+
+
+async def test_scripts_can_be_turned_off(client: Any) -> None:
+    async with serving(client, databases=DATABASES, scripts=False) as strict, Redis(port=strict.port) as other:
+        for words in (("EVAL", "return 1", 0), ("EVALSHA_RO", "f" * 40, 0), ("SCRIPT", "LOAD", "return 1")):
+            with refused("scripts are turned off"):
+                await other.execute_command(*words)
+        assert strict.lua.process is None
 
 
 async def test_a_script_with_a_key_needs_compare_and_set(r: Any) -> None:

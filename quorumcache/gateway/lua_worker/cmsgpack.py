@@ -8,12 +8,10 @@ from typing import Any, Final
 
 import msgpack
 
-from quorumcache.gateway.redis.lua.values import Budget, Function, ScriptError, fields_of, number_of, string_of
+from quorumcache.gateway.lua_worker.values import Budget, Function, ScriptError, number_of, pairs_of, string_of
 
 #: As in Redis, a table that is nested deeper is packed as nil. This also ends a table that contains itself.
 _PACKED_DEPTH_MAX: Final = 16
-#: Python needs up to 64 bytes for each byte that it unpacks.
-_INPUT_BYTES_MAX: Final = 2 << 20
 _SINGLE_MAX: Final = 3.4028234663852886e38
 
 
@@ -29,13 +27,13 @@ def _pack(*values: Any) -> list[Any]:
             return msgpack.packb(value, use_single_float=True)
         if type(value) in (bool, int, float):
             return packer.pack(value)
-        fields = fields_of(value, budget) if depth < _PACKED_DEPTH_MAX else None
-        if fields is None:
+        pairs = pairs_of(value, budget) if depth < _PACKED_DEPTH_MAX else None
+        if pairs is None:
             return packer.pack(None)
-        if all(type(key) is int and 0 < key <= len(fields) for key in fields):
-            head, items = packer.pack_array_header(len(fields)), [fields[key] for key in sorted(fields)]
+        if all(type(key) is int and 0 < key <= len(pairs) for key, _ in pairs):
+            head, items = packer.pack_array_header(len(pairs)), [item for _, item in sorted(pairs)]
         else:
-            head, items = packer.pack_map_header(len(fields)), [each for pair in fields.items() for each in pair]
+            head, items = packer.pack_map_header(len(pairs)), [each for pair in pairs for each in pair]
         return head + b"".join([packed(item, depth + 1) for item in items])
 
     return [b"".join([packed(value, 0) for value in values])]
@@ -53,8 +51,6 @@ def _unpack_limit(text: Any = None, limit: Any = None, offset: Any = 0, *_: Any)
     data, count, start = string_of(text), number_of(limit), number_of(offset)
     if not (0 <= start <= len(data) and count >= 0):
         raise ScriptError(f"Invalid request to unpack with offset of {start:g} and limit of {count:g}.")
-    if len(data) > _INPUT_BYTES_MAX:
-        raise ScriptError(f"cmsgpack unpacks at most {_INPUT_BYTES_MAX >> 20} MiB here")
     data = data[int(start) :]
     unpacker = msgpack.Unpacker(raw=True, strict_map_key=False, max_buffer_size=len(data) + 16)
     unpacker.feed(data)

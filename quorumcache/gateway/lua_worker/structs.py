@@ -10,9 +10,8 @@ import sys
 from collections.abc import Iterator
 from typing import Any, Final, Literal, NamedTuple
 
-from quorumcache.gateway.redis.lua.values import Function, ScriptError, number_of, string_of
+from quorumcache.gateway.lua_worker.values import Function, ScriptError, number_of, string_of
 
-_FORMAT_BYTES_MAX: Final = 64 << 10
 _INTEGER_BYTES_MAX: Final = 32
 _OPTION: Final = re.compile(r"[!iIc][0-9]{0,9}|[^ ]")
 #: Letter -> its default size. Lower-case integers are signed. "c" is a string, and "x" is padding.
@@ -35,8 +34,6 @@ class _Field(NamedTuple):
 
 def _fields(layout: Any) -> Iterator[_Field]:
     text, order, alignment = string_of(layout).decode("latin-1"), sys.byteorder, 1
-    if len(text) > _FORMAT_BYTES_MAX:
-        raise ScriptError(f"a format has at most {_FORMAT_BYTES_MAX} bytes here")
     for option in _OPTION.findall(text):
         letter, digits = option[0], option[1:]
         if letter in "<>":

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from functools import reduce
 from typing import Any, Final
 
-from quorumcache.gateway.redis.lua.values import Function, number_of
+from quorumcache.gateway.lua_worker.values import Function, number_of
 
 _MASK: Final = 0xFFFF_FFFF
 

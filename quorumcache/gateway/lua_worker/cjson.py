@@ -1,4 +1,4 @@
-"""The `cjson` library for scripts. It is written in Lua, so that a script's limits on time and memory hold for it too.
+"""The `cjson` library for scripts. It is written in Lua, so that a script's limit on memory holds for it too.
 
 Results and error messages are the same as in Redis, with these exceptions. Hexadecimal numbers, infinities, and numbers
 with a leading plus sign are invalid JSON here, and so is text after a zero byte.

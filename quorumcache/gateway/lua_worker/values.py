@@ -1,17 +1,10 @@
-"""Converts between Lua values and the words and replies of commands, as Redis does.
-
-Numbers become integers, and false and nil become null. A table with the field `err` or `ok` becomes an error or a
-status. Any other table becomes an array, up to its first nil.
-"""
+"""Converts Lua values into the arguments of library functions, the words of commands, and a script's result."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from io import BytesIO
+from functools import partial
 from typing import Any, Final
-
-from quorumcache.client.redis_data.errors import Fault
-from quorumcache.gateway.redis.protocol.encoding import encode
 
 #: The limits of everything that leaves Lua at once, such as a script's result. Lua's memory limit is not enough,
 #: because a table can refer to the same value many times.
@@ -60,70 +53,59 @@ def string_of(value: Any) -> bytes:
     return value
 
 
-def fields_of(value: Any, budget: Budget) -> dict[Any, Any] | None:
-    """Return the content of a Lua table, or None for another type.
-
-    This calls no metamethods, because the time limit cannot interrupt them here.
-    """
+def pairs_of(value: Any, budget: Budget) -> list[tuple[Any, Any]] | None:
+    """Return the keys and values of a Lua table, or None for another type. As in Redis, no metamethod is called."""
     if type(value).__name__ != "_LuaTable":
         return None
-    fields = {}
+    pairs = []
     for key, item in value.items():
         budget.spend(item, key)
-        fields[key] = item
-    return fields
+        pairs.append((key, item))
+    return pairs
 
 
-def word_of(value: Any) -> bytes:
-    """Return an argument of `redis.call` as a word of the command. Raises Fault."""
+def word_of(value: Any) -> bytes | None:
+    """Return an argument of `redis.call` as a word of the command, or None if it is no string or number."""
     if type(value) is bytes:
         return value
     if type(value) is int:
         return b"%d" % value
-    if type(value) is float:
-        return b"%.17g" % value
-    raise Fault("ERR Lua redis lib command arguments must be strings or integers")
+    return b"%.17g" % value if type(value) is float else None
 
 
-def seen_by_script(reply: Any) -> Any:
-    """Return a command's reply as a script sees it. A script is a client that speaks RESP2."""
-    if type(reply) is bytes or type(reply) is int:
-        return reply
-    out: list[bytes] = []
-    encode(out, reply, False)
-    return _decode(BytesIO(b"".join(out)))
+def result_of(value: Any, budget: Budget, resp3: bool, depth: int = 0) -> Any:
+    """Return a script's result by Redis's rules. `resp3` says whether the script has called `redis.setresp(3)`.
 
-
-def _decode(stream: BytesIO) -> Any:
-    kind, line = stream.read(1), stream.readline()[:-2]
-    if kind in b"+-":
-        return {b"ok" if kind == b"+" else b"err": line}
-    number = int(line)
-    if kind == b":":
-        return number
-    if number < 0:
-        return False
-    return stream.read(number + 2)[:-2] if kind == b"$" else [_decode(stream) for _ in range(number)]
-
-
-def reply_of(value: Any, budget: Budget, depth: int = 0) -> Any:
-    """Return a script's result as a reply. Raises ScriptError if it is too large."""
+    A table becomes a list, up to its first nil. But a table with a field such as `err` or `map` becomes a dict with
+    only that field. Raises ScriptError if the result is too large.
+    """
     if type(value) is bytes:
         return value
-    if value is True or type(value) in (int, float):
+    if type(value) is bool:
+        return value if resp3 else int(value) or None
+    if type(value) in (int, float):
         return int(value) if abs(value) < 1 << 63 else -(1 << 63)
-    fields = fields_of(value, budget)
-    if fields is None:
+    if (pairs := pairs_of(value, budget)) is None:
         return None
+    fields = {key: item for key, item in pairs if type(key) in (bytes, int)}
     if depth > NESTING_MAX:
         raise ScriptError("reached lua stack limit")
-    if type(error := fields.get(b"err")) is bytes:
-        return Fault(error.decode("utf-8", "backslashreplace"))
-    if type(status := fields.get(b"ok")) is bytes:
-        return status.decode("utf-8", "backslashreplace")
+    for name in ("err", "ok"):
+        if type(text := fields.get(name.encode())) is bytes:
+            return {name: text}
     if type(fields.get(b"double")) in (int, float):
         return float(fields[b"double"])
+    if type(digits := fields.get(b"big_number")) is bytes:
+        return {"big_number": digits}
+    verbatim = dict(pairs_of(fields.get(b"verbatim_string"), budget) or ())
+    if type(verbatim.get(b"format")) is type(verbatim.get(b"string")) is bytes:
+        return {"verbatim_string": [verbatim[b"format"], verbatim[b"string"]]}
+    inner = partial(result_of, budget=budget, resp3=resp3, depth=depth + 1)
+    if (pairs := pairs_of(fields.get(b"map"), budget)) is not None:
+        return {"map": [inner(each) for pair in pairs for each in pair]}
+    if (pairs := pairs_of(fields.get(b"set"), budget)) is not None:
+        return {"set": [inner(member) for member, _ in pairs]}
     items: list[Any] = []
     while (item := fields.get(len(items) + 1)) is not None:
-        items.append(reply_of(item, budget, depth + 1))
+        items.append(inner(item))
     return items

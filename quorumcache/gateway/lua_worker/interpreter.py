@@ -1,0 +1,183 @@
+"""Runs one script in a Lua interpreter of its own. This module needs the extra `scripts`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import lru_cache
+from hashlib import sha1
+from typing import Any, Final
+
+from lupa import lua51
+
+from quorumcache.gateway.lua_worker import bit, cjson, cmsgpack, sandbox, structs, varargs
+from quorumcache.gateway.lua_worker.messages import Command, Compile, Done, Failed, Run
+from quorumcache.gateway.lua_worker.values import (
+    LUA_VALUE_BYTES_MAX,
+    NESTING_MAX,
+    Budget,
+    Function,
+    ScriptError,
+    result_of,
+    string_of,
+    word_of,
+)
+
+LUA_MEMORY_BYTES_MAX: Final = 64 << 20
+_OUT_OF_MEMORY: Final = f"ERR the script needs more than {LUA_MEMORY_BYTES_MAX >> 20} MiB"
+#: The chunk's name is an argument, so the collector cannot free it during the parse (CVE-2025-49844).
+_COMPILER: Final = b"local code, problem = loadstring(...) return code and string.dump(code), problem"
+_LIBRARIES: Final[dict[bytes, dict[bytes, Function]]] = {
+    b"bit": bit.BIT_FUNCTIONS,
+    b"cmsgpack": cmsgpack.CMSGPACK_FUNCTIONS,
+    b"struct": structs.STRUCT_FUNCTIONS,
+    b"sandbox": {
+        b"names": lambda library: [list(_LIBRARIES[library])],
+        b"cjson": lambda: [_CJSON, cjson.DEPTH_MAX],
+    },
+}
+
+
+class Stopped(Exception):
+    """The gateway has ended the script."""
+
+
+class Interpreter:
+    """The interpreter for one run. `ask` returns the reply to a command, or raises Stopped.
+
+    The memory limit holds only while Lua code runs. If it stopped an allocation by Python, Lua would panic.
+    """
+
+    def __init__(self, ask: Callable[[Command], Any]) -> None:
+        self._ask = ask
+        self._resp3 = False
+        self._stopped_by: Exception | None = None
+        own: dict[bytes, Function] = {b"pcall": self._call, b"setresp": self._set_protocol, b"sha1hex": _sha1hex}
+        self._libraries = {**_LIBRARIES, b"redis": own}
+        self._lua = _runtime()
+        self._start = self._lua.compile(_PRELUDE)(self._host)
+
+    def close(self) -> None:
+        """Free the interpreter's memory at once, by breaking the cycles of references."""
+        vars(self).clear()
+
+    def obey(self, order: Compile | Run) -> Done | Failed | None:
+        """Compile or run a script, and return the message for the gateway. Return None if the gateway stopped it."""
+        try:
+            script = _compiled(order.source)
+            return self._run(script, order) if type(order) is Run else Done(None)
+        except Stopped:
+            return None
+        except MemoryError:
+            return Failed(_OUT_OF_MEMORY)
+        except (lua51.LuaError, ScriptError) as error:
+            return Failed(f"ERR {error}")
+        except Exception as bug:  # noqa: BLE001 - the worker has no log, so the error reply has to name the bug
+            return Failed(f"ERR the Lua worker has a bug: {bug!r}")
+
+    def _run(self, script: tuple[bytes, bool], order: Run) -> Done | Failed:
+        lua = self._lua
+        version = order.redis_version.encode(), int.from_bytes(map(int, order.redis_version.split(".")))
+        keys, argv = lua.table_from(order.keys), lua.table_from(order.argv)
+        lua.set_max_memory(LUA_MEMORY_BYTES_MAX)
+        try:
+            is_good, result, line = self._start(*script, keys, argv, *version)
+        finally:
+            lua.set_max_memory(0)
+            if self._stopped_by is not None:
+                raise self._stopped_by
+        if is_good:
+            return Done(result_of(result, Budget(), self._resp3))
+        text = result.decode("utf-8", "backslashreplace")
+        return Failed(_OUT_OF_MEMORY if text == "ERR not enough memory" else text, line)
+
+    def _call(self, *arguments: Any) -> list[Any]:
+        words = [word for word in map(word_of, arguments) if word is not None]
+        if len(words) < len(arguments):
+            return [{b"err": b"ERR Lua redis lib command arguments must be strings or integers"}]
+        return [self._ask(Command(words, self._resp3))]
+
+    def _set_protocol(self, *arguments: Any) -> list[Any]:
+        if len(arguments) != 1:
+            raise ScriptError("redis.setresp() requires one argument.")
+        if arguments[0] not in (2, 3, b"2", b"3"):
+            raise ScriptError("RESP version must be 2 or 3.")
+        self._resp3 = int(arguments[0]) == 3
+        return []
+
+    def _host(self, library: bytes, name: bytes, count: int, table: Any) -> Any:
+        lua = self._lua
+        lua.set_max_memory(0)
+        try:
+            results = self._libraries[library][name](*_arguments_in(table, count))
+            answer = self._to_lua(results, 0)
+            answer[b"n"] = len(results)
+            return answer
+        except ScriptError as error:
+            return lua.table_from({b"problem": str(error).encode()})
+        except Exception as signal:  # noqa: BLE001 - `_run` raises it again, so that the script cannot catch it
+            self._stopped_by = signal.with_traceback(None)
+            return None
+        finally:
+            lua.set_max_memory(LUA_MEMORY_BYTES_MAX)
+
+    def _to_lua(self, value: Any, depth: int) -> Any:
+        kind = type(value)
+        if kind in (bytes, float, bool) or value is None:
+            return value
+        if kind is int:
+            return float(value)
+        if depth > NESTING_MAX:
+            raise ScriptError("reached lua stack limit")
+        if kind is list:
+            return self._lua.table_from([self._to_lua(item, depth + 1) for item in value])
+        # Lua has no nil or NaN as a key, and no type for MessagePack's extensions.
+        if kind is not dict or any(key is None or key != key for key in value):
+            raise ScriptError("Bad data format in input.")
+        return self._lua.table_from({self._to_lua(k, depth): self._to_lua(v, depth + 1) for k, v in value.items()})
+
+
+def _arguments_in(table: Any, count: int) -> list[Any]:
+    """Return the first `count` items of a table. Raises ScriptError if they are too large."""
+    arguments, size = [None] * count, 0
+    for place, value in table.items():
+        arguments[place - 1] = value
+        size += len(value) if type(value) is bytes else 0  # Python copies each argument, even if all are one string.
+        if size > LUA_VALUE_BYTES_MAX:
+            raise ScriptError(f"the arguments have more than {LUA_VALUE_BYTES_MAX} bytes")
+    return arguments
+
+
+def _sha1hex(text: Any = None, *_: Any) -> list[Any]:
+    return [sha1(string_of(text), usedforsecurity=False).hexdigest().encode()]
+
+
+@lru_cache(maxsize=128)
+def _compiled(source: bytes) -> tuple[bytes, bool]:
+    """Return a script's bytecode, and whether it has the form of `varargs.padded`. Raises ScriptError."""
+    if source[:1] == b"\x1b":
+        raise ScriptError("Error compiling script: bytecode is not allowed")
+    source = b"--" + source if source.startswith(b"#!") else source
+    bytecode = _bytecode_of(source, b"@user_script")
+    padded = varargs.padded(source)
+    return (bytecode, False) if padded is None else (_bytecode_of(padded, b"@user_script"), True)
+
+
+def _bytecode_of(source: bytes, name: bytes) -> bytes:
+    code, problem = _runtime().execute(_COMPILER, source, name)
+    if code is None:
+        raise ScriptError(f"Error compiling script (new function): {problem.decode('utf-8', 'backslashreplace')}")
+    return bytes(code)
+
+
+def _runtime() -> Any:
+    return lua51.LuaRuntime(
+        encoding=None, register_eval=False, register_builtins=False, attribute_filter=_no_attributes, max_memory=0
+    )
+
+
+def _no_attributes(_object: Any, name: Any, _is_setting: bool) -> Any:
+    raise AttributeError(f"no {name!r} here")
+
+
+_PRELUDE: Final = _bytecode_of(sandbox.PRELUDE, b"=sandbox")
+_CJSON: Final[bytes] = _bytecode_of(cjson.SOURCE, b"=cjson")

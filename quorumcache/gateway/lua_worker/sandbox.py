@@ -1,0 +1,143 @@
+"""The Lua code around each script. It builds the script's globals, and reports how the script ended."""
+
+from __future__ import annotations
+
+from typing import Final
+
+#: A Lua chunk that takes `host`, and returns a function that runs one script. That function returns true and the
+#: script's result, or false, an error's text and its line.
+#:
+#: `host(library, name, count, arguments)` calls a Python function. It returns a table with `n` results, a table with
+#: `problem`, or nothing if the script has to stop.
+PRELUDE: Final = rb"""
+local host = ...
+local getinfo, load, setfenv, select, tonumber = debug.getinfo, loadstring, setfenv, select, tonumber
+local pcall, xpcall, error, type, tostring, rawget, unpack = pcall, xpcall, error, type, tostring, rawget, unpack
+local find, gsub = string.find, string.gsub
+string.dump = nil
+
+-- Stopping. Once `stopped` is set, no pcall of the script can catch the error.
+
+local stopped = false
+
+local function caught(ok, ...)
+    if stopped then error("stopped") end
+    local problem = ...
+    if not ok and type(problem) == "table" and type(rawget(problem, "err")) == "string" then
+        return false, problem.err
+    end
+    return ok, ...
+end
+
+local function hosted(library, name)
+    return function(...)
+        local results = not stopped and host(library, name, select("#", ...), {...})
+        if not results then
+            stopped = true
+            error("stopped")
+        end
+        if results.problem then error(results.problem, 2) end
+        return unpack(results, 1, results.n)
+    end
+end
+
+-- Lua counts the range of `unpack` in 32 bits, and overruns its stack if the count overflows (CVE-2025-46817).
+local function checked_unpack(...)
+    local list, first, last = ...
+    if type(list) ~= "table" then error("bad argument #1 to 'unpack' (table expected, got " .. type(list) .. ")", 2) end
+    first, last = tonumber(first) or 1, tonumber(last) or #list
+    if first - last >= 1 and first < 2^31 and last >= -2^31 then return end
+    if not (first >= -2^31 and last < 2^31 and last - first < 8000 and last - first > -1) then
+        error("too many results to unpack", 2)
+    end
+    return unpack(...)
+end
+
+-- Return `...`, filled up with nil to `count` values (varargs.py).
+local function pad(count, ...)
+    if select("#", ...) >= count then return ... end
+    return unpack({...}, 1, count)
+end
+
+-- The script's globals. Left out: `loadstring` and `load`, which accept bytecode and can free a chunk's name while it
+-- is in use (CVE-2025-49844), and `newproxy` and `collectgarbage`, which run code in the collector (CVE-2024-46981).
+
+local ask = hosted("redis", "pcall")
+local globals = {
+    unpack = checked_unpack,
+    pcall = function(...) return caught(pcall(...)) end,
+    xpcall = function(call, handle) return caught(xpcall(call, function(e) return stopped or handle(e) end)) end,
+    redis = {
+        pcall = ask,
+        call = function(...)
+            local reply = ask(...)
+            if type(reply) == "table" and reply.err then error(reply) end
+            return reply
+        end,
+        error_reply = function(text)
+            text = gsub(text, "^%-", "")
+            return {err = find(text, " ", 1, true) and text or "ERR " .. text}
+        end,
+        status_reply = function(text) return {ok = text} end,
+        sha1hex = hosted("redis", "sha1hex"),
+        setresp = hosted("redis", "setresp"),
+        replicate_commands = function() return true end,
+        set_repl = function() end,
+        log = function() end,
+        LOG_DEBUG = 0, LOG_VERBOSE = 1, LOG_NOTICE = 2, LOG_WARNING = 3,
+        REPL_NONE = 0, REPL_AOF = 1, REPL_SLAVE = 2, REPL_REPLICA = 2, REPL_ALL = 3,
+    },
+}
+for _, name in ipairs{"assert", "error", "getmetatable", "ipairs", "math", "next", "pairs", "rawequal", "rawget",
+    "rawset", "select", "setmetatable", "string", "table", "tonumber", "tostring", "type", "_VERSION"} do
+    globals[name] = _G[name]
+end
+globals._G = globals
+
+-- Redis's libraries are loaded at their first use.
+local unchanged = {string = {}, table = {concat = table.concat}, math = {floor = math.floor, huge = math.huge}}
+for name, call in next, string do unchanged.string[name] = call end
+local function library(_, name)
+    local found = {}
+    if name == "cjson" then
+        local code, depth_max = hosted("sandbox", "cjson")()
+        found = setfenv(load(code), setmetatable(unchanged, {__index = _G}))(depth_max)
+    elseif name == "bit" or name == "cmsgpack" or name == "struct" then
+        for _, each in next, hosted("sandbox", "names")(name) do found[each] = hosted(name, each) end
+    else
+        error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
+    end
+    rawset(globals, name, found)
+    return found
+end
+
+-- The run.
+
+local line = 0
+local function note_line(problem)
+    for level = 2, 20 do
+        local frame = getinfo(level, "Sl")
+        if frame and frame.source == "@user_script" then
+            line = frame.currentline
+            break
+        end
+    end
+    return problem
+end
+
+return function(bytecode, is_padded, keys, argv, version, version_number)
+    globals.KEYS, globals.ARGV = keys, argv
+    globals.redis.REDIS_VERSION, globals.redis.REDIS_VERSION_NUM = version, version_number
+    setmetatable(globals, {
+        __index = library,
+        __newindex = function() error("Attempt to modify a readonly table", 2) end,
+    })
+    local script = setfenv(load(bytecode), globals)
+    if is_padded then script = script(pad) end
+    local ok, result = xpcall(script, note_line)
+    if ok then return true, result, 0 end
+    if type(result) == "table" and type(rawget(result, "err")) == "string" then return false, result.err, line end
+    local is_text = type(result) == "string" or type(result) == "number"
+    return false, "ERR " .. (is_text and result or "the script failed with a " .. type(result)), line
+end
+"""

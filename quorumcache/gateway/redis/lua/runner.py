@@ -1,0 +1,132 @@
+"""Runs scripts in the Lua worker. It starts a worker for the first script, and another one if that is lost."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from hashlib import sha1
+from typing import Any, Final
+
+from quorumcache.client.redis_data.errors import Fault
+from quorumcache.gateway.lua_worker.messages import Command, Compile, Done, Failed, Reply, Run, Stop
+from quorumcache.gateway.redis.lua.process import PATIENCE_S, LuaProcess, OutOfTime, WorkerLost
+from quorumcache.gateway.redis.lua.replies import reply_of, seen_by_script
+from quorumcache.gateway.redis.protocol import REDIS_VERSION
+
+#: After so many scripts have used all their time in one turn of the event loop, other clients have to get their turn.
+_OVERRUNS_MAX: Final = 2
+_STOPPING: Final = "the gateway is stopping"
+_LOG: Final = logging.getLogger(__name__)
+
+#: Runs a command for a script: takes its words, and returns its reply. It may return or raise a Fault.
+Ask = Callable[[list[bytes]], Any]
+
+
+def sha_of(source: bytes) -> bytes:
+    """Return the name by which clients call a script: its SHA-1 in lower-case hex."""
+    return sha1(source, usedforsecurity=False).hexdigest().encode()
+
+
+class Runner:
+    """Gives each run `script_s_max` seconds. `call_soon` calls a function in the next turn of the event loop."""
+
+    def __init__(self, script_s_max: float, call_soon: Callable[[Callable[[], None]], object]) -> None:
+        self._script_s_max = script_s_max
+        self._call_soon = call_soon
+        self._overruns = 0
+        self._is_stopping = False
+        #: None until the first script, and after a worker was lost.
+        self.process: LuaProcess | None = None
+
+    def compile(self, source: bytes) -> None:
+        """Raise Fault if a script is not valid Lua."""
+        self._result_of(Compile(source), _refuse)
+
+    def run(self, source: bytes, keys: list[bytes], argv: list[bytes], ask: Ask) -> Any:
+        """Run a script and return its result as a reply, which may be a Fault. `ask` runs its commands.
+
+        Raises Fault if the script fails, or needs too much time or memory. Any other exception of `ask` ends the
+        script, even inside `pcall`, and is raised again here.
+        """
+        return self._result_of(Run(source, keys, argv, REDIS_VERSION), ask)
+
+    def interrupt(self) -> None:
+        """Let the running script fail, and all later ones. A signal handler may call this."""
+        self._is_stopping = True
+        if self.process is not None:
+            self.process.interruption = _STOPPING
+
+    def close(self) -> None:
+        """End the worker, and refuse all later scripts."""
+        self.interrupt()
+        self._discard()
+
+    def _result_of(self, order: Compile | Run, ask: Ask) -> Any:
+        if self._is_stopping:
+            raise Fault(f"UNAVAILABLE {_STOPPING}. The script changed nothing")
+        if self._overruns >= _OVERRUNS_MAX:
+            raise Fault("BUSY the scripts before this one used all their time. This one did not run: try again")
+        try:
+            report = _converse(self._ready(), order, ask, self._script_s_max)
+            if isinstance(report, Done):
+                return reply_of(report.value)
+        except WorkerLost as lost:
+            self._discard()
+            sha = sha_of(order.source).decode()
+            _LOG.warning("script %s failed, and its Lua worker is replaced: %s", sha, lost)
+            if isinstance(lost, OutOfTime):
+                self._overruns += 1
+                self._call_soon(self._forget_overruns)
+            raise Fault(f"ERR {lost}. The script changed nothing. script: {sha}") from None
+        if report.line is None:
+            raise Fault(report.text)
+        raise Fault(f"{report.text} script: {sha_of(order.source).decode()}, on @user_script:{report.line}.")
+
+    def _ready(self) -> LuaProcess:
+        """Return a worker that waits for a script. Raises Fault and WorkerLost."""
+        if self.process is not None and self.process.is_idle and self.process.is_alive:
+            return self.process
+        self._discard()
+        try:
+            self.process = LuaProcess()
+        except OSError as problem:
+            raise Fault(f"ERR the gateway cannot start its Lua worker: {problem}") from None
+        if self._is_stopping:
+            raise WorkerLost(_STOPPING)
+        self.process.allow(PATIENCE_S)
+        if isinstance(greeting := self.process.receive(), Failed):
+            self._discard()
+            raise Fault(greeting.text)
+        return self.process
+
+    def _discard(self) -> None:
+        process, self.process = self.process, None
+        if process is not None:
+            process.kill()
+
+    def _forget_overruns(self) -> None:
+        self._overruns = 0
+
+
+def _converse(process: LuaProcess, order: Compile | Run, ask: Ask, seconds: float) -> Done | Failed:
+    """Send an order, and answer the script's commands until it ends."""
+    process.allow(seconds)
+    process.send(order)
+    while isinstance(report := process.receive(), Command):
+        try:
+            try:
+                reply = ask(report.words)
+            except Fault as fault:
+                reply = fault
+            seen = seen_by_script(reply, report.resp3)
+        except Exception:
+            process.send(Stop())
+            process.is_idle = True
+            raise
+        process.send(Reply(seen))
+    process.is_idle = True
+    return report
+
+
+def _refuse(_words: list[bytes]) -> None:
+    raise WorkerLost("the Lua worker sent a command while it should compile")

@@ -1,0 +1,100 @@
+"""Scripts get the same replies from the gateway as from a real Redis server, with the same RESP types."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+from random import Random
+
+import pytest
+
+from quorumcache.gateway.redis import RedisGateway
+from tests.support.exact_gateway import client, gateway
+from tests.support.real_redis import SERVER, Connection, real_redis
+
+__all__ = ["client", "gateway"]
+
+pytestmark = [
+    pytest.mark.asyncio(loop_scope="module"),
+    pytest.mark.skipif(SERVER is None, reason="there is no redis-server to compare with"),
+]
+
+SCALARS = ["nil", "true", "false", "7", "-2.5", "'text'", r"'a\r\nb'", "type", "{}", "{ok = 'FINE'}", "{double = 1.5}"]
+SCALARS += ["{big_number = '123456789012345678901234567890'}", r"{big_number = '1\r\n2'}", "{err = 'MY words'}"]
+SCALARS += ["{verbatim_string = {format = 'txt', string = 'hi'}}", "{verbatim_string = {format = 'txt'}}"]
+#: A map or set has only one key, because the order of several is not defined.
+TABLES = [
+    "{%s, %s}",
+    "{map = {[%s or 1] = %s}}",
+    "{set = {[%s or 1] = %s}}",
+    "{map = %s and {}, %s}",
+    "{[true] = %s, %s}",
+]
+TABLES += ["{map = {a = %s}, set = {%s}}", "{big_number = %s and 5, %s}"]
+FIRST_LINES = [
+    "#!lua", "#!lua ", "#!lua\r", "#!lua flags=", "#!lua flags=no-writes", "#!lua flags=allow-oom,allow-stale",
+    "#!lua flags=no-cluster flags=no-writes", "#!lua flags=allow-cross-slot-keys", '#!lua "flags=no-writes"',
+    "#!lua flags=no-writes,", "#!lua flags=no-writes,wrong", "#!lua flags=NO-WRITES", "#!lua no-writes", "#!lua name=x",
+    "#!lua flags", '#!lua "flags', "#!luajit", "#!LUA", "#!", "#! lua", "#!python", "#!lua \0",
+]  # fmt: skip
+
+
+@pytest.fixture(scope="module")
+def server() -> Iterator[str]:
+    with real_redis() as path:
+        yield path
+
+
+async def compare(server: str, gateway: RedisGateway, commands: list[list[str]]) -> None:
+    """Check that the replies are equal. The line of a script's error does not count."""
+
+    def ask_both() -> None:
+        with Connection(server) as real, Connection(gateway.port) as ours:
+            for command in [["FLUSHDB"], *commands]:
+                expected, found = (
+                    repr(each.ask(*map(str.encode, command))).split(" script: ")[0] for each in (real, ours)
+                )
+                assert found == expected or command[0] == "HELLO", command
+
+    await asyncio.to_thread(ask_both)
+
+
+def draw_value(chance: Random, depth: int) -> str:
+    if depth == 0 or chance.random() < 0.3:
+        return chance.choice(SCALARS)
+    return chance.choice(TABLES) % (draw_value(chance, depth - 1), draw_value(chance, depth - 1))
+
+
+@pytest.mark.parametrize("protocol", "23")
+async def test_random_results(server: str, gateway: RedisGateway, protocol: str) -> None:
+    chance = Random(1)
+    values = [*SCALARS, *(draw_value(chance, 3) for _ in range(100))]
+    scripts = [f"redis.setresp({chance.choice('23')}) return {value}" for value in values]
+    await compare(server, gateway, [["HELLO", protocol], *(["EVAL", script, "0"] for script in scripts)])
+
+
+@pytest.mark.parametrize("protocol", "23")
+async def test_a_script_that_speaks_resp3(server: str, gateway: RedisGateway, protocol: str) -> None:
+    commands = [["HELLO", protocol], ["HSET", "h", "a", "1"], ["SADD", "s", "a"], ["ZADD", "z", "1.5", "a"]]
+    for call in ("hgetall h", "smembers s", "zscore z a", "get none", "zrange z 0 -1 withscores", "hmget h a b a"):
+        script = "redis.setresp(3) local reply = redis.call(unpack(ARGV)) return {type(reply), reply}"
+        commands.append(["EVAL", script, "0", *call.split()])
+    await compare(server, gateway, commands)
+
+
+async def test_first_lines(server: str, gateway: RedisGateway) -> None:
+    commands = [["EVAL", "#!lua", "0"], ["SCRIPT", "LOAD", "#!lua flags=no-writes"]]
+    for line in FIRST_LINES:
+        commands += [["SCRIPT", "LOAD", f"{line}\nreturn 1"], ["EVAL_RO", f"{line}\nreturn 1", "0"]]
+        commands.append(["EVAL", f"{line}\nreturn redis.pcall('del', KEYS[1])", "1", "k"])
+    await compare(server, gateway, commands)
+
+
+async def test_as_many_arguments_as_lua_can_unpack(server: str, gateway: RedisGateway) -> None:
+    fill = "local t = {} for i = 1, ARGV[1] do t[i] = i end "
+    calls = ["redis.call('rpush', KEYS[1], unpack(t))", "#cmsgpack.pack(unpack(t))", "pcall(math.max, unpack(t))"]
+    commands = [["EVAL", f"{fill} return {call}", "1", "k", "7999"] for call in calls]
+    commands[1][-1] = "3000"
+    await compare(
+        server, gateway, [*commands, ["EVAL", f"{fill} return (pcall(unpack, t))", "0", "8000"], ["LLEN", "k"]]
+    )

@@ -1,0 +1,23 @@
+"""Runs Lua scripts in a worker process, without a gateway. All tests share one worker, because a start takes time."""
+
+from __future__ import annotations
+
+import atexit
+from typing import Any
+
+from quorumcache.gateway.redis.lua.runner import Runner
+
+
+def runner(script_s_max: float = 20.0) -> Runner:
+    """Return a runner for which each script has a turn of the event loop to itself."""
+    return Runner(script_s_max, lambda call: call())
+
+
+_SHARED = runner()
+atexit.register(_SHARED.close)
+run = _SHARED.run
+
+
+def plainly(source: str, *argv: bytes, on: Runner = _SHARED) -> Any:
+    """Return the result of a script whose commands all reply with null."""
+    return on.run(source.encode(), [], list(argv), lambda words: None)
