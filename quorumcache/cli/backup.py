@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final, TypeAlias
 
@@ -11,12 +12,14 @@ from quorumcache.cli import connection_options as options
 from quorumcache.cli.connection_options import ClusterOption, DataKeysOption, KeyOption, TimeoutOption
 from quorumcache.cli.formatting import bytes_text, time_text
 from quorumcache.cli.list_options import names_in
+from quorumcache.cli.progress import progress_line
 from quorumcache.errors import InvalidProof, Misuse, QuorumCacheError
 
 if TYPE_CHECKING:
     from collections import Counter
 
     from quorumcache.core.config import Configuration
+    from quorumcache.ops.backup_file import Contents
     from quorumcache.ops.restore import Result
 
 FileArgument: TypeAlias = Annotated[Path, typer.Argument(help="The backup file.", show_default=False)]
@@ -30,6 +33,7 @@ _SKIP_REASONS: Final[dict[Result, str]] = {
     "revoked": "a revoked writer wrote them",
     "empty": "they are empty, or counters of 0",
     "crowded": "they have more siblings than one writer may write",
+    "damaged": "the backup lacks some of their pages",
 }
 
 
@@ -39,28 +43,32 @@ def backup(
     cluster: ClusterOption = None,
     key: KeyOption = None,
     timeout: TimeoutOption = 10.0,
+    wait: Annotated[
+        float, typer.Option(min=1, max=86400, help="Seconds to search for a moment between transactions.")
+    ] = 120.0,
 ) -> None:
     """Copy the keys of a running cluster, with their certificates, into a new file.
 
-    Each key is read at its own moment, so the file is not a snapshot of the whole cluster. Encrypted values stay
-    encrypted. Namespaces that not everybody may read need --key. quorumcache verify checks the file offline.
+    Programs may go on writing. Each Redis collection is whole, and each transaction is there with all its writes or
+    none. Otherwise the exit status is 8. Encrypted values stay encrypted. Namespaces that not everybody may read need
+    --key. quorumcache verify checks the file offline.
 
     Example: [bold]quorumcache backup monday.backup --cluster my-cluster[/bold]
     """
     from quorumcache.cli.event_loops import run_loop
-    from quorumcache.client.redis_data.records import head_of
     from quorumcache.ops.backup import back_up
     from quorumcache.ops.backup_file import create_backup
 
-    def has_pages(value: bytes) -> bool:
-        return (head := head_of(value)) is not None and head.pages_count > 0
-
     secret = options.read_key(key)
-    with create_backup(file) as writer:
+    with create_backup(file) as writer, progress_line() as show:
         signed = options.follow_epochs(cluster, timeout)[0]
         names = names_in(namespaces) or [space.name for space in signed.configuration.namespaces]
-        counts = run_loop(back_up(signed, secret, names, writer, timeout_s=timeout, has_pages=has_pages))
-    typer.echo(f"Wrote {file}, {bytes_text(file.stat().st_size)}. {_counts_text(counts)}")
+        contents = run_loop(
+            back_up(signed, secret, names, writer, timeout_s=timeout, wait_s=wait, directory=file.parent, show=show)
+        )
+    typer.echo(f"Wrote {file}, {bytes_text(file.stat().st_size)}. {_counts_text(contents)}")
+    advice = "Keys changed too fast, or too many nodes restarted. Repeat with a longer --wait, or at a quieter time"
+    _fail_for(_faults_of(contents), "backup", advice if contents.uncut else "The cluster lacks these pages too")
 
 
 def restore(
@@ -70,6 +78,15 @@ def restore(
     source: Annotated[
         Path | None, typer.Option("--from", help="For a backup of another cluster: that cluster's latest cluster.toml.")
     ] = None,
+    trusted: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--trust-writer",
+            metavar="NAME,...",
+            help="Also restore the keys of these revoked writers. Use it if the backup is older than the leak.",
+            show_default=False,
+        ),
+    ] = None,
     cluster: ClusterOption = None,
     key: KeyOption = None,
     data_keys: DataKeysOption = None,
@@ -78,43 +95,53 @@ def restore(
     """Verify a backup, and write its keys into a running cluster.
 
     Keys that exist stay as they are, unless you give --overwrite. Keys that were deleted after the backup come back.
-    The writer of --key becomes the writer of all restored keys. They expire at their original time.
+    The writer of --key becomes the writer of all restored keys. They expire at their original time. If the command
+    stops half way, repeat it.
 
     Example: [bold]quorumcache restore monday.backup --cluster my-cluster[/bold]
     """
     from quorumcache.cli.event_loops import run_loop
     from quorumcache.client import Client
     from quorumcache.ops.backup_file import open_backup
-    from quorumcache.ops.restore import Restorer, check_fit
+    from quorumcache.ops.restore import Restorer, check_fit, revoked_in
 
     path = options.cluster_path(cluster)
     writer, secrets = options.read_key(options.key_path(path, key)), options.read_data(data_keys)
-    with open_backup(file) as opened:
+    with open_backup(file) as opened, progress_line() as show:
         epochs = options.follow_epochs(cluster, timeout)
-        trusted = _history(source) if source else [*(signed.configuration for signed in epochs), *_history(path)]
-        if not opened.is_from(trusted):
+        history = history_of(source) if source else [*(signed.configuration for signed in epochs), *history_of(path)]
+        if not opened.is_from(history):
             raise Misuse(
                 f"{file} is of another cluster, {opened.configuration.cluster_id} in epoch "
                 f"{opened.configuration.epoch}. If you trust that cluster, name its cluster file with --from"
             )
-        counts = opened.verify()
-        names = names_in(namespaces) or [name for name, count in counts.items() if count]
+        distrusted = _without(revoked_in(history[0], epochs[0].configuration, opened.configuration), names_in(trusted))
+        contents = opened.verify(show)
+        names = names_in(namespaces) or [name for name in contents.counts if contents.has_keys(name)]
         check_fit(opened, names, epochs[0].configuration)
 
-        async def write() -> Counter[Result]:
+        async def write() -> tuple[Counter[Result], set[bytes]]:
             async with Client(epochs[0], key=writer, namespace=names[0], data_keys=secrets, timeout=timeout) as client:
-                return await Restorer(opened, client, trusted[0], secrets, overwrite=overwrite).run(names)
+                restorer = Restorer(opened, client, distrusted, secrets, overwrite=overwrite)
+                return await restorer.run(names, show), restorer.excluded
 
         if not names:
             typer.echo("The backup has no keys.")
             return
-        results = run_loop(write())
+        results, excluded = run_loop(write())
     typer.echo(f"Keys restored: {results['restored']:,}")
     for result, reason in _SKIP_REASONS.items():
         if results[result]:
             typer.echo(f"Keys left out because {reason}: {results[result]:,}")
+    faults = _faults_of(contents, names)
     if results["crowded"]:
-        raise QuorumCacheError("the restore is incomplete, because keys with too many siblings were left out")
+        faults.append("keys with too many siblings were left out")
+    if excluded:
+        flag = f"--trust-writer {shlex.quote(','.join(sorted(distrusted[each] for each in excluded)))}"
+        faults.append(
+            f"keys of revoked writers were left out. If the backup is older than the leak, repeat with {flag}"
+        )
+    _fail_for(faults, "restore", "All other keys are restored")
 
 
 def verify_backup(file: Path, cluster: Path | None) -> None:
@@ -124,17 +151,49 @@ def verify_backup(file: Path, cluster: Path | None) -> None:
     """
     from quorumcache.ops.backup_file import open_backup
 
-    with open_backup(file) as opened:
-        if cluster is not None and not opened.is_from(_history(cluster)):
+    with open_backup(file) as opened, progress_line() as show:
+        if cluster is not None and not opened.is_from(history_of(cluster)):
             raise InvalidProof(f"{file}: is not a backup of the cluster in {cluster}")
-        counts = opened.verify()
+        contents = opened.verify(show)
+    faults = _faults_of(contents)
     origin = f"cluster {opened.configuration.cluster_id}, epoch {opened.configuration.epoch}"
-    typer.echo(f"Valid backup of {origin}, begun at {time_text(opened.began_us)}.\n{_counts_text(counts)}")
+    typer.echo(f"{'Incomplete' if faults else 'Valid'} backup of {origin}, begun at {time_text(opened.began_us)}.")
+    typer.echo(_counts_text(contents))
+    if opened.is_first_format and opened.configuration.exact_prefixes:
+        typer.echo("An earlier version made this backup. A transaction that ran meanwhile may be there in part.")
     if cluster is None:
         typer.echo("Anybody can create a cluster of that name. To check that it is yours, add --cluster.")
+    _fail_for(faults, "backup", "The signatures are valid, and restore writes all whole keys")
 
 
-def _history(cluster: Path) -> list[Configuration]:
+def _without(revoked: dict[bytes, str], trusted: list[str]) -> dict[bytes, str]:
+    """Return the `revoked` writers whose names are not `trusted`. Raises Misuse for a name that is none of them."""
+    for name in trusted:
+        if name not in revoked.values():
+            names = ", ".join(sorted(revoked.values())[:20]) or "none"
+            raise Misuse(f"--trust-writer {name[:80]}: no revoked writer has this name. Revoked writers: {names}")
+    return {key: name for key, name in revoked.items() if name not in trusted}
+
+
+def _faults_of(contents: Contents, namespaces: list[str] | None = None) -> list[str]:
+    """Return in words what a backup lacks in `namespaces`, by default in all."""
+    from quorumcache.ops.backup_file import NAMED_MAX, name_of
+
+    names = list(contents.counts) if namespaces is None else namespaces
+    faults = [f"transactions in {name} may be there in part" for name in names if name in contents.uncut]
+    if count := sum(contents.damaged_counts[name] for name in names):
+        named = [name_of(slot) for name in names for slot in contents.damaged.get(name, ())][:NAMED_MAX]
+        more = f" and {count - len(named):,} more" if count > len(named) else ""
+        faults.append(f"these Redis collections lack pages: {', '.join(named)}{more}")
+    return faults
+
+
+def _fail_for(faults: list[str], what: str, advice: str) -> None:
+    if faults:
+        raise QuorumCacheError("\n".join([f"the {what} is incomplete:", *(f"  {x}" for x in faults), f"{advice}."]))
+
+
+def history_of(cluster: Path) -> list[Configuration]:
     """Return the configuration in a cluster file, and the earlier ones in the files beside it."""
     from quorumcache.wire.founding import cluster_file_of, read_cluster_file
     from quorumcache.wire.signing import history_beside
@@ -142,5 +201,5 @@ def _history(cluster: Path) -> list[Configuration]:
     return [x.configuration for x in (read_cluster_file(cluster), *history_beside(cluster_file_of(cluster)))]
 
 
-def _counts_text(counts: dict[str, int]) -> str:
-    return "Keys: " + ", ".join(f"{count:,} in {name}" for name, count in counts.items())
+def _counts_text(contents: Contents) -> str:
+    return "Keys: " + ", ".join(f"{count:,} in {name}" for name, count in contents.counts.items())

@@ -30,7 +30,7 @@ def verify(
     Example: [bold]quorumcache get hello --proof hello.proof && quorumcache verify hello.proof[/bold]
     """
     from quorumcache.errors import InvalidProof, Misuse
-    from quorumcache.ops.backup_file import BACKUP_MAGIC
+    from quorumcache.ops.backup_file import BACKUP_PREFIX
     from quorumcache.wire.evidence import EVIDENCE_FORMAT
     from quorumcache.wire.proof import FORMAT_BYTES_MAX, check_proof
 
@@ -40,7 +40,7 @@ def verify(
             data = opened.read(PROOF_FILE_BYTES_MAX + 1)
     except OSError as problem:
         raise Misuse(f"{file}: cannot be read: {problem.strerror}") from None
-    if data.startswith(BACKUP_MAGIC):
+    if data.startswith(BACKUP_PREFIX):
         if value:
             raise Misuse(f"{file}: is a backup, and --value is for the proof of one value")
         verify_backup(file, cluster)

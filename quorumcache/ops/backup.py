@@ -1,51 +1,41 @@
 """Copies the keys of a running cluster, with their certificates, into a backup file.
 
-A client lists and reads the keys, so a backup withstands lying nodes as any read does.
+Each key is read once. In an exact namespace, the keys that change meanwhile are then read again until the copies are a
+cut (cut.py), and each collection has all its pages.
 """
 
 from __future__ import annotations
 
-import asyncio
-import logging
-import random
-from collections.abc import AsyncIterator, Callable, Sequence
+import time
+from collections.abc import Callable, Sequence
+from pathlib import Path
 from typing import Final
 
-from quorumcache.client import Client
-from quorumcache.client.listing import Pages, stored_keys
-from quorumcache.client.namespace.operations import Operations
-from quorumcache.client.values.keys import key_bytes
-from quorumcache.core import messages as m
-from quorumcache.core.client.outcome import Found
-from quorumcache.core.config import SignedConfiguration
-from quorumcache.core.model import (
-    SALT_BYTES,
-    Entry,
-    Malformed,
-    header_slot,
-    header_stamp,
-    header_time,
-    slot_of,
-    slot_parts,
-)
-from quorumcache.core.proofs.certificate import Verifier
-from quorumcache.core.types import FIELD_TYPES
-from quorumcache.core.types.base import field_slot, generation_of, name_field
-from quorumcache.errors import Unavailable
-from quorumcache.ops.backup_file import BackupWriter, is_field_of
-from quorumcache.ops.sessions import Sessions, open_sessions
+from quorumcache.client.redis_data.records import head_of
+from quorumcache.core.client.transaction.marks import Mark, seen_in
+from quorumcache.core.config import Configuration, SignedConfiguration
+from quorumcache.core.config.model import EXACT
+from quorumcache.core.model import SALT_BYTES, Entry, header_is_mark, header_slot, slot_of, slot_parts
+from quorumcache.ops.backup_file import BackupWriter, Contents
+from quorumcache.ops.cut import Copy, CutSearch, content_of, decision_in
+from quorumcache.ops.feeds import FeedsLost, Follower, follow
+from quorumcache.ops.paged_values import PagesMissing, has_pages, is_key, is_tree_page, page_number, page_slots
+from quorumcache.ops.spool import Spool, open_spool
+from quorumcache.ops.stored_keys import KeyReader, Source, Stored, open_source
 from quorumcache.wire.keys import SigningKey
-from quorumcache.wire.sealing import DataKeys
 
-#: Plain keys that are read at the same time. Each has 1 MiB at most.
-KEYS_AT_ONCE: Final = 64
-#: How often a key with fields is read, if it is deleted and created again meanwhile.
-KEY_READS_MAX: Final = 3
-#: The limit of pages when one node sends one key's fields. The largest key needs fewer.
-FIELD_PAGES_MAX: Final = 1024
-_ALL_BUCKETS: Final = bytes(range(256))
-
-_log = logging.getLogger("quorumcache.backup")
+#: The default for how long a backup searches for the cut of one namespace.
+WAIT_S: Final = 120.0
+#: After this time, the search reads only the keys of transactions again. Shorter rounds find a cut more easily.
+ALL_CHANGES_S: Final = 10.0
+#: A round reads at most this many changed keys, besides those with marks.
+ROUND_KEYS_MAX: Final = 4096
+#: How often the search stops to fetch pages. Gateways keep a replaced page for twice as long (`KEPT_S`).
+PAGES_EVERY_S: Final = 0.5
+#: How often the copy of a namespace begins, if changes were missed.
+STARTS_MAX: Final = 3
+#: How often a collection is read after the search has failed.
+ROOT_READS_MAX: Final = 20
 
 
 async def back_up(
@@ -55,145 +45,216 @@ async def back_up(
     writer: BackupWriter,
     *,
     timeout_s: float,
-    has_pages: Callable[[bytes], bool] = lambda value: False,
-) -> dict[str, int]:
-    """Write all keys of `namespaces` to `writer`, and return the number of keys in each.
+    wait_s: float = WAIT_S,
+    directory: Path | None = None,
+    show: Callable[[str], None] = lambda text: None,
+) -> Contents:
+    """Write all keys of `namespaces` to `writer`, and return what the backup holds and lacks.
 
     `signed` must be the cluster's present configuration. Raises Unavailable if it changes, or if a key cannot be read.
-    `has_pages` tells whether an exact value is the root of a large Redis collection.
+    The copies wait in `directory`. `show` gets the progress.
     """
-    configuration = signed.configuration
-    # A client refuses encrypted namespaces without data keys. Random keys will do, because a backup never decrypts.
-    unused = DataKeys.generate() if any(x.encryption == "client" for x in configuration.namespaces) else None
-    counts = dict.fromkeys(namespaces, 0)
-    async with (
-        Client(signed, key=key, timeout=timeout_s, data_keys=unused) as client,
-        open_sessions(configuration, key, timeout_s=timeout_s) as sessions,
-    ):
-        spaces = [client.namespace(name, attempts=3)._operations for name in counts]
-        verifier = await sessions.verifier()
-        chain = sorted(verifier.chain.values(), key=lambda each: -each.epoch)
-        writer.begin(signed, chain[1:], list(counts), client.time_us)
-        for operations in spaces:
-            began_us, roots = client.time_us, []
-            async for entries in _Reader(operations, sessions, verifier).all_keys():
-                writer.add(entries)
-                counts[operations.namespace] += 1
-                if operations.is_exact and has_pages(entries[0].salted[SALT_BYTES:]):
-                    roots.append(entries[0].header)
-            await _warn_of_changes(operations, roots, began_us)
-    return counts
+    contents = Contents(dict.fromkeys(namespaces, 0))
+    with open_spool(directory) as spool:
+        async with open_source(signed, key, timeout_s=timeout_s) as source:
+            readers = {name: source.reader(name) for name in namespaces}
+            chain = sorted(source.verifier.chain.values(), key=lambda each: -each.epoch)
+            writer.begin(signed, chain[1:], list(readers), source.client.time_us)
+            # Exact namespaces come last. A map that a gateway moves there meanwhile is then in at least one place.
+            for name, reader in sorted(readers.items(), key=lambda pair: pair[1].operations.is_exact):
+                if not reader.operations.is_exact:
+                    await _copy_plain(reader, spool, show)
+                elif not await _ExactCopy(reader, spool, show).run(key, timeout_s, wait_s):
+                    contents.uncut.append(name)
+            await _drop_moved(source, readers, spool)
+        for name, reader in readers.items():
+            _write(spool, name, writer, contents, show, is_exact=reader.operations.is_exact)
+    writer.end(contents.uncut)
+    return contents
 
 
-async def _warn_of_changes(operations: Operations, roots: list[bytes], began_us: int) -> None:
-    """Log each collection that may have changed since `began_us`. `roots` has the headers that the backup holds.
-
-    A collection keeps its pages as long as its root stays the same. Otherwise the backup may have missed some.
-    """
-    # A write can take effect later than its stamp says, so stamps just below `began_us` count too.
-    quiet_us = began_us - operations.configuration.op_time_us - 2 * operations.configuration.max_skew_us
-    for at in range(0, len(roots), KEYS_AT_ONCE):
-        headers = roots[at : at + KEYS_AT_ONCE]
-        outcomes = await asyncio.gather(*(operations.read(header_slot(header), full=True) for header in headers))
-        for header, now in zip(headers, outcomes, strict=True):
-            if header_time(header) >= quiet_us or not isinstance(now, Found) or now.header != header:
-                _log.warning(
-                    "the backup may lack parts of the Redis collection %r in %s, which changed during the backup or "
-                    "just before it. Stop the writes to this key, and make another backup",
-                    slot_parts(header_slot(header))[1].decode(errors="replace"),
-                    operations.namespace,
-                )
+async def _copy_plain(reader: KeyReader, spool: Spool, show: Callable[[str], None]) -> None:
+    count = 0
+    async for slots in reader.slots():
+        async for stored in reader.read(slots):
+            spool.put(stored.slot, stored.entries)
+        count += len(slots)
+        show(f"{reader.operations.namespace}: read {count:,} keys")
 
 
-class _Reader:
-    """Reads the keys of one namespace with their certificates."""
+class _ExactCopy:
+    """Copies one exact namespace into the spool."""
 
-    def __init__(self, operations: Operations, sessions: Sessions, verifier: Verifier) -> None:
-        self._operations = operations
-        self._sessions = sessions
-        self._verifier = verifier
+    def __init__(self, reader: KeyReader, spool: Spool, show: Callable[[str], None]) -> None:
+        self._reader = reader
+        self._spool = spool
+        self._show = show
+        self._name = reader.operations.namespace
+        self._configuration = reader.operations.configuration
+        self._search = CutSearch(self._configuration.op_time_us / 1e6)
+        self._all_changes_until_s = float("inf")
+        self._keys_count = self._pages_count = 0
 
-    async def all_keys(self) -> AsyncIterator[list[Entry]]:
-        operations = self._operations
-        step = 1 if operations.type in FIELD_TYPES else KEYS_AT_ONCE  # Only one task at a time may use the sessions.
-        pages = Pages(operations, b"", await stored_keys(operations))
-        while (keys := await pages.next()) is not None:
-            slots = [slot_of(operations.namespace.encode(), key_bytes(key)) for key in keys]
-            for at in range(0, len(slots), step):
-                for entries in filter(None, await asyncio.gather(*map(self._read, slots[at : at + step]))):
-                    yield entries
-
-    async def _read(self, slot: bytes) -> list[Entry]:
-        """Return the entries of a key, or none if the key is gone."""
-        operations = self._operations
-        for _ in range(KEY_READS_MAX):
-            found = await operations.read(slot, full=True)
-            if operations.configuration != self._sessions.configuration:
-                raise Unavailable("the cluster's configuration changed during the backup")
-            if not isinstance(found, Found):
-                operations.check_miss(found, strict=not operations.configuration.is_primary(slot))
-                return []
-            if found.entry is None and operations.is_exact:
-                raise Unavailable("an unfinished transaction holds a key: run the backup with a key that may write it")
-            entry = found.entry or await self._base_of_large_key(found)
-            if entry is None:
-                continue
-            if entry.certificate.configuration not in self._verifier.chain:
-                raise Unavailable("a key is from an earlier epoch, whose configuration no node has sent")
-            if not found.fields:
-                return [entry]
-            if fields := await self._certified_fields(entry, [header for header, _ in found.fields]):
-                return [entry, *fields]
-        raise Unavailable(f"no node sent the certificates of a key in the namespace {operations.namespace}")
-
-    async def _base_of_large_key(self, found: Found) -> Entry | None:
-        """Return the base of a key that the client read in parts, or None if the key was replaced meanwhile."""
-        # The read of any single field returns the base with its certificate.
-        again = await self._operations.read(field_slot(header_slot(found.header), name_field(b"")), full=True)
-        if isinstance(again, Found) and generation_of(again.header) == generation_of(found.header):
-            return again.entry
-        return None
-
-    async def _certified_fields(self, base: Entry, wanted: list[bytes]) -> list[Entry]:
-        """Return the entries of the `wanted` headers, or newer ones. Return none if the nodes do not have them all.
-
-        A client's read returns fields without certificates, so this asks one node after the other.
-        """
-        kind = FIELD_TYPES[self._operations.type]
-        members = self._sessions.configuration.group_of(header_slot(base.header)).members
-        newest: dict[bytes, Entry] = {}
-
-        def is_covered(header: bytes) -> bool:
-            if (entry := newest.get(header_slot(header))) is not None:
-                return entry.stamp >= header_stamp(header)
-            return kind.replaced(header, (other.header for other in newest.values()))
-
-        for node in random.sample(members, len(members)):
-            async for entry in self._fields_at(node, base):
-                slot = header_slot(entry.header)
-                if slot not in newest or newest[slot].stamp < entry.stamp:
-                    newest[slot] = entry
-            if all(map(is_covered, wanted)):
-                return [newest[slot] for slot in sorted(newest)]
-        return []
-
-    async def _fields_at(self, node: int, base: Entry) -> AsyncIterator[Entry]:
-        """Yield the node's fields of the key, up to the first one that is not valid."""
-        sessions, after = self._sessions, b""
-        configuration, slot = sessions.configuration, header_slot(base.header)
-        for _ in range(FIELD_PAGES_MAX):
-            request = m.Fields(sessions.new_id(), configuration.digest, slot, _ALL_BUCKETS, after, b"")
-            reply = (await sessions.ask_all([node], request, m.FieldsReply)).get(node)
-            if reply is None or not reply.entries:
-                return
-            for entry in reply.entries:
+    async def run(self, key: SigningKey | None, timeout_s: float, wait_s: float) -> bool:
+        """Return whether the copies are a cut. Even if they are not, collections get their pages if possible."""
+        for starts_left in reversed(range(STARTS_MAX)):
+            self._spool.clear(self._name)
+            self._all_changes_until_s, self._keys_count, self._pages_count = float("inf"), 0, 0
+            async with follow(self._configuration, key, self._name, self._hear, timeout_s=timeout_s) as follower:
                 try:
-                    header = self._verifier.check_entry(entry)
-                except Malformed:
-                    return  # This node lies. The caller asks the next one.
-                if not is_field_of(base, entry) or configuration.is_revoked(header.writer):
-                    return
-                after = header.slot
-                yield entry
-            if not reply.more:
-                return
+                    began_s = time.monotonic()
+                    await self._read_all(follower.check if starts_left else lambda: None)
+                    # The longer the reading took, the more keys have changed meanwhile.
+                    if await self._find_cut(follower, wait_s + time.monotonic() - began_s):
+                        return True
+                    break
+                except FeedsLost:
+                    self._reader.check_epoch()
+        await self._complete_without_cut()
+        return False
+
+    def _hear(self, headers: list[bytes]) -> None:
+        now_s = time.monotonic()
+        self._search.forget(now_s)
+        headers = [header for header in headers if not is_tree_page(header_slot(header))]
+        for header in filter(header_is_mark, headers):
+            self._search.hear(header, now_s)
+        takes_all = now_s < self._all_changes_until_s
+        self._spool.note_changed(header_slot(header) for header in headers if takes_all or header_is_mark(header))
+
+    async def _read_all(self, check: Callable[[], None]) -> None:
+        async for slots in self._reader.slots():
+            check()
+            # Owners' pages are read too, because one of them may be the anchor of a transaction.
+            async for stored in self._reader.read([slot for slot in slots if not is_tree_page(slot)]):
+                self._put(stored)
+                self._keys_count += page_number(stored.slot) is None
+                if header_is_mark(stored.header):
+                    self._spool.note_changed([stored.slot])
+                elif stored.entries and has_pages(stored.entries[0].value):
+                    await self._fetch_pages(stored.slot)
+            self._show_counts()
+
+    async def _find_cut(self, follower: Follower, wait_s: float) -> bool:
+        spool, pages_s = self._spool, time.monotonic()
+        self._all_changes_until_s = pages_s + ALL_CHANGES_S
+        end_s = pages_s + wait_s
+        while (began_s := time.monotonic()) < end_s:
+            self._show(f"{self._name}: read {self._keys_count:,} keys; reading again those that change")
+            await follower.catch_up()
+            changed = spool.take_changed(ROUND_KEYS_MAX)
+            copies = {}
+            async for stored in self._reader.read(list({*changed, *self._search.wanted()})):
+                self._put(stored, is_held=True)
+                copies[stored.slot] = Copy.of(stored.seen())
+            is_complete = len(changed) < ROUND_KEYS_MAX
+            if self._search.take(copies, began_s, time.monotonic(), is_complete=is_complete) and await self._check():
+                spool.discard_held()
+                return True
+            spool.release()
+            if time.monotonic() > pages_s + PAGES_EVERY_S:
+                await self._check()
+                pages_s = time.monotonic()
+        return False
+
+    async def _complete_without_cut(self) -> None:
+        for slot in self._spool.slots(self._name, unchecked=True):
+            for _ in range(ROOT_READS_MAX):
+                if await self._fetch_pages(slot):
+                    break
+                self._put(await self._reader.read_one(slot))
+
+    def _put(self, stored: Stored, *, is_held: bool = False) -> None:
+        is_unchecked = any(header_is_mark(entry.header) or has_pages(entry.value) for entry in stored.entries)
+        self._spool.put(stored.slot, stored.entries, is_unchecked=is_unchecked, is_held=is_held)
+
+    async def _check(self) -> bool:
+        """Fetch the pages of all unchecked copies. Return False if one of them has to be read again."""
+        return all([await self._fetch_pages(slot) for slot in self._spool.slots(self._name, unchecked=True)])
+
+    async def _fetch_pages(self, slot: bytes) -> bool:
+        """Fetch the pages that a copy lacks. Return False if some are gone because the key has changed."""
+        spool = self._spool
+        entries = spool.get(slot)
+        if (value := _value_in(spool, entries)) is None:
+            return True
+        try:
+            async for page in self._reader.pages(slot, value, _page_reader(spool), spool.has):
+                spool.put(header_slot(page.header), [page])
+                self._pages_count += 1
+                self._show_counts()
+        except PagesMissing:
+            now = await self._reader.read_one(slot)
+            # If the root is the same, the collection is damaged in the cluster, and `_write` reports it.
+            if now.header != entries[0].header:
+                spool.note_changed([slot])
+                return False
+        if not any(header_is_mark(entry.header) for entry in entries):  # A mark's value changes with its anchor.
+            spool.note_checked(slot)
+        return True
+
+    def _show_counts(self) -> None:
+        self._show(f"{self._name}: read {self._keys_count:,} keys and {self._pages_count:,} pages")
+
+
+def _value_in(spool: Spool, entries: list[Entry]) -> bytes | None:
+    """Return the value that the copy of an exact key stands for, or None."""
+    if not entries:
+        return None
+    header = entries[0].header
+
+    def is_committed(mark: Mark) -> bool:
+        anchor = spool.get(slot_of(slot_parts(header_slot(header))[0], mark.identity.anchor))
+        return any(decision_in(seen_in(entry.header, entry.salted)) == mark.identity for entry in anchor)
+
+    content = content_of(seen_in(header, entries[0].salted), is_committed)
+    return None if content is None else content.salted[SALT_BYTES:]
+
+
+def _page_reader(spool: Spool) -> Callable[[bytes], bytes | None]:
+    return lambda slot: next((entry.value for entry in spool.get(slot)), None)
+
+
+async def _drop_moved(source: Source, readers: dict[str, KeyReader], spool: Spool) -> None:
+    """Drop the copies of maps and sets that a gateway has moved to the exact namespace since they were read."""
+    first = _first_of_types(source.sessions.configuration)
+    if first.get(EXACT) not in readers:
+        return
+    for name in readers.keys() & {first.get("map"), first.get("set")}:
+        for slot in spool.slots(name):
+            root = spool.get(slot_of(first[EXACT].encode(), slot_parts(slot)[1]))
+            value = _value_in(spool, root)
+            if value and head_of(value) and is_key(header_slot(root[0].header), value):
+                spool.put(slot, (await readers[name].read_one(slot)).entries)
+
+
+def _first_of_types(configuration: Configuration) -> dict[str, str]:
+    return {info.type: info.name for info in reversed(configuration.namespaces)}
+
+
+def _write(
+    spool: Spool, name: str, writer: BackupWriter, contents: Contents, show: Callable[[str], None], *, is_exact: bool
+) -> None:
+    """Write a namespace's keys from the spool to the file, each collection with the pages that it names."""
+    for slot in spool.slots(name):
+        if is_exact and is_tree_page(slot):
+            continue
+        entries = spool.get(slot)
+        value = _value_in(spool, entries) if is_exact else b""
+        is_needed = not is_exact or (value is not None and is_key(slot, value))
+        if is_needed or header_is_mark(entries[0].header):
+            writer.add(entries)
+        if is_needed:
+            contents.count(slot, is_whole=_write_pages(spool, slot, value or b"", writer))
+            show(f"{name}: wrote {contents.counts[name]:,} keys")
+
+
+def _write_pages(spool: Spool, slot: bytes, value: bytes, writer: BackupWriter) -> bool:
+    """Write the pages that `value` names, and return whether the spool has them all."""
+    try:
+        pages = page_slots(slot, value, _page_reader(spool))
+    except PagesMissing:
+        return False
+    for page in pages:
+        writer.add(spool.get(page))
+    return all(map(spool.has, pages))

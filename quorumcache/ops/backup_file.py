@@ -4,34 +4,69 @@ A file begins with `BACKUP_MAGIC`. Records follow, each as a length of 4 bytes (
 
 1. a head, with the signed configuration;
 2. the earlier configurations, the latest first. Each is proven by the digest that its successor names;
-3. entries with their certificates. The fields of a key follow its base;
-4. an empty record, and the SHA-256 of all bytes before it. That detects damage, but anybody can recompute it.
+3. entries with their certificates. The fields of a key follow its base. The pages of a Redis collection may be
+   anywhere. A transaction's mark stands for its new content if the file has its committed anchor, else for the old one;
+4. an empty record;
+5. a list of the exact namespaces in which transactions may be incomplete.
+
+The file ends with the SHA-256 of all bytes before it. That detects damage, but anybody can recompute it.
+
+Format 1 has no marks and no list. Its writer read each key once, so transactions may be incomplete there.
 """
 
 from __future__ import annotations
 
 import hashlib
 import os
+import sqlite3
 import tempfile
-from collections.abc import Iterator, Sequence
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from dataclasses import dataclass, field
 from pathlib import Path
-from typing import IO, Final, TypeVar
+from typing import IO, Final, NamedTuple, TypeVar
 
 import msgspec
 
+from quorumcache.core.client.transaction.marks import Content, Mark, seen_in
 from quorumcache.core.config import Configuration, SignedConfiguration, canonical
+from quorumcache.core.config.model import EXACT
 from quorumcache.core.messages.epochs import digest_of_document, read_document
-from quorumcache.core.model import PUT, Entry, Malformed, header_slot
+from quorumcache.core.model import (
+    PUT,
+    SALT_BYTES,
+    Entry,
+    Header,
+    Malformed,
+    header_expires_at,
+    header_is_mark,
+    header_slot,
+    slot_parts,
+)
 from quorumcache.core.proofs.certificate import Verifier
+from quorumcache.core.types import FIELD_TYPES
 from quorumcache.core.types.base import base_slot_of, generation_of, is_base_slot
 from quorumcache.errors import ConfigurationError, DiskFailed, InvalidProof, Misuse
+from quorumcache.ops.cut import content_of, decision_in
+from quorumcache.ops.paged_values import PagesMissing, has_pages, is_key, page_number, page_slots
+from quorumcache.ops.spool import slot_bounds, temporary_database
 from quorumcache.wire.codec import PAYLOAD_BYTES_MAX, Unreadable, decode_whole, encode_whole
 from quorumcache.wire.disk import sync, sync_directory
 from quorumcache.wire.keys import verify
 from quorumcache.wire.proof import configuration_in, text_of
 
-BACKUP_MAGIC: Final = b"quorumcache backup 1\n"
+#: Every format begins like this.
+BACKUP_PREFIX: Final = b"quorumcache backup "
+BACKUP_MAGIC: Final = BACKUP_PREFIX + b"2\n"
+_FIRST_MAGIC: Final = BACKUP_PREFIX + b"1\n"
+#: A report names this many keys at most.
+NAMED_MAX: Final = 10
+_SCHEMA: Final = """
+    CREATE TABLE keys (slot BLOB PRIMARY KEY, at INTEGER, size INTEGER, writer BLOB) WITHOUT ROWID;
+    CREATE TABLE roots (at INTEGER PRIMARY KEY);
+    CREATE TABLE decided (identity BLOB PRIMARY KEY) WITHOUT ROWID;
+"""
 T = TypeVar("T")
 
 
@@ -40,6 +75,62 @@ class _Head(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
     earlier_count: int
     namespaces: list[str]
     began_us: int
+
+
+@dataclass
+class Contents:
+    """The keys that a backup holds, and what it lacks."""
+
+    #: The whole keys in each namespace.
+    counts: dict[str, int]
+    #: The exact namespaces in which transactions may be incomplete.
+    uncut: list[str] = field(default_factory=list)
+    #: The collections that lack pages in each namespace, and the slots of the first ones.
+    damaged_counts: Counter[str] = field(default_factory=Counter)
+    damaged: dict[str, list[bytes]] = field(default_factory=dict)
+
+    def count(self, slot: bytes, *, is_whole: bool = True) -> None:
+        """Count a key."""
+        name = slot_parts(slot)[0].decode()
+        if is_whole:
+            self.counts[name] += 1
+        else:
+            self.damaged_counts[name] += 1
+            self.damaged[name] = [*self.damaged.get(name, ()), slot][:NAMED_MAX]
+
+    def has_keys(self, namespace: str) -> bool:
+        """Return whether a namespace has any key, even a damaged one."""
+        return bool(self.counts[namespace] or self.damaged_counts[namespace])
+
+
+class Key(NamedTuple):
+    """A key with its verified entries: a single one, or a base and its fields."""
+
+    namespace: str
+    slot: bytes
+    entries: list[Entry]
+    #: The value, which may be inside a mark. For a key with fields, only the expiry time matters.
+    content: Content
+
+    @property
+    def value(self) -> bytes:
+        """Return the value without its salt."""
+        return self.content.salted[SALT_BYTES:]
+
+
+class Page(NamedTuple):
+    """A page of a collection in a backup. `at` is its position in the file."""
+
+    slot: bytes
+    at: int
+    size: int
+    writer: bytes
+
+
+def name_of(slot: bytes) -> str:
+    """Return a key and its namespace for a message."""
+    namespace, key, _ = slot_parts(slot)
+    return f"{key[:80].decode(errors='backslashreplace')!r} in {namespace.decode()}"
 
 
 def is_field_of(base: Entry, entry: Entry) -> bool:
@@ -70,9 +161,10 @@ class BackupWriter:
         for entry in entries:
             self._append(encode_whole(entry))
 
-    def end(self) -> None:
-        """Write the checksum."""
+    def end(self, uncut: Sequence[str] = ()) -> None:
+        """Complete the file. Transactions may be incomplete in the namespaces `uncut`."""
         self._append(b"")
+        self._append(encode_whole(list(uncut)))
         self._file.write(self._checksum.digest())
 
     def _append(self, record: bytes) -> None:
@@ -83,16 +175,17 @@ class BackupWriter:
 
 @contextmanager
 def create_backup(path: Path) -> Iterator[BackupWriter]:
-    """Yield a writer. The file appears, with mode 0600, only if the block succeeds. Raises Misuse and DiskFailed."""
+    """Yield a writer, which the block has to `end`. The file appears, with mode 0600, only if the block succeeds.
+
+    Raises Misuse and DiskFailed.
+    """
     try:
         if path.exists():
             raise Misuse(f"{path}: exists already, and is not overwritten. Choose another name")
         descriptor, partial = tempfile.mkstemp(".partial", f"{path.name}.", path.parent)
         try:
             with open(descriptor, "wb") as file:
-                writer = BackupWriter(file)
-                yield writer
-                writer.end()
+                yield BackupWriter(file)
                 file.flush()
                 sync(descriptor)
             os.replace(partial, path)
@@ -104,13 +197,19 @@ def create_backup(path: Path) -> Iterator[BackupWriter]:
 
 
 class Backup:
-    """An open backup file whose configuration is verified. All methods raise InvalidProof if the file is not valid."""
+    """An open backup file whose configuration is verified. All methods raise InvalidProof if the file is not valid.
 
-    def __init__(self, file: IO[bytes]) -> None:
+    `verify` has to come first. It fills `index`, by which the other methods find entries.
+    """
+
+    def __init__(self, file: IO[bytes], index: sqlite3.Connection) -> None:
         self._file = file
-        self._checksum = hashlib.sha256(BACKUP_MAGIC)
-        if file.read(len(BACKUP_MAGIC)) != BACKUP_MAGIC:
+        self._index = index
+        magic = file.read(len(BACKUP_MAGIC))
+        if magic not in (BACKUP_MAGIC, _FIRST_MAGIC):
             raise InvalidProof("the file is not a backup, or a later version of quorumcache wrote it")
+        #: Whether the file is of a format that does not say if transactions are complete.
+        self.is_first_format = magic == _FIRST_MAGIC
         head = _decode(self._record(), _Head)
         self.signed = configuration_in(head.configuration)
         self.configuration = self.signed.configuration
@@ -126,7 +225,7 @@ class Backup:
             except ConfigurationError as fault:
                 raise InvalidProof(f"an earlier configuration in the backup is not valid: {fault}") from None
         self._verifier = Verifier(verify, [x for x in chain if x.epoch >= self.configuration.oldest_epoch])
-        self._entries_at, self._head_checksum = file.tell(), self._checksum
+        self._entries_at = file.tell()
 
     def is_from(self, history: Sequence[Configuration]) -> bool:
         """Return whether the backup is of the cluster with these trusted configurations, the latest first."""
@@ -135,36 +234,137 @@ class Backup:
         is_vouched_for = self.configuration.cluster_id == latest.cluster_id and len(signers) >= latest.admins_needed
         return is_vouched_for or self.configuration in history
 
-    def verify(self) -> dict[str, int]:
-        """Verify the whole file, and return the number of keys in each namespace."""
-        counts = dict.fromkeys(self.namespaces, 0)
-        for namespace, _ in self.read():
-            counts[namespace] += 1
-        return counts
+    def verify(self, show: Callable[[str], None] = lambda text: None) -> Contents:
+        """Verify the whole file, and return what it holds and lacks. `show` gets the progress."""
+        contents = Contents(dict.fromkeys(self.namespaces, 0))
+        size, at = self._file.seek(0, os.SEEK_END), self._entries_at
+        while (found := self._entries(at)) is not None:
+            entries, end = found
+            self._note(entries[0], at, end - at, contents)
+            show(f"verified {100 * end // size} % of the file")
+            at = end
+        if not self.is_first_format:
+            contents.uncut = [name for name in _decode(self._record(), list[str]) if name in self.namespaces]
+        self._check_sum(self._file.tell())
+        for (at,) in self._index.execute("SELECT at FROM roots"):
+            if (key := self._key_at(at)) is not None:
+                try:
+                    self.pages_of(key)
+                except PagesMissing:
+                    contents.count(key.slot, is_whole=False)
+                else:
+                    contents.count(key.slot)
+                show(f"checked the pages of {100 * at // size} % of the file")
+        return contents
 
-    def read(self) -> Iterator[tuple[str, list[Entry]]]:
-        """Yield the namespace and the verified entries of each key. The checksum is only verified at the end."""
-        self._file.seek(self._entries_at)
-        self._checksum = self._head_checksum.copy()
-        namespace, entries = "", list[Entry]()
-        while record := self._record():
+    def keys(self, namespace: str) -> Iterator[Key]:
+        """Yield the keys of a namespace. The entries are verified again, because the file may have changed."""
+        is_exact = self.namespaces[namespace].type == EXACT
+        query = "SELECT slot, at FROM keys WHERE slot > ? AND slot < ? ORDER BY at"
+        for slot, at in self._index.execute(query, slot_bounds(namespace)):
+            if not (is_exact and page_number(slot) is not None) and (key := self._key_at(at)) is not None:
+                yield key
+
+    def key_in(self, slot: bytes) -> Key | None:
+        """Return the key in `slot`, or None."""
+        place = self._place(slot)
+        return None if place is None else self._key_at(place.at)
+
+    def has(self, entry: Entry) -> bool:
+        """Return whether the backup has this very entry of a key without fields, or of a page."""
+        place = self._place(header_slot(entry.header))
+        return place is not None and self.entry_of(place).header == entry.header
+
+    def pages_of(self, key: Key) -> list[Page]:
+        """Return the pages of a key, if it is a large Redis collection. Raises PagesMissing."""
+        if self.namespaces[key.namespace].type != EXACT:
+            return []
+
+        def stored(slot: bytes) -> bytes | None:
+            return None if (place := self._place(slot)) is None else self.entry_of(place).value
+
+        places = {slot: self._place(slot) for slot in page_slots(key.slot, key.value, stored)}
+        if missing := [slot for slot, place in places.items() if place is None]:
+            raise PagesMissing(missing)
+        return list(filter(None, places.values()))
+
+    def entry_of(self, page: Page) -> Entry:
+        """Return the verified entry of a page."""
+        found = self._entries(page.at)
+        if found is None or header_slot(found[0][0].header) != page.slot:
+            raise InvalidProof("the backup has changed while it was read")
+        return found[0][0]
+
+    def _note(self, entry: Entry, at: int, size: int, contents: Contents) -> None:
+        """Add a key's first entry to the index. Count the key, unless that depends on other entries."""
+        slot = header_slot(entry.header)
+        row = (slot, at, size, entry.certificate.writer)
+        if not self._index.execute("INSERT OR IGNORE INTO keys VALUES (?, ?, ?, ?)", row).rowcount:
+            return  # Two collections may share a page. For any other key, the first copy counts.
+        if not self.configuration.is_exact(slot):
+            contents.count(slot)
+        elif header_is_mark(entry.header) or has_pages(entry.value):
+            self._index.execute("INSERT INTO roots VALUES (?)", (at,))
+            if (identity := decision_in(seen_in(entry.header, entry.salted))) is not None:
+                self._index.execute("INSERT OR IGNORE INTO decided VALUES (?)", (encode_whole(identity),))
+        elif is_key(slot, entry.value):
+            contents.count(slot)
+
+    def _place(self, slot: bytes) -> Page | None:
+        row = self._index.execute("SELECT * FROM keys WHERE slot = ?", (slot,)).fetchone()
+        return None if row is None else Page(*row)
+
+    def _key_at(self, at: int) -> Key | None:
+        """Return the key that begins at a position, or None if it has no value that could be restored."""
+        found = self._entries(at)
+        if found is None:
+            raise InvalidProof("the backup has changed while it was read")
+        entries = found[0]
+        header, salted = entries[0].header, entries[0].salted
+        slot = header_slot(header)
+        content: Content | None = Content(salted, header_expires_at(header))
+        if self.configuration.is_exact(slot):
+            content = content_of(seen_in(header, salted), self._is_committed)
+            if content is not None and not is_key(slot, content.salted[SALT_BYTES:]):
+                return None
+        return None if content is None else Key(slot_parts(slot)[0].decode(), slot, entries, content)
+
+    def _is_committed(self, mark: Mark) -> bool:
+        query = "SELECT 1 FROM decided WHERE identity = ?"
+        return self._index.execute(query, (encode_whole(mark.identity),)).fetchone() is not None
+
+    def _entries(self, at: int) -> tuple[list[Entry], int] | None:
+        """Return the verified entries of the key at a position, and the next key's position. None after the last."""
+        self._file.seek(at)
+        if not (record := self._record()):
+            return None
+        entries = [_decode(record, Entry)]
+        header = self._checked(entries[0])
+        info = self.namespaces.get(header.namespace.decode(errors="replace"))
+        if not is_base_slot(header.slot) or header.kind != PUT or info is None:
+            raise InvalidProof("an entry in the backup is out of place")
+        end = self._file.tell()
+        while info.type in FIELD_TYPES and (record := self._record()):
             entry = _decode(record, Entry)
-            try:
-                header = self._verifier.check_entry(entry)
-            except Malformed as fault:
-                raise InvalidProof(f"an entry in the backup is forged or damaged: {fault}") from None
-            if entries and is_field_of(entries[0], entry) and header.slot > header_slot(entries[-1].header):
-                entries.append(entry)
-                continue
-            if entries:
-                yield namespace, entries
-            namespace, entries = header.namespace.decode(errors="replace"), [entry]
-            if not is_base_slot(header.slot) or header.kind != PUT or namespace not in self.namespaces:
-                raise InvalidProof("an entry in the backup is out of place")
-        if self._file.read(self._checksum.digest_size + 1) != self._checksum.digest():
+            if self._checked(entry).slot <= header_slot(entries[-1].header) or not is_field_of(entries[0], entry):
+                break
+            entries.append(entry)
+            end = self._file.tell()
+        return entries, end
+
+    def _checked(self, entry: Entry) -> Header:
+        try:
+            return self._verifier.check_entry(entry)
+        except Malformed as fault:
+            raise InvalidProof(f"an entry in the backup is forged or damaged: {fault}") from None
+
+    def _check_sum(self, end: int) -> None:
+        checksum = hashlib.sha256()
+        self._file.seek(0)
+        for at in range(0, end, 1 << 20):
+            checksum.update(self._take(min(end - at, 1 << 20)))
+        if self._file.read(checksum.digest_size + 1) != checksum.digest():
             raise InvalidProof("the backup's checksum is wrong: the file is damaged")
-        if entries:
-            yield namespace, entries
 
     def _record(self) -> bytes:
         return self._take(int.from_bytes(self._take(4), "big"))
@@ -173,16 +373,22 @@ class Backup:
         data = self._file.read(min(count, PAYLOAD_BYTES_MAX))
         if len(data) != count:
             raise InvalidProof("the backup is cut off or damaged")
-        self._checksum.update(data)
         return data
+
+
+@contextmanager
+def read_backup(file: IO[bytes]) -> Iterator[Backup]:
+    """Yield the backup in an open file. Raises InvalidProof."""
+    with temporary_database(_SCHEMA) as index:
+        yield Backup(file, index)
 
 
 @contextmanager
 def open_backup(path: Path) -> Iterator[Backup]:
     """Yield the backup in a file. Raises Misuse if the file cannot be read, and InvalidProof."""
     try:
-        with path.open("rb") as file:
-            yield Backup(file)
+        with path.open("rb") as file, read_backup(file) as backup:
+            yield backup
     except OSError as problem:
         raise Misuse(f"{path}: cannot be read: {problem.strerror or problem}") from None
 

@@ -1,8 +1,4 @@
-"""Writes the keys of a backup into a running cluster.
-
-Nodes refuse old entries, because deleted values must not come back by themselves. So each key is written again, with
-a new stamp and by the restoring writer.
-"""
+"""Writes the keys of a backup into a running cluster. A restore that has stopped goes on when it is repeated."""
 
 from __future__ import annotations
 
@@ -13,19 +9,20 @@ from collections.abc import Callable, Collection, Iterator
 from typing import Final, Literal
 
 from quorumcache.client import Client
-from quorumcache.client.collections.counter import AMOUNT_MAX
 from quorumcache.client.collections.handle import Handle
 from quorumcache.client.namespace.operations import Operations
-from quorumcache.client.runtime.outcomes import check_written, error_of
-from quorumcache.core.client.exact.draft import Change
-from quorumcache.core.client.outcome import Decided, Failed, Found
+from quorumcache.client.runtime.outcomes import check_written
+from quorumcache.core.client.outcome import Found
 from quorumcache.core.config import Configuration
-from quorumcache.core.model import PUT, Entry, header_expires_at, header_slot, slot_parts
+from quorumcache.core.config.model import EXACT
+from quorumcache.core.model import PUT, slot_parts
 from quorumcache.core.types import FIELD_TYPES
 from quorumcache.core.types.siblings import SIBLINGS_OF_WRITER_MAX
 from quorumcache.errors import Misuse, OutcomeUnknown, QuorumCacheError, Unavailable
-from quorumcache.ops.backup_file import Backup
-from quorumcache.wire.sealing import DataKeys, place_of
+from quorumcache.ops import rewrite
+from quorumcache.ops.backup_file import Backup, Key, Page, name_of
+from quorumcache.ops.paged_values import PagesMissing, has_pages, page_number
+from quorumcache.wire.sealing import DataKeys
 
 _log = logging.getLogger("quorumcache.restore")
 
@@ -34,7 +31,9 @@ ROUND_ENTRIES: Final = 256
 ROUND_BYTES: Final = 8 << 20
 
 #: The result for one key of the backup.
-Result = Literal["restored", "exists", "expired", "revoked", "empty", "crowded"]
+Result = Literal["restored", "exists", "expired", "revoked", "empty", "crowded", "damaged"]
+#: A key with its pages, which are None if some are missing.
+_Whole = tuple[Key, list[Page] | None]
 
 
 def check_fit(backup: Backup, namespaces: Collection[str], target: Configuration) -> None:
@@ -58,128 +57,161 @@ def check_fit(backup: Backup, namespaces: Collection[str], target: Configuration
                 )
 
 
-class Restorer:
-    """Restores one backup through a connected `client`.
+def revoked_in(*configurations: Configuration) -> dict[bytes, str]:
+    """Return the keys that one of `configurations` has revoked, each with its name in the first such one."""
+    return {x.key: x.name for each in reversed(configurations) for x in each.writers if x.status == "revoked"}
 
-    `source` is the latest known configuration of the backup's cluster. Keys with an entry of a writer that `source` or
-    the client's cluster has revoked are left out. `data_keys` must be the client's.
+
+class Restorer:
+    """Restores a verified backup through a connected `client`.
+
+    Keys with an entry of one of the writers `distrusted` are left out. `data_keys` must be the client's.
     """
 
     def __init__(
-        self, backup: Backup, client: Client, source: Configuration, data_keys: DataKeys | None, *, overwrite: bool
+        self,
+        backup: Backup,
+        client: Client,
+        distrusted: Collection[bytes],
+        data_keys: DataKeys | None,
+        *,
+        overwrite: bool,
     ) -> None:
         self._backup = backup
         self._client = client
-        self._source = source
+        self._distrusted = distrusted
         self._data_keys = data_keys
         self._overwrite = overwrite
+        self._clients: dict[str, Client] = {}
+        self._pages_count = 0
+        self._show_pages: Callable[[], None] = lambda: None
+        #: The distrusted writers because of whom keys were left out.
+        self.excluded: set[bytes] = set()
 
-    async def run(self, namespaces: Collection[str]) -> Counter[Result]:
+    async def run(
+        self, namespaces: Collection[str], show: Callable[[str], None] = lambda text: None
+    ) -> Counter[Result]:
         """Restore `namespaces`, and return how many keys had each result. Stop at the first error."""
-        clients = {name: self._client.namespace(name, attempts=3) for name in namespaces}
+        for name in namespaces:
+            self._client_of(name)  # Missing data keys should fail before the first write.
         results: Counter[Result] = Counter()
+        self._show_pages = lambda: show(f"went through {results.total():,} keys and {self._pages_count:,} pages")
         for keys in self._rounds(namespaces):
-            writes = (self._restore(clients[name], entries) for name, entries in keys)
-            ends = await asyncio.gather(*writes, return_exceptions=True)
+            ends = await asyncio.gather(*(self._restore(*each) for each in keys), return_exceptions=True)
             results.update(end for end in ends if not isinstance(end, BaseException))
-            for (name, entries), end in zip(keys, ends, strict=True):
+            for (key, _), end in zip(keys, ends, strict=True):
                 if isinstance(end, QuorumCacheError):
                     # Unavailable ("nothing happened") and OutcomeUnknown describe one write. They would mislead here,
                     # because earlier keys were restored.
                     kind = QuorumCacheError if isinstance(end, Unavailable | OutcomeUnknown) else type(end)
                     raise kind(
-                        f"the restore stopped after {results['restored']} keys, at {_key_of(entries[0])[:80]!r} in "
-                        f"{name}: {end}. A map, set, counter or siblings may be incomplete: repeat with --overwrite"
+                        f"the restore stopped after {results['restored']} keys, at {name_of(key.slot)}: {end}. To "
+                        "restore the rest, repeat the command"
                     ) from end
                 if isinstance(end, BaseException):
                     raise end
+            self._show_pages()
         return results
 
-    def _rounds(self, namespaces: Collection[str]) -> Iterator[list[tuple[str, list[Entry]]]]:
-        # A file may list a key twice. Keep one copy in a round, because two concurrent restores would double a counter.
-        keys: dict[bytes, tuple[str, list[Entry]]] = {}
-        count = size = 0
-        for name, entries in self._backup.read():
-            if name not in namespaces:
-                continue
-            keys[header_slot(entries[0].header)] = (name, entries)
-            count += len(entries)
-            size += sum(len(entry.salted) for entry in entries)
-            if count >= ROUND_ENTRIES or size >= ROUND_BYTES:
-                yield list(keys.values())
-                keys, count, size = {}, 0, 0
-        yield list(keys.values())
+    async def restore_one(self, key: Key) -> Result:
+        """Restore one key of the backup. Raises the client's errors."""
+        return await self._restore(*self._with_pages(key))
 
-    async def _restore(self, client: Client, entries: list[Entry]) -> Result:
-        known = (self._backup.configuration, self._source, client.configuration)
-        if any(each.is_revoked(entry.certificate.writer) for entry in entries for each in known):
-            return "revoked"
+    def _client_of(self, name: str) -> Client:
+        if name not in self._clients:
+            self._clients[name] = self._client.namespace(name, attempts=3)
+        return self._clients[name]
+
+    def _with_pages(self, key: Key) -> _Whole:
+        try:
+            return key, self._backup.pages_of(key)
+        except PagesMissing:
+            return key, None
+
+    def _rounds(self, namespaces: Collection[str]) -> Iterator[list[_Whole]]:
+        # Exact namespaces come last. A map whose name has a hash there would count as existing.
+        for name in sorted(namespaces, key=lambda name: self._backup.namespaces[name].type == EXACT):
+            keys: list[_Whole] = []
+            count = size = 0
+            for key, pages in map(self._with_pages, self._backup.keys(name)):
+                keys.append((key, pages))
+                count += len(key.entries) + len(pages or ())
+                size += sum(len(entry.salted) for entry in key.entries) + sum(page.size for page in pages or ())
+                if count >= ROUND_ENTRIES or size >= ROUND_BYTES:
+                    yield keys
+                    keys, count, size = [], 0, 0
+            yield keys
+
+    async def _restore(self, key: Key, pages: list[Page] | None) -> Result:
+        client = self._client_of(key.namespace)
         operations = client._operations
-        ttl_s = operations.left_s(header_expires_at(entries[0].header))
-        if ttl_s is None:
+        if operations.left_s(key.content.expires_at_us) is None:
             return "expired"
+        if pages is None:
+            return "damaged"
+        writers = {entry.certificate.writer for entry in key.entries} | {page.writer for page in pages}
+        if excluded := writers.intersection(self._distrusted):
+            self.excluded |= excluded
+            return "revoked"
         if operations.type in FIELD_TYPES:
-            return await self._restore_fields(client, entries, ttl_s)
-        return await self._restore_plain(operations, entries[0])
+            return await self._restore_fields(client, key)
+        if not operations.is_exact:
+            return await self._restore_register(operations, key)
+        if has_pages(key.value):
+            is_written = await rewrite.write_collection(operations, key, self._read(pages), overwrite=self._overwrite)
+        else:
+            is_written = await rewrite.write_exact(operations, key, overwrite=self._overwrite)
+        return "restored" if is_written else "exists"
 
-    async def _restore_plain(self, operations: Operations, entry: Entry) -> Result:
+    def _read(self, pages: list[Page]) -> Iterator[tuple[int, bytes]]:
+        for page in pages:
+            yield page_number(page.slot) or 0, self._backup.entry_of(page).value
+            self._pages_count += 1
+            self._show_pages()
+
+    async def _restore_register(self, operations: Operations, key: Key) -> Result:
         """Write the stored bytes unchanged.
 
-        `Client.set` would escape a value that has an envelope or is the root of a Redis collection. Readers would then
-        take it for plain bytes (see `escape` in client/values/envelope.py).
+        `Client.set` would escape a value that has an envelope. Readers would then take it for plain bytes (see `escape`
+        in client/values/envelope.py).
         """
-        slot, value, expires_at_us = header_slot(entry.header), entry.value, header_expires_at(entry.header)
-        if self._backup.namespaces[operations.namespace].encryption == "client":
-            assert self._data_keys is not None, "a client without data keys refuses an encrypted namespace"
-            # A ciphertext is bound to its cluster and stamp, so the client has to encrypt the value again.
-            value = self._data_keys.open(place_of(self._backup.configuration.cluster_id, slot), entry.stamp, value)
-        if not self._overwrite and operations.is_exact:
-            change = Change(PUT, value, expires_at_us)
-            outcome = await operations.compare_and_set(slot, lambda header, _value, _now: None if header else change)
-            if isinstance(outcome, Failed):
-                raise error_of(outcome)
-            return "restored" if isinstance(outcome, Decided) else "exists"
+        value = rewrite.opened(operations, key, self._backup.configuration.cluster_id, self._data_keys)
         if not self._overwrite:
-            outcome = await operations.read(slot)
+            outcome = await operations.read(key.slot)
             if isinstance(outcome, Found):
                 return "exists"
-            operations.check_miss(outcome, strict=not operations.configuration.is_primary(slot))
-        check_written(await operations.write(slot, PUT, value, expires_at_us))
+            operations.check_miss(outcome, strict=not operations.configuration.is_primary(key.slot))
+        check_written(await operations.write(key.slot, PUT, value, key.content.expires_at_us))
         return "restored"
 
-    async def _restore_fields(self, client: Client, entries: list[Entry], ttl_s: float) -> Result:
-        kind, key = client._operations.type, _key_of(entries[0])
-        value = FIELD_TYPES[kind].value_of((entry.header, entry.salted) for entry in entries[1:])
+    async def _restore_fields(self, client: Client, key: Key) -> Result:
+        operations = client._operations
+        if not self._overwrite and (present := await rewrite.unfinished_fields(operations, key)) is not None:
+            await rewrite.write_fields(operations, key, present)
+            return "restored"
         handles: dict[str, Callable[..., Handle]] = {
             "map": client.map_,
             "set": client.set_,
             "counter": client.counter,
             "siblings": client.siblings,
         }
-        handle = handles[kind](key, ttl=ttl_s)
-        exists = await handle.exists()
+        # The handle also finds a map or set that a gateway has moved. It needs a time to live that the namespace takes.
+        ttl_s = operations.left_s(key.content.expires_at_us) or 1
+        handle = handles[operations.type](slot_parts(key.slot)[1], ttl=ttl_s)
+        exists, value = await handle.exists(), rewrite.value_of_fields(operations, key)
         if exists and not self._overwrite:
             return "exists"
-        if kind == "siblings" and len(value) > SIBLINGS_OF_WRITER_MAX:
-            _log.warning("%r in %s is left out: it has %d siblings", key, client._operations.namespace, len(value))
+        if is_crowded(value):
+            _log.warning("%s is left out: it has more than %d siblings", name_of(key.slot), SIBLINGS_OF_WRITER_MAX)
             return "crowded"
         if exists:
             await handle.delete()
         if not value:
             return "empty"
-        if kind == "map":
-            await client.map_(key, ttl=ttl_s).set_many(value)
-        elif kind == "set":
-            await client.set_(key, ttl=ttl_s).add(*value)
-        elif kind == "siblings":
-            for sibling in value:
-                await client.siblings(key, ttl=ttl_s).write(sibling)
-        else:
-            while amount := max(-AMOUNT_MAX, min(value, AMOUNT_MAX)):
-                await client.counter(key, ttl=ttl_s).add(amount)
-                value -= amount
+        await rewrite.write_fields(operations, key)
         return "restored"
 
 
-def _key_of(entry: Entry) -> bytes:
-    return slot_parts(header_slot(entry.header))[1]
+def is_crowded(value: object) -> bool:
+    """Return whether the value of a key with fields has more siblings than one writer may write."""
+    return isinstance(value, list) and len(value) > SIBLINGS_OF_WRITER_MAX

@@ -7,16 +7,11 @@ import pytest
 
 from quorumcache.cli import exit_codes
 from quorumcache.client import Client
-from quorumcache.client.exact.transaction import commit
-from quorumcache.client.redis_data.records import Head, pack_root
-from quorumcache.core.client.exact.draft import Change
 from quorumcache.core.config import NamespaceInfo, amend, to_toml
-from quorumcache.core.model import PUT, Entry
-from quorumcache.ops.backup_file import BackupWriter
 from quorumcache.testing import LocalCluster
 from quorumcache.wire.sealing import read_data_keys
+from tests.support.backups import run_beside
 from tests.support.changing_cluster import live
-from tests.support.command_line import run
 
 PLAIN = ("default", "exact", "fast", "secret")
 SPACES = (
@@ -28,15 +23,9 @@ SPACES = (
 LARGE = {str(i): bytes([i]) * 900_000 for i in range(5)}
 
 
-async def _run(*arguments: object, code: int = exit_codes.EXIT_OK) -> str:
-    ended, output = await asyncio.to_thread(run, *arguments)
-    assert ended == code, output
-    return output
-
-
 async def test_every_type_is_restored_in_another_cluster_despite_a_forging_node(tmp_path: Path) -> None:
     file, old, new, secrets = (tmp_path / name for name in ("backup", "old.toml", "new", "data.keys"))
-    await _run("keygen", secrets, "--role", "data")
+    await run_beside("keygen", secrets, "--role", "data")
     data_keys = read_data_keys(secrets)
     async with LocalCluster(namespaces=SPACES, byzantine={1: "forged-value"}, op_time=20) as source:
         old.write_text(to_toml(source.signed))
@@ -50,20 +39,20 @@ async def test_every_type_is_restored_in_another_cluster_despite_a_forging_node(
         for number in (1, 2):
             await client.counter("c").add(-(1 << 46))
             await client.siblings("s").write(b"%d" % number)
-        await _run("backup", file, "--cluster", old)
+        await run_beside("backup", file, "--cluster", old)
     assert b"value in secret" not in file.read_bytes()
     assert file.stat().st_mode & 0o777 == 0o600
-    assert "2 in default" in await _run("verify", file, "--cluster", old)
+    assert "2 in default" in await run_beside("verify", file, "--cluster", old)
 
     spaces = (NamespaceInfo("default"), *SPACES)
     async with live(tmp_path, namespaces=spaces, is_new=True, op_time_us=20_000_000) as target:
         target.founded.write(new)
-        await _run("verify", file, "--cluster", new, code=exit_codes.EXIT_INVALID)
+        await run_beside("verify", file, "--cluster", new, code=exit_codes.EXIT_INVALID)
         restore = ("restore", file, "--cluster", new, "--key", new / "keys/writer-bob.key")
-        assert "--from" in await _run(*restore, code=exit_codes.EXIT_MISUSE)
-        assert "--data-keys" in await _run(*restore, "--from", old, code=exit_codes.EXIT_MISUSE)
+        assert "--from" in await run_beside(*restore, code=exit_codes.EXIT_MISUSE)
+        assert "--data-keys" in await run_beside(*restore, "--from", old, code=exit_codes.EXIT_MISUSE)
         for options, count in (((), 9), ((), 0), (("--overwrite",), 9)):
-            assert f"restored: {count}\n" in await _run(*restore, "--from", old, "--data-keys", secrets, *options)
+            assert f"restored: {count}\n" in await run_beside(*restore, "--from", old, "--data-keys", secrets, *options)
         async with Client(target.signed, data_keys=data_keys) as client:
             for name in PLAIN:
                 assert await client.within(name).get(b"\xff") == f"value in {name}".encode()
@@ -90,26 +79,32 @@ async def test_a_restore_keeps_newer_values_and_leaves_out_revoked_and_expired_o
         await alice.set("brief", b"old", ttl=1000)
         await bob.set("leaked", b"old")
         await cluster.change(amend.retire_writer(cluster.configuration, "bob"))
-        await _run("backup", file, "--cluster", place)
-        assert "exists already" in await _run("backup", file, "--cluster", place, code=exit_codes.EXIT_MISUSE)
+        await run_beside("backup", file, "--cluster", place)
+        assert "exists already" in await run_beside("backup", file, "--cluster", place, code=exit_codes.EXIT_MISUSE)
         await cluster.change(amend.revoke_writer(cluster.configuration, "bob"))
         await alice.delete_many(["lost", "brief"])
         await alice.set("changed", b"new")
 
         options = ("--cluster", place, "--key", place / "keys/writer-alice.key", "--namespace", "default")
         (tmp_path / "cut").write_bytes(file.read_bytes()[:-1])
-        await _run("restore", tmp_path / "cut", *options, code=exit_codes.EXIT_INVALID)
+        await run_beside("restore", tmp_path / "cut", *options, code=exit_codes.EXIT_INVALID)
         assert not await alice.exists("lost")
-        denied = await _run(
+        denied = await run_beside(
             "restore", file, *options, "--key", place / "keys/writer-bob.key", code=exit_codes.EXIT_DENIED
         )
         assert "revoked" in denied
         later_us = alice.time_us + 2000 * 10**6
         with monkeypatch.context() as patch:
             patch.setattr("quorumcache.ops.restore.Operations.cluster_us", lambda _: later_us)
-            await _run("restore", file, *options)
+            assert "--trust-writer bob" in await run_beside("restore", file, *options, code=exit_codes.EXIT_OTHER)
         assert await alice.get_many(["lost", "changed", "leaked", "brief"]) == {"lost": b"old", "changed": b"new"}
-    await _run("backup", tmp_path / "failed", "--cluster", place, "--timeout", 0.1, code=exit_codes.EXIT_UNAVAILABLE)
+        mistaken = await run_beside("restore", file, *options, "--trust-writer", "alice", code=exit_codes.EXIT_MISUSE)
+        assert "Revoked writers: bob" in mistaken
+        await run_beside("restore", file, *options, "--trust-writer", "bob")
+        assert await alice.get("leaked") == b"old"
+    await run_beside(
+        "backup", tmp_path / "failed", "--cluster", place, "--timeout", 0.1, code=exit_codes.EXIT_UNAVAILABLE
+    )
     assert not await asyncio.to_thread(lambda: list(tmp_path.glob("failed*")))
 
 
@@ -125,39 +120,8 @@ async def test_a_key_with_too_many_siblings_does_not_stop_a_restore(
         cluster.founded.write(place)
         for key in ("many", "many", "one"):
             await client.siblings(key).write(b"v")
-        await _run("backup", file, "--cluster", place)
+        await run_beside("backup", file, "--cluster", place)
         options = ("--cluster", place, "--key", place / "keys/writer-bob.key", "--overwrite")
-        assert "restored: 1\n" in await _run("restore", file, *options, code=8)
-        assert "b'many' in s is left out" in caplog.text
+        assert "restored: 1\n" in await run_beside("restore", file, *options, code=8)
+        assert "'many' in s is left out" in caplog.text
         assert await client.siblings("many").values() == [b"v", b"v"]
-
-
-async def test_a_backup_names_the_large_collections_that_changed_meanwhile(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
-    async with LocalCluster(namespaces=SPACES[:1], tls=False) as cluster:
-        (tmp_path / "cluster.toml").write_text(to_toml(cluster.signed))
-        operations = (await cluster.client()).namespace("exact")._operations
-
-        async def write(key: str, pages_count: int) -> None:
-            root = pack_root(Head("list", pages_count=pages_count), b"")
-            await commit(operations, {}, {operations.slot(key): Change(PUT, root)})
-
-        async def named_by_backup(file: str) -> list[str]:
-            caplog.clear()
-            output = await _run("backup", tmp_path / file, "--cluster", tmp_path)
-            return [key for key in ("small", "quiet", "busy") if f"collection {key!r}" in output + caplog.text]
-
-        await asyncio.gather(write("small", 0), write("quiet", 2), write("busy", 2))
-        monkeypatch.setattr(Client, "time_us", property(lambda _: 1))  # All writes came after the backup's start.
-        assert await named_by_backup("first") == ["quiet", "busy"]
-
-        add, loop = BackupWriter.add, asyncio.get_running_loop()
-
-        def add_during_writes(writer: BackupWriter, entries: list[Entry]) -> None:
-            add(writer, entries)
-            asyncio.run_coroutine_threadsafe(write("busy", 3), loop).result()
-
-        monkeypatch.setattr(BackupWriter, "add", add_during_writes)
-        monkeypatch.setattr(Client, "time_us", property(lambda _: operations.cluster_us() + 3_600_000_000))
-        assert await named_by_backup("second") == ["busy"]

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.errors import InvalidProof
 from quorumcache.ops.backup import back_up
-from quorumcache.ops.backup_file import Backup, BackupWriter
+from quorumcache.ops.backup_file import BackupWriter, Contents, read_backup
 from quorumcache.testing import LocalCluster
 
 
@@ -20,21 +20,26 @@ async def data() -> bytes:
             await client.map_(key).set("name", b"value")
         writer = BackupWriter(file := BytesIO())
         await back_up(cluster.signed, None, ["maps"], writer, timeout_s=10)
-    writer.end()
     return file.getvalue()
 
 
+def verified(data: bytes) -> Contents:
+    with read_backup(BytesIO(data)) as backup:
+        return backup.verify()
+
+
 def test_damage_anywhere_is_found(data: bytes) -> None:
-    assert Backup(BytesIO(data)).verify() == {"maps": 2}
+    assert verified(data).counts == {"maps": 2}
     for at in range(0, len(data), 29):
         for damaged in (data[:at], data[:at] + bytes([data[at] ^ 1]) + data[at + 1 :]):
             with pytest.raises(InvalidProof):
-                Backup(BytesIO(damaged)).verify()
+                verified(damaged)
 
 
 def test_a_right_checksum_does_not_hide_a_forged_or_misplaced_entry(data: bytes) -> None:
-    backup = Backup(BytesIO(data))
-    (_, (base, field)), (_, (_, of_other_key)) = backup.read()
+    with read_backup(BytesIO(data)) as backup:
+        backup.verify()
+        (base, field), (_, of_other_key) = (key.entries for key in backup.keys("maps"))
     forged = replace(field, salted=field.salted[:-1] + b"!")
     for entries in ([base, forged], [base, of_other_key], [base, field, field], [field]):
         writer = BackupWriter(file := BytesIO())
@@ -42,4 +47,4 @@ def test_a_right_checksum_does_not_hide_a_forged_or_misplaced_entry(data: bytes)
         writer.add(entries)
         writer.end()
         with pytest.raises(InvalidProof, match=r"forged|out of place"):
-            Backup(BytesIO(file.getvalue())).verify()
+            verified(file.getvalue())

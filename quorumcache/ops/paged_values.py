@@ -1,0 +1,105 @@
+"""Finds the pages that belong to the root of a Redis collection (client/redis_data/records.py). It does no IO."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final, NoReturn
+
+from quorumcache.client.redis_data.errors import Fault
+from quorumcache.client.redis_data.records import (
+    BODY_AT,
+    NUMBER_BYTES,
+    OWNER,
+    PAGE_PREFIX,
+    VALUE_ID_BYTES,
+    head_of,
+    page_key,
+)
+from quorumcache.client.redis_data.structures.tree import Decoded, PagedMap
+from quorumcache.core.model import VALUE_BYTES_MAX, slot_of, slot_parts
+
+_PAGE_KEY_BYTES: Final = len(page_key(bytes(VALUE_ID_BYTES), OWNER))
+
+
+class PagesMissing(Exception):
+    """A collection lacks the pages in `slots`. Without any slots, its root or one of its pages is not valid."""
+
+    def __init__(self, slots: list[bytes]) -> None:
+        self.slots = slots
+
+
+def page_number(slot: bytes) -> int | None:
+    """Return the number of the page in an exact slot, or None if the slot has a key of its own."""
+    key = slot_parts(slot)[1]
+    return int.from_bytes(key[-NUMBER_BYTES:]) if len(key) == _PAGE_KEY_BYTES and key.startswith(PAGE_PREFIX) else None
+
+
+def is_tree_page(slot: bytes) -> bool:
+    """Return whether an exact slot has a page with items or branches. No transaction writes such a page."""
+    return page_number(slot) not in (None, OWNER)
+
+
+def is_key(slot: bytes, value: bytes) -> bool:
+    """Return whether an exact value is worth a backup by itself.
+
+    A page is not. Neither is a root without a body, with which a gateway announces that it will move a map or set.
+    """
+    return page_number(slot) is None and not (len(value) == BODY_AT and head_of(value))
+
+
+def has_pages(value: bytes) -> bool:
+    """Return whether an exact value is a root that may name pages."""
+    head = head_of(value)
+    return head is not None and bool(head.id)
+
+
+def page_slots(slot: bytes, value: bytes, content_of: Callable[[bytes], bytes | None]) -> list[bytes]:
+    """Return the slots of the pages that `value` in `slot` names, without the owner's page.
+
+    `content_of` returns the content of a page by its slot, or None. It is asked only for branches. Raises PagesMissing.
+    """
+    head = head_of(value)
+    if head is None or not head.id:
+        return []
+    branches = _Branches(slot_parts(slot)[0], head.id, content_of)
+    try:
+        return [branches.slot(number) for number in PagedMap(branches, value[BODY_AT:]).page_numbers()]
+    except Fault:
+        raise PagesMissing([]) from None
+
+
+class _Branches:
+    """The `Pages` of a tree that is only read."""
+
+    record_bytes_max = VALUE_BYTES_MAX
+
+    def __init__(self, namespace: bytes, value_id: bytes, content_of: Callable[[bytes], bytes | None]) -> None:
+        self._namespace = namespace
+        self._value_id = value_id
+        self._content_of = content_of
+        self._level: dict[int, bytes | None] = {}
+
+    def slot(self, number: int) -> bytes:
+        return slot_of(self._namespace, page_key(self._value_id, number))
+
+    def prefetch(self, numbers: list[int], /) -> None:
+        self._level = {number: self._content_of(self.slot(number)) for number in numbers}
+        if missing := [self.slot(number) for number, content in self._level.items() if content is None]:
+            raise PagesMissing(missing)
+
+    def get(self, number: int, /) -> bytes:
+        if number not in self._level:
+            self.prefetch([number])
+        return self._level[number] or b""
+
+    def put(self, number: int, data: bytes, /) -> NoReturn:
+        raise AssertionError("a tree that is only read writes no page")
+
+    def free(self, number: int, /) -> NoReturn:
+        raise AssertionError("a tree that is only read frees no page")
+
+    def take_decoded(self) -> None:
+        return None
+
+    def leave_decoded(self, parts: Decoded, /) -> None:
+        return None

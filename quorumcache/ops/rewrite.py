@@ -1,0 +1,201 @@
+"""Writes a stored key again, with new stamps and as the client's writer.
+
+Nodes refuse old entries, because deleted values must not come back by themselves. If a process dies in any function
+here, the key is whole, missing, or marked as unfinished.
+"""
+
+from __future__ import annotations
+
+import os
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from typing import Final
+
+from quorumcache.client.collections.handle import FieldChange
+from quorumcache.client.exact.transaction import commit, read_versions
+from quorumcache.client.namespace.operations import Operations
+from quorumcache.client.redis_data.records import (
+    BODY_AT,
+    OWNER,
+    VALUE_ID_BYTES,
+    head_of,
+    pack_root,
+    page_key,
+)
+from quorumcache.client.runtime.engine import Token
+from quorumcache.client.runtime.outcomes import check_written, error_of
+from quorumcache.core.client.exact.draft import Change
+from quorumcache.core.client.outcome import Committed, Decided, Failed, Found, Missed
+from quorumcache.core.client.transaction.marks import version_of
+from quorumcache.core.model import PUT, SALT_BYTES, header_expires_at, slot_of, slot_parts
+from quorumcache.core.types import FIELD_TYPES
+from quorumcache.core.types.base import FieldEntry, field_slot, highest, name_field
+from quorumcache.core.types.counter import COUNTER_FIELD_BYTES, TOTAL_MAX, encode_totals
+from quorumcache.core.types.siblings import SIBLING_FIELD_BYTES, encode_seen
+from quorumcache.errors import Unavailable
+from quorumcache.ops.backup_file import Key
+from quorumcache.wire.sealing import DataKeys, place_of
+
+#: Pages are written in parts of this size.
+PAGES_BYTES: Final = 4 << 20
+#: How often the root of a collection is committed, if other clients keep changing its key.
+COMMITS_MAX: Final = 16
+#: The expiry time of an unfinished key that will never expire. It is in the year 9999.
+_UNFINISHED_US: Final = 253_402_300_799_999_983
+
+
+def opened(operations: Operations, key: Key, cluster_id: str, data_keys: DataKeys | None) -> bytes:
+    """Return the value of a plain key of the cluster `cluster_id`, decrypted if necessary. Raises CannotOpen."""
+    info = operations.configuration.namespace(key.namespace.encode())
+    if info is None or info.encryption != "client":
+        return key.value
+    assert data_keys is not None, "a client without data keys refuses an encrypted namespace"
+    # A ciphertext is bound to its cluster and stamp, so the client has to encrypt the value again.
+    return data_keys.open(place_of(cluster_id, key.slot), key.entries[0].stamp, key.value)
+
+
+async def write_exact(operations: Operations, key: Key, *, overwrite: bool) -> bool:
+    """Write an exact key without pages. Return False if it exists and stays."""
+    # The beginning of a string's salt says whether gateways may evict it.
+    salt = b"" if head_of(key.value) else key.content.salted[:6] + os.urandom(SALT_BYTES - 6)
+    change = Change(PUT, key.value, key.content.expires_at_us, salt)
+    outcome = await operations.compare_and_set(
+        key.slot, lambda header, _value, _now: None if header and not overwrite else change
+    )
+    if isinstance(outcome, Failed):
+        raise error_of(outcome)
+    return isinstance(outcome, Decided)
+
+
+async def write_collection(
+    operations: Operations, key: Key, pages: Iterable[tuple[int, bytes]], *, overwrite: bool
+) -> bool:
+    """Write a Redis collection with its numbered `pages`. Return False if the key exists and stays.
+
+    The root comes last. Gateways free the pages of a root that never came.
+    """
+    head, (namespace, stored_key, _) = head_of(key.value), slot_parts(key.slot)
+    assert head is not None
+    version = (await read_versions(operations, [key.slot]))[key.slot].version
+    if version and not overwrite:
+        return False
+    # A gateway may still be about to free the pages that have the old id.
+    head = head._replace(id=os.urandom(VALUE_ID_BYTES))
+    owner = slot_of(namespace, page_key(head.id, OWNER))
+    owned = await operations.compare_and_set(owner, lambda *_: Change(PUT, stored_key))
+    if not isinstance(owned, Decided):
+        raise error_of(owned)
+    await _write_pages(operations, ((slot_of(namespace, page_key(head.id, number)), page) for number, page in pages))
+    root = {key.slot: Change(PUT, pack_root(head, key.value[BODY_AT:]), key.content.expires_at_us)}
+    for _ in range(COMMITS_MAX):
+        # A gateway changes the owner's page before it frees any other page.
+        result = await commit(operations, {key.slot: version, owner: version_of(owned.header)}, root)
+        if isinstance(result, Committed):
+            return True
+        if owner in result.current:
+            raise Unavailable("its pages took so long that a gateway has freed them. Stop the gateways")
+        version = result.current[key.slot].version if key.slot in result.current else version
+        if version and not overwrite:
+            return False
+    raise Unavailable("other clients keep changing this key. Stop them")
+
+
+async def _write_pages(operations: Operations, pages: Iterable[tuple[bytes, bytes]]) -> None:
+    part: list[FieldChange] = []
+    size = 0
+    for slot, content in pages:
+        part.append((slot, PUT, content, b""))
+        size += len(content)
+        if size >= PAGES_BYTES or len(part) == 256:
+            await write_all(operations, part)
+            part, size = [], 0
+    await write_all(operations, part)
+
+
+async def write_all(operations: Operations, changes: Sequence[FieldChange], base_expires_at_us: int = 0) -> None:
+    """Write entries without an expiry time of their own. A key that a field creates gets `base_expires_at_us`."""
+
+    def begin(token: Token, i: int) -> None:
+        slot, kind, value, details = changes[i]
+        operations.queue_write(slot, kind, value, 0, token, details, base_expires_at_us)
+
+    for outcome in await operations.runner.many(len(changes), begin, is_write=True) if changes else ():
+        check_written(outcome)
+
+
+# --- keys with fields ---
+
+
+def value_of_fields(operations: Operations, key: Key) -> object:
+    """Return the map, set, sum or siblings that a key with fields has."""
+    return FIELD_TYPES[operations.type].value_of(_fields_of(key))
+
+
+async def unfinished_fields(operations: Operations, key: Key) -> list[FieldEntry] | None:
+    """Return the present fields of `key` if `write_fields` began to write it and did not finish. Otherwise None."""
+    for slot in (field_slot(key.slot, b"\0"), key.slot):  # No key has this field, so the first read is small.
+        outcome = await operations.read(slot)
+        if not isinstance(outcome, Found):
+            operations.check_miss(outcome, strict=True)
+            return None
+        if header_expires_at(outcome.header) != _unfinished_us(key):
+            return None
+    assert isinstance(outcome, Found)
+    return outcome.fields or []
+
+
+async def write_fields(operations: Operations, key: Key, present: Sequence[FieldEntry] = ()) -> None:
+    """Write a key with fields that is missing, or that is unfinished and has the fields `present`.
+
+    That takes several writes. Until the last one, an expiry time that no program would choose marks it as unfinished.
+    """
+    kind, writer = FIELD_TYPES[operations.type], operations.writer or b""
+    value, unfinished_us = kind.value_of(_fields_of(key)), _unfinished_us(key)
+
+    def own_field(size: int) -> bytes:
+        return field_slot(key.slot, writer + os.urandom(size - len(writer)))
+
+    if operations.type == "counter":
+        left = value - kind.value_of(present)
+        while amount := max(-TOTAL_MAX, min(left, TOTAL_MAX)):
+            totals = encode_totals(max(amount, 0), max(-amount, 0))
+            await write_all(operations, [(own_field(COUNTER_FIELD_BYTES), PUT, b"", totals)], unfinished_us)
+            left -= amount
+    elif operations.type == "siblings":
+        for sibling in _without(value, kind.value_of(present)):  # One at a time, so that they keep their order.
+            await write_all(
+                operations, [(own_field(SIBLING_FIELD_BYTES), PUT, sibling, encode_seen({}))], unfinished_us
+            )
+    else:
+        items, there = dict.fromkeys(value, b"") if operations.type == "set" else value, highest(present)
+        missing = {name_field(name): item for name, item in items.items() if name_field(name) not in there}
+        changes: list[FieldChange] = [(field_slot(key.slot, field), PUT, item, b"") for field, item in missing.items()]
+        await write_all(operations, changes, unfinished_us)
+    await write_base(operations, key)
+
+
+async def write_base(operations: Operations, key: Key) -> None:
+    """Replace the base of a key with fields by one with the expiry time of `key`. A missing key stays missing."""
+    outcome = await operations.write(key.slot, PUT, b"", key.content.expires_at_us)
+    if isinstance(outcome, Missed):
+        operations.check_miss(outcome, strict=True)
+    else:
+        check_written(outcome)
+
+
+def _fields_of(key: Key) -> list[FieldEntry]:
+    return [(entry.header, entry.salted) for entry in key.entries[1:]]
+
+
+def _unfinished_us(key: Key) -> int:
+    return key.content.expires_at_us - 1 if key.content.expires_at_us else _UNFINISHED_US
+
+
+def _without(values: list[bytes], present: list[bytes]) -> list[bytes]:
+    """Return `values` in their order, each as often as `present` lacks it."""
+    left, missing = Counter(present), []
+    for value in values:
+        left[value] -= 1
+        if left[value] < 0:
+            missing.append(value)
+    return missing
