@@ -170,6 +170,8 @@ class Engine(Cluster):
             quiet_us += 7 * self.plan.op_time_us + 6 * self.plan.max_skew_us
         if "repair" in self.plan.features:
             quiet_us += REPAIR_ROUNDS * len(self.nodes) * (REPAIR_INTERVAL_US + REPAIR_PATIENCE_US)
+        if "outage" in self.plan.features:
+            quiet_us *= 2  # Nodes that were cut off forget late, and only then can they settle their disputes.
         if self._administrators is not None:
             self._administrators.settle()
         if self.primary_slots:

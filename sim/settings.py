@@ -48,6 +48,7 @@ FEATURES: Final = (
     "epochs",  # administrators order new epochs, and nodes and clients move there by themselves
     "primary",  # some keys are in a namespace in mode primary
     "transactions",  # clients change several exact keys in one step. It implies "exact"
+    "outage",  # faults outlast the memory of nodes, and exact keys are rarely written. It implies "exact" and "repair"
 )
 
 
@@ -93,6 +94,8 @@ SCRIPT_NEEDS: Final = {
     "overtaken_twice": Needs(),
     "revoked_tombstone": Needs("map", epochs=True),
     "read_then_forgotten": Needs("exact", keeps_state=True),
+    "missed_for_good": Needs("exact", keeps_state=True),
+    "deleted_for_good": Needs("exact", keeps_state=True),
 }
 
 

@@ -63,7 +63,7 @@ class JobTasks:
 
             def send(outbox: Outbox) -> None:
                 self._after_step()
-                peers.send(outbox)
+                peers.send(each for each in outbox if _is_understood(peers, *each))
 
             def receive(peer: int, reply: m.Reply) -> None:
                 send(lifecycle.receive(job, peer, reply, clock_us()))
@@ -77,3 +77,8 @@ class JobTasks:
                 pause_us = job.pause_us(clock_us())
                 work.clear()
                 await (work.wait() if pause_us is None else asyncio.sleep(pause_us / 1e6))
+
+
+def _is_understood(peers: Peers, nodes: tuple[int, ...], request: m.Request) -> bool:
+    """Return whether `nodes` know this kind of request. Otherwise they would end the session."""
+    return type(request) is not m.Fences or all(m.FENCES_PROTOCOL in peers.links[node].protocols for node in nodes)

@@ -1,7 +1,7 @@
 """The false answers of Byzantine nodes to peers that compare shards with them (protocol 8).
 
-The lies concern the shards' digests, the names of slots, and the entries. A false entry is an old one, one of another
-slot, or one without a valid certificate. Each request gets its own random choice.
+The lies concern the shards' digests, the names of slots, fences, and the entries. A false entry is an old one, one of
+another slot, or one without a valid certificate. Each request gets its own random choice.
 """
 
 from __future__ import annotations
@@ -14,13 +14,14 @@ from msgspec.structs import replace
 
 from quorumcache.core import messages as m
 from quorumcache.core.config import Configuration
-from quorumcache.core.model import Entry
+from quorumcache.core.model import TIME_US_MAX, Entry, digest_of
 from quorumcache.core.node.reports import SUM_BYTES
 from sim.adversary.shared_knowledge import Conspiracy
 
 _SUMS: Final = ("honest", "all differ", "all differ", "all differ", "short", "long", "odd", "silent")
 _NAMES: Final = ("honest", "all", "all", "all", "hide", "old times", "disorder", "for ever", "silent")
 _ENTRIES: Final = ("honest", "older", "older", "made up", "other slot", "fewer", "silent")
+_FENCES: Final = ("honest", "all obsolete", "all obsolete", "old entry", "old entry", "short", "silent")
 Fabricate = Callable[[bytes], Entry]
 
 
@@ -46,7 +47,40 @@ def lie_of(
         return _names(draw, conspiracy, configuration, request, reply)
     if isinstance(request, m.ReadFull) and isinstance(reply, m.ReadFullReply):
         return _entries(draw, conspiracy, request, reply, fabricate)
+    if isinstance(request, m.Fences) and isinstance(reply, m.FencesReply):
+        return _fences(draw, conspiracy, request, reply)
+    if isinstance(request, m.ExactReport) and isinstance(reply, m.ExactReportReply):
+        return _replayed(draw, conspiracy, configuration, request, reply)
     return reply
+
+
+def _fences(
+    draw: random.Random, conspiracy: Conspiracy, request: m.Fences, reply: m.FencesReply
+) -> m.FencesReply | None:
+    how = draw.choice(_FENCES)
+    if how == "all obsolete":
+        refused = m.SlotFence(b"", TIME_US_MAX, TIME_US_MAX)
+        return replace(reply, shards=[TIME_US_MAX] * len(request.shards), slots=[refused] * len(request.slots))
+    if how == "old entry":
+        known = [conspiracy.entries.get(slot) for slot in request.slots]
+        digests = [digest_of(draw.choice(entries).header) if entries else b"" for entries in known]
+        return replace(reply, slots=[m.SlotFence(digest, 0, 0) for digest in digests])
+    if how == "short":
+        return replace(reply, shards=reply.shards[1:], slots=reply.slots[1:])
+    return None if how == "silent" else reply
+
+
+def _replayed(
+    draw: random.Random,
+    conspiracy: Conspiracy,
+    configuration: Configuration,
+    request: m.ExactReport,
+    reply: m.ExactReportReply,
+) -> m.ExactReportReply:
+    """Return a report with an entry of each exact slot that the adversary ever saw."""
+    slots = [slot for slot in sorted(conspiracy.entries) if slot > request.after and configuration.is_exact(slot)]
+    here = [slot for slot in slots if configuration.shard_of(slot) == request.shard][: m.REPORT_ENTRIES_MAX]
+    return replace(reply, items=[m.ExactHeld(draw.choice(conspiracy.entries[slot]), None) for slot in here], more=False)
 
 
 def _names(

@@ -136,8 +136,10 @@ class ByzantineNode(Liar):
             reply = self._lie(self.draw.choice(self.lies), source, message, reply)
         if isinstance(message, m.Scan) and isinstance(reply, m.ScanReply):
             reply = lie_of(self.world.random(f"listing {self.index} {message.id}"), self.configuration, message, reply)
-        if isinstance(message, m.ShardSums | m.ShardList) or (
-            isinstance(message, m.ReadFull) and source < len(self.configuration.nodes)
+        if (
+            isinstance(message, m.ShardSums | m.ShardList | m.Fences)
+            or (isinstance(message, m.ReadFull) and source < len(self.configuration.nodes))
+            or (isinstance(message, m.ExactReport) and "outage" in self._features and self.draw.random() < 0.5)
         ):
             draw = self.world.random(f"repair {self.index} {message.id}")
             honest = self._twin.handle(message, clock_us) if is_twin else self.answer(source, message, clock_us)

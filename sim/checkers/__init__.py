@@ -10,6 +10,7 @@ from sim.checkers.confirmed import Confirmed
 from sim.checkers.convergence import Convergence
 from sim.checkers.durability import Durability
 from sim.checkers.evidence import NoFalseAccusation
+from sim.checkers.exact_repair import LiveEntriesStay, NoLeftovers
 from sim.checkers.exactness import Exactness
 from sim.checkers.field_convergence import ConvergedKeys
 from sim.checkers.field_durability import DurableKeys
@@ -62,6 +63,8 @@ ALL: Final[tuple[type[Checker], ...]] = (
     Lasting,
     LastingKeys,
     Exactness,
+    LiveEntriesStay,
+    NoLeftovers,
     Serializability,
     NoForgedBallots,
     ProvableEntries,

@@ -72,6 +72,13 @@ _EPOCHS_CHANCE: Final = 0.25
 _NO_EPOCHS: Final = ("cold", "exact", "revoke")
 #: How many further nodes the epochs of a run can add.
 SPARES: Final = 3
+#: Features that other features bring with them.
+_IMPLIED: Final = {"transactions": ("exact",), "outage": ("exact", "repair")}
+#: With "outage": how many exact keys there are. The length of the run, and of its longest fault, counts in the time for
+#: which nodes remember a deleted key.
+_OUTAGE_KEYS: Final = 16
+_OUTAGE_SPAN: Final = 12
+_OUTAGE_FAULT_MAX: Final = 4
 _ORDER_US: Final = 500_000
 _TYPES: Final = ("set", "map", "counter", "siblings")
 _FAULTS: Final = ("partition", "one_way", "crash", "wipe", "slow", "clock_step", "client_crash", "ambush")
@@ -165,9 +172,14 @@ def lossless(plan: Plan) -> bool:
     return quiet and not any(name in plan.features for name in (*_LOSING_FEATURES, "delete", "expire", "lull"))
 
 
+def _with_implied(features: tuple[str, ...]) -> tuple[str, ...]:
+    named = {*features, *(implied for name in features for implied in _IMPLIED.get(name, ()))}
+    return tuple(name for name in FEATURES if name in named)
+
+
 def _add_features(features: tuple[str, ...], also: tuple[str, ...]) -> tuple[str, ...]:
     """Return `features` plus `also`. Leave out features that cannot be combined with `also`."""
-    also += ("exact",) if "transactions" in also else ()
+    also = _with_implied(also)
     gone: dict[str, tuple[str, ...]] = {
         "primary": ("evict",),
         "exact": ("revoke", "types"),
@@ -191,11 +203,7 @@ def plan_of(config: SimConfig, seed: int) -> Plan:
     needs = SCRIPT_NEEDS.get(script, Needs())
     features: tuple[str, ...]
     if config.features is not None:
-        features = tuple(
-            name
-            for name in FEATURES
-            if name in config.features or (name == "exact" and "transactions" in config.features)
-        )
+        features = _with_implied(config.features)
         if "revoke" in features:
             features = tuple(name for name in features if name != "exact")  # "revoke" cannot handle exact keys.
         if "epochs" in features:
@@ -266,6 +274,9 @@ def plan_of(config: SimConfig, seed: int) -> Plan:
     steps = _steps(draw, config, features, keys, pace, first)
     per_lane = max(1, config.operations // (config.clients * lanes))
     think_us = draw.choice((5_000, 20_000, 60_000)) * (5 if wide else 1)
+    kept_us = 3 * op_time_us + 4_000 * config.max_skew_ms
+    if "outage" in features:
+        think_us = _OUTAGE_SPAN * kept_us // per_lane
     span_us = per_lane * (think_us + (300_000 if wide else 8_000)) + 200_000
     if "lull" in features:
         span_us += 4 * (op_time_us + 2_000 * config.max_skew_ms)
@@ -298,7 +309,7 @@ def plan_of(config: SimConfig, seed: int) -> Plan:
     exact = 0
     if "exact" in features:
         chosen = random.Random(f"{seed} exact")
-        exact = chosen.choice((1, 1, 2))
+        exact = _OUTAGE_KEYS if "outage" in features else chosen.choice((1, 1, 2))
         steps = steps_of(chosen, steps, exact, FIRST_EXACT_KEY, expires="expire" in features or chosen.random() < 0.5)
         if config.lies is None:
             lies = tuple((*some, *_some(chosen, tuple(EXACT_LIES))) for some in lies)
@@ -341,7 +352,7 @@ def plan_of(config: SimConfig, seed: int) -> Plan:
         span_us=span_us,
         steps=_timed(steps, pace),
         faults=tuple(
-            sorted(_faults(draw, config, features, span_us, op_time_us) + _epoch_times(seed, orders, span_us))
+            sorted(_faults(draw, config, features, span_us, op_time_us, kept_us) + _epoch_times(seed, orders, span_us))
         ),
         pace=pace,
         later=config.operations - first,
@@ -469,7 +480,7 @@ def _epoch_times(seed: int, count: int, span_us: int) -> tuple[FaultPlan, ...]:
 
 
 def _faults(
-    draw: random.Random, config: SimConfig, features: tuple[str, ...], span_us: int, op_time_us: int
+    draw: random.Random, config: SimConfig, features: tuple[str, ...], span_us: int, op_time_us: int, kept_us: int
 ) -> tuple[FaultPlan, ...]:
     kinds = [kind for kind in _FAULTS if kind in features]
     faults: list[FaultPlan] = []
@@ -477,6 +488,8 @@ def _faults(
         kind = draw.choice(kinds)
         target = draw.randrange(config.clients if kind == "client_crash" else config.nodes)
         longest = draw.choice((op_time_us // 10, op_time_us, 2 * op_time_us))
+        if "outage" in features:
+            longest = draw.choice((longest, 2 * kept_us, _OUTAGE_FAULT_MAX * kept_us))
         faults.append((draw.randrange(span_us), kind, target, draw.randint(1000, longest), draw.getrandbits(30)))
     if "rolling" in features:
         rolled = random.Random(f"{draw.random()} rolling")

@@ -43,5 +43,7 @@ SCRIPTS: Final = {
         clocks.overtaken_twice,
         fields.revoked_tombstone,
         exact.read_then_forgotten,
+        exact.missed_for_good,
+        exact.deleted_for_good,
     )
 }

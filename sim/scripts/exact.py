@@ -143,6 +143,33 @@ def read_then_forgotten(director: Director) -> Iterator[int]:
     yield from _decide(director, b"", [node.index for node in everybody], everybody)
 
 
+def missed_for_good(director: Director) -> Iterator[int]:
+    """Some nodes miss a write, and then forget its expired predecessor. So their floors refuse the live entry.
+
+    The liars call that entry obsolete.
+    """
+    yield from _let_behind_miss(director, "set", first_ttl_us=director.op_time_us)
+
+
+def deleted_for_good(director: Director) -> Iterator[int]:
+    """Some nodes miss a deletion, which the others then forget. The liars claim to hold the deleted entry too."""
+    yield from _let_behind_miss(director, "drop", m.FencesReply, first_ttl_us=0)
+
+
+def _let_behind_miss(director: Director, word: str, *held: type[m.Reply], first_ttl_us: int) -> Iterator[int]:
+    """Write an entry to all nodes, and keep the next operation from the nodes that are behind. Then read for long."""
+    for liar in director.liars:
+        liar.role, liar.lies, liar.percent = None, ("votes_for_all",), 100
+    yield from director.ended(director.start_exact(director.writer, "set", ttl_us=first_ttl_us))
+    yield director.between(20_000, 60_000)
+    director.cut([director.writer, director.reader], director.behind)
+    director.hold(m.ReadFullReply, director.cluster.nodes, director.behind, *held)
+    yield from director.ended(director.start_exact(director.writer, word))
+    for _ in range(16):
+        yield director.op_time_us
+        yield from director.ended(director.start_exact(director.reader, "read"))
+
+
 def _decide(director: Director, header: bytes, granters: list[int], holders: list[NodeProcess]) -> Iterator[int]:
     """Let the Byzantine writer lock a successor of `header` at `granters`, and commit it at `holders`."""
     attacker = director.attacker

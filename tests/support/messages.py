@@ -118,6 +118,9 @@ class Speech:
                 m.CommitAll, IDS, configurations, groups, st.lists(slots, min_size=1, max_size=3), leaves, st.just(())
             ),
             st.builds(m.ExactReport, IDS, configurations, st.integers(0, 9), slots),
+            st.builds(
+                m.Fences, IDS, configurations, st.lists(st.integers(0, 9), max_size=3), st.lists(slots, max_size=3)
+            ),
             st.builds(m.Fields, IDS, configurations, slots, st.binary(min_size=1, max_size=4), slots, bytes_),
             st.builds(
                 m.Scan,

@@ -113,6 +113,7 @@ requests = st.one_of(
     st.builds(m.VoteAll, ids, hashes, group_ids, some_headers, some_salted, signatures),
     st.builds(m.LockAll, ids, hashes, group_ids, some_headers, some_salted, signatures, some_grants),
     st.builds(m.CommitAll, ids, hashes, group_ids, st.lists(slots, min_size=1, max_size=3), hashes, some_grants),
+    st.builds(m.Fences, ids, hashes, st.lists(st.integers(0, (1 << 16) - 1), max_size=3), st.lists(slots, max_size=3)),
     st.builds(m.ExactReport, ids, hashes, st.integers(0, (1 << 16) - 1), slots),
 )
 replies = st.one_of(
@@ -162,6 +163,13 @@ replies = st.one_of(
         times,
         st.lists(st.builds(m.ExactHeld, st.none() | entries, st.none() | locks), max_size=2),
         st.booleans(),
+    ),
+    st.builds(
+        m.FencesReply,
+        ids,
+        times,
+        st.lists(times, max_size=3),
+        st.lists(st.builds(m.SlotFence, hashes, times, times), max_size=3),
     ),
     st.builds(m.ScanReply, ids, times, st.lists(small, max_size=4), small, st.none() | places),
 )

@@ -28,11 +28,11 @@ from quorumcache.core.client.outcome import Outcome
 from quorumcache.core.config import Configuration, NodeInfo, SignedConfiguration
 from quorumcache.core.config.succession import valid_configurations
 from quorumcache.core.messages import AnyReply
+from quorumcache.core.messages.exact import TOGETHER_PROTOCOL
 from quorumcache.core.proofs.certificate import Verifier
 from quorumcache.net.link import Link
 from quorumcache.net.peers import Http, open_http, send_all
 from quorumcache.net.reachability import PeerLog, quorum_margin
-from quorumcache.version import PROTOCOL
 from quorumcache.wire.keys import SigningKey, verify
 
 CLEAN_S: Final = 1.0
@@ -440,7 +440,7 @@ class Engine:
         self.changed.set()
 
     def _note_protocol(self, node: int) -> None:
-        if PROTOCOL in self.links[node].protocols:
+        if TOGETHER_PROTOCOL in self.links[node].protocols:
             self.core.upgraded.add(node)
         else:
             self.core.upgraded.discard(node)

@@ -55,7 +55,7 @@ class Context(WriteQueue):
         #: have no room for an exact value. If it returns True, the driver makes room and the write keeps trying. The
         #: callback must be quick and must not raise.
         self.on_full: Callable[[bytes, int, int], bool] | None = None
-        #: The nodes that spoke this client's latest protocol in their last session. The driver updates the set.
+        #: The nodes that spoke `TOGETHER_PROTOCOL` in their last session. The driver updates the set.
         self.upgraded: set[int] = set()
         self._next_id = first_id
         self._routes: dict[int, Operation] = {}
@@ -83,7 +83,7 @@ class Context(WriteQueue):
         }
 
     def is_upgraded(self, group: Group) -> bool:
-        """Return whether all members of `group` speak this client's latest protocol."""
+        """Return whether all members of `group` speak `TOGETHER_PROTOCOL`."""
         return self.upgraded.issuperset(group.members)
 
     def send(self, nodes: tuple[int, ...], request: m.Request) -> None:

@@ -21,6 +21,8 @@ from quorumcache.core.messages.epochs import Follow as Follow
 from quorumcache.core.messages.epochs import FollowReply as FollowReply
 from quorumcache.core.messages.epochs import SealEpoch as SealEpoch
 from quorumcache.core.messages.epochs import SealReply as SealReply
+from quorumcache.core.messages.exact import FENCES_MAX as FENCES_MAX
+from quorumcache.core.messages.exact import FENCES_PROTOCOL as FENCES_PROTOCOL
 from quorumcache.core.messages.exact import TOGETHER_BYTES_MAX as TOGETHER_BYTES_MAX
 from quorumcache.core.messages.exact import TOGETHER_COUNT_MAX as TOGETHER_COUNT_MAX
 from quorumcache.core.messages.exact import BallotReply as BallotReply
@@ -29,9 +31,12 @@ from quorumcache.core.messages.exact import CommitAll as CommitAll
 from quorumcache.core.messages.exact import ExactHeld as ExactHeld
 from quorumcache.core.messages.exact import ExactReport as ExactReport
 from quorumcache.core.messages.exact import ExactReportReply as ExactReportReply
+from quorumcache.core.messages.exact import Fences as Fences
+from quorumcache.core.messages.exact import FencesReply as FencesReply
 from quorumcache.core.messages.exact import Lock as Lock
 from quorumcache.core.messages.exact import LockAll as LockAll
 from quorumcache.core.messages.exact import Locked as Locked
+from quorumcache.core.messages.exact import SlotFence as SlotFence
 from quorumcache.core.messages.exact import Vote as Vote
 from quorumcache.core.messages.exact import VoteAll as VoteAll
 from quorumcache.core.messages.shapes import REPORT_ENTRIES_MAX as REPORT_ENTRIES_MAX
@@ -528,6 +533,7 @@ AnyRequest = (
     | LockAll
     | CommitAll
     | ExactReport
+    | Fences
     | Follow
     | SealEpoch
 )
@@ -553,6 +559,7 @@ AnyReply = (
     | BallotReply
     | BallotsReply
     | ExactReportReply
+    | FencesReply
     | FollowReply
     | SealReply
 )
@@ -560,7 +567,7 @@ AnyReply = (
 
 def slots_read_by(request: Request) -> list[bytes]:
     """Return the slots whose entries a request asks for."""
-    if isinstance(request, Read | ReadFull | Get):
+    if isinstance(request, Read | ReadFull | Get | Fences):
         return request.slots
     if isinstance(request, Vote | Lock):
         return [header_slot(request.header)]  # The answer may contain the current or the locked entry.
@@ -594,6 +601,7 @@ TABLE: Final[dict[type[Request], type[Reply]]] = {
     LockAll: BallotsReply,
     CommitAll: CommitReply,
     ExactReport: ExactReportReply,
+    Fences: FencesReply,
     Follow: FollowReply,
     SealEpoch: SealReply,
 }

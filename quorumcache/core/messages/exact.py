@@ -32,8 +32,15 @@ from quorumcache.core.proofs.ballots import PROOF_BYTES_MAX
 TOGETHER_COUNT_MAX: Final = 64
 #: The same limit at nodes of protocol 1. They end a session that exceeds it.
 OLD_TOGETHER_COUNT_MAX: Final = 32
+#: From this protocol on, nodes take the higher limit, and votes without values.
+TOGETHER_PROTOCOL: Final = 2
 #: The most bytes of values in one request with several headers.
 TOGETHER_BYTES_MAX: Final = 1 << 20
+
+#: The most shards, and the most slots, in one `Fences` request.
+FENCES_MAX: Final = 1024
+#: Nodes of earlier protocols end a session that sends `Fences`.
+FENCES_PROTOCOL: Final = 3
 
 #: A writer's signature of its intent, or a proof that it signed the intent together with others.
 IntentProof = Annotated[bytes, Meta(min_length=64, max_length=PROOF_BYTES_MAX)]
@@ -162,3 +169,29 @@ class ExactReportReply(Reply, tag=41):
     floor_us: TimeUs
     items: Annotated[list[ExactHeld], Meta(max_length=REPORT_ENTRIES_MAX)]
     more: bool
+
+
+class Fences(Request, tag=52):
+    """Ask up to which time a node refuses entries for its empty slots: in whole `shards`, and in single `slots`."""
+
+    shards: Annotated[list[Annotated[int, Meta(ge=0, lt=1 << 16)]], Meta(max_length=FENCES_MAX)]
+    slots: Annotated[list[SlotBytes], Meta(max_length=FENCES_MAX)]
+
+
+class SlotFence(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
+    """A node's knowledge of one exact slot. All fields are empty if the node is silent there.
+
+    `digest` is that of the entry, unless the slot has a lock too. The times are 0 if the slot has an entry. The node
+    refuses headers up to `fence_us`, and knows that q nodes refuse those up to `obsolete_us`.
+    """
+
+    digest: Annotated[bytes, Meta(max_length=32)]
+    fence_us: TimeUs
+    obsolete_us: TimeUs
+
+
+class FencesReply(Reply, tag=53):
+    """The fence of each shard and of each slot, in the order of the request."""
+
+    shards: Annotated[list[TimeUs], Meta(max_length=FENCES_MAX)]
+    slots: Annotated[list[SlotFence], Meta(max_length=FENCES_MAX)]

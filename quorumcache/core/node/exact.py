@@ -133,6 +133,7 @@ def take_lock(
         return m.BallotReply(request.id, now_us, m.BUSY, ballot=instance.promised)
     locked = m.Locked(header.raw, request.salted, request.signature, ballot, request.votes)
     if not instances.has_room(header.slot, locked):
+        instances.isolation.lacks_room(now_us)
         node.refused_counts[m.FULL] += 1
         return m.BallotReply(request.id, now_us, m.FULL, detail="the node has no room for a lock")
     voted = instance.voted if ballot == instance.promised else b""
@@ -241,7 +242,7 @@ def _refused(
         return m.BallotReply(request.id, now_us, m.STALE, time_us=shard.floor_us)
     if held is not None and header.time_us <= held.time_us:
         return m.BallotReply(request.id, now_us, m.BELOW_FLOOR, time_us=held.time_us)
-    if held is None and header.time_us <= shard.floor_us and not is_open(instances.get(slot), header):
+    if held is None and header.time_us <= shard.floor_us and not is_open(instances, header, now_us):
         return m.BallotReply(request.id, now_us, m.BELOW_FLOOR, time_us=shard.floor_us)
     least_us = max(shard.floor_us, now_us - instances.life_us)
     if ballot_us <= least_us:
@@ -250,8 +251,10 @@ def _refused(
     if ballot_us > now_us + node.configuration.max_skew_us:
         return m.BallotReply(request.id, now_us, m.AHEAD)
     if not instances.has_room(slot):
+        instances.isolation.lacks_room(now_us)
         return m.BallotReply(request.id, now_us, m.BUSY, detail="the node's table of ballots is full")
     if not exact_room.may_vote(slots, header, now_us):
+        instances.isolation.lacks_room(now_us)
         node.refused_counts[m.FULL] += 1
         return m.BallotReply(
             request.id, now_us, m.FULL, detail="the node is full, and evicts nothing from exact namespaces"
@@ -261,9 +264,12 @@ def _refused(
     return None
 
 
-def is_open(instance: Instance, header: Header) -> bool:
-    """Return whether `instance` has a vote for `header` or a lock of it."""
-    return instance.voted == header.digest or (instance.locked is not None and instance.locked.header == header.raw)
+def is_open(instances: Instances, header: Header, now_us: int) -> bool:
+    """Return whether the node has locked `header`, or has voted for it while the header is recent."""
+    instance = instances.get(header.slot)
+    if instance.locked is not None and instance.locked.header == header.raw:
+        return True
+    return instance.voted == header.digest and header.time_us > now_us - instances.gap_us
 
 
 # --- commit ---
@@ -279,15 +285,22 @@ def store(node: NodeState, header: Header, held: Held, now_us: int) -> int:
         if stamp <= before.stamp:
             return m.OK
     else:
+        instances.untouched.discard(slot)
         shard = slots.shard(slot)
-        if header.time_us <= shard.floor_us and not is_open(instances.get(slot), header):
+        if header.time_us <= shard.floor_us and not is_open(instances, header, now_us):
             # EVICTED promises to take nothing older. A node that is behind may still take an older entry from reports.
             is_behind = shard.recovering or shard.number in instances.joining
             return m.RECOVERING if is_behind else m.EVICTED
-    if not exact_room.may_store(slots, header, now_us) or not slots.store(slot, held, now_us):
-        return m.COMMIT_FULL
-    instances.stored(slot, stamp, held.ballot)
-    return m.OK
+    return m.OK if put_entry(node, instances, header, held, now_us) else m.COMMIT_FULL
+
+
+def put_entry(node: NodeState, instances: Instances, header: Header, held: Held, now_us: int) -> bool:
+    """Make an entry that the rules allow current. Return False if there is no room."""
+    slots = node.slots
+    if not exact_room.may_store(slots, header, now_us) or not slots.store(header.slot, held, now_us):
+        return False
+    instances.stored(header.slot, header.stamp, held.ballot)
+    return True
 
 
 # --- reports for recovery ---

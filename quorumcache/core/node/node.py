@@ -16,6 +16,7 @@ from quorumcache.core.node import (
     commit,
     exact,
     exact_batch,
+    fences,
     fields,
     listing,
     misbehaviour,
@@ -92,6 +93,7 @@ ANSWERS: Final[dict[type[m.Request], Callable[..., m.Reply]]] = {
     m.Get: primary.get,
     m.CommitAll: exact_batch.commit_all,
     m.ExactReport: exact.report,
+    m.Fences: fences.answer,
     m.Changes: listing.changes,
     m.Ping: _ping,
 }

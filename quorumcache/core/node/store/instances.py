@@ -11,7 +11,9 @@ from typing import Final
 
 from quorumcache.core.messages import Locked
 from quorumcache.core.model import header_stamp, stamp_time
+from quorumcache.core.node.store.comparisons import Comparisons
 from quorumcache.core.node.store.held import Instance, Shard
+from quorumcache.core.node.store.isolation import Isolation
 from quorumcache.core.node.store.memory import BALLOTS
 from quorumcache.core.node.store.promises import Promises
 from quorumcache.core.proofs.ballots import PROOF_BYTES_MAX
@@ -51,6 +53,13 @@ class Instances:
         self.joining: set[int] = set()
         self.doubtful: set[bytes] = set()
         self.loss_accepted: set[int] = set()
+        #: For doubtful slots: the time up to which headers are obsolete, and the time up to which more than f peers
+        #: refuse them. Recovery ignores obsolete headers, and after an accepted loss refused ones too.
+        self.ruled_out: dict[bytes, tuple[int, int]] = {}
+        #: Empty slots that the node is asking its peers about. Any commit removes its slot (upkeep/disputes.py).
+        self.untouched: set[bytes] = set()
+        self.comparisons = Comparisons(configuration.shards)
+        self.isolation = Isolation(configuration.op_time_us, self.gap_us + self.life_us)
         # In the order of their last change, the oldest first.
         self._table: OrderedDict[bytes, Instance] = OrderedDict()
         self.forgotten_count = 0
@@ -76,6 +85,11 @@ class Instances:
         shard_of = self._slots.configuration.shard_of
         return number in self.silent or any(shard_of(slot) == number for slot in self.doubtful)
 
+    @property
+    def unsure(self) -> set[int]:
+        """The numbers of all shards for which `is_unsure` is true."""
+        return self.silent.union(map(self._slots.configuration.shard_of, self.doubtful))
+
     def join(self, numbers: Iterable[int]) -> None:
         """Mark these shards as joined. The node does not know their votes and locks yet."""
         self.joining.update(numbers)
@@ -83,12 +97,13 @@ class Instances:
 
     def accept_loss(self) -> None:
         """Accept a loss in the shards that the node is unsure about at present, except those that it is joining."""
-        self.loss_accepted = self.silent.union(map(self._slots.configuration.shard_of, self.doubtful)) - self.joining
+        self.loss_accepted = self.unsure - self.joining
 
     def recovered(self, shard: Shard, doubtful: list[bytes]) -> None:
         """End the silence in `shard`, except in the `doubtful` slots."""
         shard_of = self._slots.configuration.shard_of
         self.doubtful = {slot for slot in self.doubtful if shard_of(slot) != shard.number}.union(doubtful)
+        self.ruled_out = {slot: times for slot, times in self.ruled_out.items() if slot in self.doubtful}
         self.silent.discard(shard.number)
         self.joining.discard(shard.number)
         self.loss_accepted.discard(shard.number)
@@ -115,7 +130,7 @@ class Instances:
         Return the dropped instances, and the numbers of all shards that were silent or had doubtful slots.
         """
         shard_of = self._slots.configuration.shard_of
-        unsure = self.silent.union(map(shard_of, self.doubtful))
+        unsure = self.unsure
         gone = [(slot, instance) for slot, instance in self._table.items() if shard_of(slot) not in stays]
         for slot, _ in gone:
             self.put(slot, NONE)
@@ -127,7 +142,8 @@ class Instances:
     def take_over(self, other: Instances) -> None:
         """Take the state of `other`, which is given up. The caller makes sure that its memory is counted."""
         self._table, self.silent, self.doubtful = other._table, other.silent, other.doubtful
-        self.joining = other.joining
+        self.joining, self.ruled_out = other.joining, other.ruled_out
+        self.isolation.take_over(other.isolation)
         self.forgotten_count = other.forgotten_count
 
     def put_back(self, slot: bytes, instance: Instance | None) -> None:
@@ -171,14 +187,22 @@ class Instances:
         return max(due_us, stamp_time(instance.promised) + self.life_us if instance.promised else 0)
 
     def may_forget(self, slot: bytes, now_us: int) -> bool:
-        """Return whether the slot's latest ballot is old enough to forget the slot."""
-        return self.due_us(slot) < now_us
+        """Return whether the slot's latest ballot is old enough to forget the slot, and the node is not catching up."""
+        return self.due_us(slot) < now_us and not self.isolation.keeps_all(now_us)
+
+    def retry_us(self, slot: bytes, now_us: int) -> int:
+        """Return when to call `may_forget` again, after it returned False."""
+        due_us = self.due_us(slot)
+        return due_us + 1 if due_us >= now_us else now_us + self.life_us
 
     def forget(self, slot: bytes, now_us: int) -> None:
-        """Remove the slot's instance, and raise the shard's floor above its ballots. The caller drops the entry."""
+        """Remove the slot's instance, and raise the shard's floor above its ballots. Drop the entry afterwards."""
+        shard, held = self._slots.shard(slot), self._slots.current.get(slot)
+        if held is not None:
+            self.comparisons.forgotten(shard.number, slot, held.time_us)
         self.put(slot, NONE)
         self.forgotten_count += 1
-        self._slots.raise_floor(self._slots.shard(slot), now_us - self.life_us)
+        self._slots.raise_floor(shard, now_us - self.life_us)
 
     def tick(self, now_us: int, count_max: int) -> None:
         """Forget old instances, the oldest first. Examine at most `count_max`."""

@@ -384,6 +384,8 @@ class Slots(Promises):
         # Promises start to age again, so that the node has time to ask other nodes about them.
         for promise in self.promises:
             promise.recorded_us = now_us
+        if self.instances is not None:
+            self.instances.isolation.returned(now_us)
 
     def take_over(self, old: Slots) -> None:
         """Take everything that `old` has, which is given up. Call this while `self` is still empty.
@@ -524,12 +526,10 @@ class Slots(Promises):
                 continue
             if self.instances is not None and self.instances.of(slot):
                 if not self.instances.may_forget(slot, now_us):
-                    waiting.append((self.instances.due_us(slot) + 1, slot, stamp))
+                    waiting.append((self.instances.retry_us(slot, now_us), slot, stamp))
                     continue
-                self.drop(slot)
                 self.instances.forget(slot, now_us)
-            else:
-                self.drop(slot)
+            self.drop(slot)
             self.reaped_count += 1
             reaped += 1
         for late in waiting:

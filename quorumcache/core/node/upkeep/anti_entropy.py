@@ -2,7 +2,8 @@
 
 Each round is with one peer. The node compares the checksums of shards, then the keys of shards that differ, and then
 fetches entries. It stores them by the rules of commit, so a lying peer cannot plant anything. `bytes_per_s`, and pauses
-after useless rounds, bound the work that a liar can cause. node/reports.py has the peer's side.
+after useless rounds, bound the work that a liar can cause. node/reports.py has the peer's side, and exact_repair.py
+the further rules for exact namespaces.
 """
 
 from __future__ import annotations
@@ -15,8 +16,9 @@ from quorumcache.core.model import Entry, Malformed, slot_parts
 from quorumcache.core.node import commit
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.reports import SUM_BYTES, sum_of
+from quorumcache.core.node.upkeep.exact_repair import ExactRepair
 from quorumcache.core.node.upkeep.overdue_promises import OverduePromises
-from quorumcache.core.node.upkeep.received_entries import check_entry, held_of
+from quorumcache.core.node.upkeep.received_entries import ENTRY_COST, check_entry, held_of
 from quorumcache.core.types.base import is_base_slot
 
 IN_FLIGHT_MAX: Final = 8
@@ -33,9 +35,8 @@ WRITTEN_INTERVALS: Final = 4
 #: the node's own entries.
 WASTED_BYTES_MAX: Final = 16 << 20
 _WASTED_BYTES_EACH: Final = 3 * 128
-#: The work of listing a key and of storing an entry, expressed as bytes of the budget.
+#: The work of listing a key, expressed as bytes of the budget.
 _NAME_COST: Final = 512
-_ENTRY_COST: Final = 1024
 
 
 class AntiEntropy:
@@ -59,7 +60,7 @@ class AntiEntropy:
         self.outbox: list[tuple[tuple[int, ...], m.Request]] = []
         self.deadline_us = now_us + interval_us
         self.differing: dict[int, int] = {}
-        self.repaired_count = 0
+        self._stored_count = 0
         self.useless_count = 0
         self.rounds_count = 0
         self._interval_us = interval_us
@@ -85,6 +86,11 @@ class AntiEntropy:
         self._heard_us = 0
         self._requests: dict[int, m.Request] = {}
         self._overdue = OverduePromises(node, self._new_id, self._send)
+        instances = node.slots.instances
+        #: None if no namespace is exact.
+        self.exact = None
+        if instances is not None and self._shards:
+            self.exact = ExactRepair(node, instances, self._shards, self._new_id, self._send)
         # A promise is overdue after op_time, and may be dropped 2 max_skew later. Ask at least once in between.
         self._overdue_interval_us = min(interval_us, max(50_000, 3 * node.configuration.max_skew_us // 2))
         self._overdue_us = now_us + self._overdue_interval_us
@@ -102,6 +108,11 @@ class AntiEntropy:
         """Return the nodes that share a shard with this one."""
         return sorted(self._shards)
 
+    @property
+    def repaired_count(self) -> int:
+        """Return how many entries the node has taken from peers, or has dropped as obsolete."""
+        return self._stored_count + (0 if self.exact is None else self.exact.disputes.settled_count)
+
     def wake(self, now_us: int) -> None:
         """Begin the next round, send the requests that the budget allows, and give up on a silent peer."""
         self._budget = min(
@@ -115,10 +126,15 @@ class AntiEntropy:
             self._end_round(now_us)
         if self._peer < 0 and now_us >= self._next_round_us:
             self._begin_round(now_us)
+        exact = self.exact
+        if exact is not None:
+            self._budget -= exact.advance(now_us, self._budget)
         self._advance(now_us)
         self.deadline_us = now_us + 50_000
-        if self._peer < 0:
+        if self._peer < 0 and (exact is None or not exact.disputes.is_busy):
             self.deadline_us = min(self._next_round_us, max(now_us + 1, self._overdue.due_us(self._overdue_us)))
+            if exact is not None:
+                self.deadline_us = min(self.deadline_us, exact.ping_us)
 
     def _begin_round(self, now_us: int) -> None:
         self._next_round_us = now_us + self._interval_us
@@ -135,6 +151,8 @@ class AntiEntropy:
             self._taken = self._useless = self._wasted_bytes = 0
             self._leaves_out = False
             self._wanted_in.clear()
+            if self.exact is not None:
+                self.exact.begin_round(peer)
             return
 
     def _end_round(self, now_us: int) -> None:
@@ -151,6 +169,8 @@ class AntiEntropy:
         self._to_sum.clear()
         self._to_list.clear()
         self._to_read.clear()
+        if self.exact is not None:
+            self.exact.ask_for_fences(self._peers[0])
         if self._taken:
             self._next_round_us = now_us  # Entries were missing, and other peers may have more.
         elif self._leaves_out:
@@ -196,11 +216,13 @@ class AntiEntropy:
     # --- replies ---
 
     def receive(self, peer: int, reply: m.Reply, now_us: int) -> None:
-        """Take a reply from this round's peer, or a reply about overdue promises."""
+        """Take a reply from this round's peer, or a reply about overdue promises or exact namespaces."""
         if reply.id in self._overdue.requests:
             self._receive_overdue(peer, reply, now_us)
             return
         request = self._requests.get(reply.id)
+        if request is None and self.exact is not None:
+            self._receive_exact(self.exact, peer, reply, now_us)
         if request is None or peer != self._peer:
             return
         del self._requests[reply.id]
@@ -211,6 +233,13 @@ class AntiEntropy:
             self._useless += 1
             self.useless_count += 1
         self._advance(now_us)
+
+    def _receive_exact(self, exact: ExactRepair, peer: int, reply: m.Reply, now_us: int) -> None:
+        try:
+            self._budget -= exact.receive(peer, reply, now_us)
+        except Malformed:
+            self.useless_count += 1
+        self._budget -= exact.disputes.advance(now_us, self._budget)
 
     def _receive_overdue(self, peer: int, reply: m.Reply, now_us: int) -> None:
         asked, request = self._overdue.requests[reply.id]
@@ -261,7 +290,10 @@ class AntiEntropy:
         while self._to_sum and self._to_sum[0] < end:
             number = self._to_sum.popleft()
             here = sum_of(slots, slots.shards[number])
-            if found[number - request.first] != here and not self._is_being_written(number, here):
+            if found[number - request.first] == here:
+                if self.exact is not None:
+                    self.exact.equal(number)
+            elif not self._is_being_written(number, here):
                 self._to_list.append((number, b""))
 
     def _is_being_written(self, number: int, here: bytes) -> bool:
@@ -304,6 +336,8 @@ class AntiEntropy:
                 if here.time_us > item.time_us:
                     continue  # The peer is behind. It fetches the entry in a round of its own.
             self._to_read.append(item.slot)
+        if self.exact is not None:
+            self.exact.listed(request, reply)
         if reply.more and reply.items:
             self._to_list.append((request.shard, after))
         self._wasted_bytes += int(before - self._budget)
@@ -330,7 +364,7 @@ class AntiEntropy:
     def _store(self, entry: Entry, slot: bytes | None, now_us: int) -> None:
         """Verify an entry, and store it by the rules of commit. Raises Malformed."""
         node = self.node
-        self._budget -= len(entry.header) + len(entry.salted) + _ENTRY_COST
+        self._budget -= len(entry.header) + len(entry.salted) + ENTRY_COST
         header = check_entry(node, entry)
         if (slot is not None and header.slot != slot) or (
             node.index not in node.configuration.group_of(header.slot).members
@@ -344,5 +378,5 @@ class AntiEntropy:
         if code == m.OK and after is not None and after.digest == header.digest:
             self._taken += 1
             self._wasted_bytes = 0
-            self.repaired_count += 1
+            self._stored_count += 1
             self._wanted_in.add(node.configuration.shard_of(header.slot))

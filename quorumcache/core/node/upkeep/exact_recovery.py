@@ -234,20 +234,24 @@ class ExactRecovery(ReportCollector[_PeerReport, m.ExactReportReply]):
           floor of the peer's whole shard.
 
         Any q reports contain the decided header. So reports that cause doubt may be left out, as long as q remain.
+        Headers that peers have ruled out count as not reported (disputes.py).
         """
+        assert self._instances is not None
         own = self.node.slots.current.get(slot)
         shard = self.node.slots.shard(slot)
         gone_us, is_accepted = shard.gone.get(slot, 0), self._is_loss_accepted(shard)
         found = [(report.found.get(slot, _NOTHING), 0 if is_accepted else report.floor_us) for report in reports]
+        obsolete_us, refused_us = self._instances.ruled_out.get(slot, (0, 0))
+        ruled_out_us = refused_us if is_accepted else obsolete_us
         while True:
-            entries = [each.entry for each, _ in found if each.entry is not None]
+            entries = [each.entry for each, _ in found if each.entry and each.entry[0].time_us > ruled_out_us]
             best = max(entries, key=lambda pair: (pair[0].stamp, pair[1].certificate.ballot), default=None)
             if best is not None and (best[0].time_us <= gone_us or (own is not None and best[0].stamp <= own.stamp)):
                 best = None
             ballot = best[1].certificate.ballot if best is not None else b""
             if best is None and own is not None:
                 ballot = own.ballot
-            locks = [each.locked for each, _ in found if each.locked is not None]
+            locks = [each.locked for each, _ in found if each.locked and each.locked[0].time_us > ruled_out_us]
             lock = max(locks, key=lambda pair: pair[1].ballot, default=None)
             if lock is not None and (lock[1].ballot <= ballot or stamp_time(lock[1].ballot) <= gone_us):
                 lock = None

@@ -2,17 +2,17 @@
 
 The node can take such an entry only while its promise is open. Afterwards the floor keeps the entry out, and the rounds
 of anti-entropy may come too late. So the node asks all peers for digests, and fetches the entry from a peer that has
-the promised one. `AntiEntropy` drives this.
+the promised one. The same holds for a header that the node has locked (protocol 17). `AntiEntropy` drives this.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from itertools import islice, takewhile
 from typing import Final
 
 from quorumcache.core import messages as m
-from quorumcache.core.model import TIME_US_MAX
+from quorumcache.core.model import TIME_US_MAX, Header, parse_header, stamp_time
 from quorumcache.core.node.node import Node
 
 #: The most promises that are asked about at once. The oldest come first.
@@ -36,26 +36,26 @@ class OverduePromises:
         self.requests: dict[int, tuple[int, m.Request]] = {}
 
     def due_us(self, not_before_us: int) -> int:
-        """Return when to call `ask`, not before `not_before_us`. Without promises, that is TIME_US_MAX."""
+        """Return when to call `ask`, not before `not_before_us`. Without promises and votes, that is TIME_US_MAX."""
+        if self._node.slots.instances:
+            return not_before_us
         oldest = next(iter(self._node.slots.promises), None)
         if oldest is None:
             return TIME_US_MAX
         return max(not_before_us, oldest.recorded_us + self._node.configuration.op_time_us)
 
     def ask(self, now_us: int, bytes_max: float) -> int:
-        """Ask the other members about promises that are older than op_time, and return the cost in bytes.
+        """Ask the other members about promises and locks that are older than op_time, and return the cost in bytes.
 
         The cost stays near or below `bytes_max`. Unanswered earlier requests are forgotten.
         """
         node = self._node
-        before_us = now_us - node.configuration.op_time_us
         self.requests.clear()
         self._wanted.clear()
         asked: dict[int, list[bytes]] = {}
         size = 0
-        old = takewhile(lambda promise: promise.recorded_us <= before_us, node.slots.promises)
-        for promise in islice(old, ASKED_MAX):
-            slot = promise.header.slot
+        for header in islice(self._overdue(now_us), ASKED_MAX):
+            slot = header.slot
             if node.slots.type_of(slot) is not None:
                 continue  # For keys with fields, one digest is not enough. The rounds of anti-entropy repair them.
             if slot not in self._wanted:
@@ -66,11 +66,24 @@ class OverduePromises:
                     if peer != node.index:
                         asked.setdefault(peer, []).append(slot)
                         size += len(slot) + DIGEST_BYTES
-            self._wanted[slot][promise.header.digest] = promise.header.size
+            self._wanted[slot][header.digest] = header.size
         for peer, slots in asked.items():
             for at in range(0, len(slots), m.READ_SLOTS_MAX):
                 self._ask(peer, m.Read(self._new_id(), self._digest, slots[at : at + m.READ_SLOTS_MAX]))
         return size
+
+    def _overdue(self, now_us: int) -> Iterator[Header]:
+        slots, before_us = self._node.slots, now_us - self._node.configuration.op_time_us
+        for promise in takewhile(lambda promise: promise.recorded_us <= before_us, slots.promises):
+            yield promise.header
+        instances = slots.instances
+        if instances is None:
+            return
+        for slot, instance in instances.items():
+            locked = instance.locked
+            # A lock beside a live entry may stay for ever. The floor does not keep its header out.
+            if locked is not None and stamp_time(locked.ballot) <= before_us and not instances.may_forget(slot, now_us):
+                yield parse_header(locked.header)
 
     @property
     def _digest(self) -> bytes:
@@ -87,7 +100,7 @@ class OverduePromises:
         size = 0
         for i, slot in enumerate(request.slots):
             digest = reply.digests[DIGEST_BYTES * i : DIGEST_BYTES * (i + 1)]
-            if slot not in slots.open or size > bytes_max:
+            if digest == slots.digest_at(slot) or size > bytes_max:
                 continue
             if digest in self._wanted.get(slot, ()):
                 wanted.append(slot)

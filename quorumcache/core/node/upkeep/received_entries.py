@@ -6,9 +6,14 @@ that memory, and the certificate is verified only once.
 
 from __future__ import annotations
 
+from typing import Final
+
 from quorumcache.core.model import Certificate, Entry, Header
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.store.held import Held
+
+#: The work of storing an entry, expressed as bytes of anti-entropy's budget.
+ENTRY_COST: Final = 1024
 
 
 def check_entry(node: Node, entry: Entry) -> Header:

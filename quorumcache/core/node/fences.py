@@ -1,0 +1,72 @@
+"""Tells peers which exact entries a node refuses, and which ones q nodes refuse (protocol 17, obsolete entries).
+
+upkeep/disputes.py has the side that asks.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from quorumcache.core import messages as m
+from quorumcache.core.model import Malformed, header_time, slot_parts
+from quorumcache.core.node.exact import instances_of
+from quorumcache.core.node.state import NodeState
+from quorumcache.core.node.store.held import Shard
+from quorumcache.core.node.store.instances import Instances
+
+_UNKNOWN: Final = m.SlotFence(b"", 0, 0)
+
+
+def answer(node: NodeState, request: m.Fences, now_us: int) -> m.Reply:
+    """Answer a `Fences` request. Raises Malformed."""
+    instances = instances_of(node)
+    shards = _of_shards(node, instances, request.shards, now_us) if request.shards else []
+    return m.FencesReply(request.id, now_us, shards, [of_slot(node, instances, slot, now_us) for slot in request.slots])
+
+
+def reached_by(count: int, times_us: Iterable[int]) -> int:
+    """Return the latest time that `count` of `times_us` reach, or 0 if there are fewer."""
+    ordered = sorted(times_us, reverse=True)
+    return ordered[count - 1] if 0 < count <= len(ordered) else 0
+
+
+def _of_shards(node: NodeState, instances: Instances, numbers: list[int], now_us: int) -> list[int]:
+    """Return the fence of each shard: the lowest fence of its empty slots."""
+    configuration, current = node.configuration, node.slots.current
+    limits_us = dict.fromkeys(instances.unsure, 0)
+    for slot, instance in instances.items():
+        if instance.locked is not None and slot not in current:
+            number, below_us = configuration.shard_of(slot), header_time(instance.locked.header) - 1
+            limits_us[number] = min(below_us, limits_us.get(number, below_us))
+    return [
+        min(_fence_us(node, instances, node.shard_numbered(number), now_us), limits_us.get(number, now_us))
+        for number in numbers
+    ]
+
+
+def of_slot(node: NodeState, instances: Instances, slot: bytes, now_us: int) -> m.SlotFence:
+    """Return the node's knowledge of `slot`. Raises Malformed if the slot is not exact."""
+    slot_parts(slot)
+    if not instances.of(slot):
+        raise Malformed("only the slots of exact namespaces have fences")
+    if instances.is_silent(slot):
+        return _UNKNOWN
+    held, locked, shard = node.slots.current.get(slot), instances.get(slot).locked, node.slots.shard(slot)
+    if held is not None:
+        return m.SlotFence(held.digest, 0, 0) if locked is None else _UNKNOWN
+    fence_us = _fence_us(node, instances, shard, now_us)
+    if locked is not None:
+        fence_us = min(fence_us, header_time(locked.header) - 1)
+    peers_us = reached_by(node.configuration.q - 1, instances.comparisons.fences_in(shard.number, slot))
+    return m.SlotFence(b"", fence_us, min(fence_us, peers_us))
+
+
+def _fence_us(node: NodeState, instances: Instances, shard: Shard, now_us: int) -> int:
+    """Return the fence of the shard's empty slots that have no lock.
+
+    A vote lets a recent header pass the floor (`exact.is_open`), so the fence stays below such headers.
+    """
+    if node.index not in node.configuration.shard_groups[shard.number].members:
+        return 0
+    return max(0, min(shard.floor_us, now_us - instances.gap_us - instances.life_us))

@@ -1,0 +1,45 @@
+"""Decides when a node that was cut off from its group may forget exact entries and locks again (protocol 17).
+
+Forgetting raises the floor, which keeps out the entries that the node missed meanwhile. So the node first gives
+anti-entropy time to fetch them. This rule only avoids blocked slots: no invariant depends on it.
+"""
+
+from __future__ import annotations
+
+
+class Isolation:
+    """A node's contact with its groups. After a lapse of more than 2 `op_time_us`, it keeps all for `keep_us`."""
+
+    __slots__ = ("_contact_us", "_full_until_us", "_keep_until_us", "_keep_us", "_op_time_us")
+
+    def __init__(self, op_time_us: int, keep_us: int) -> None:
+        self._op_time_us = op_time_us
+        self._keep_us = keep_us
+        self._contact_us = 0  # 0 until anti-entropy runs.
+        self._keep_until_us = 0
+        self._full_until_us = 0
+
+    def take_over(self, other: Isolation) -> None:
+        """Continue with the times of the previous epoch."""
+        self._contact_us, self._keep_until_us = other._contact_us, other._keep_until_us
+
+    def returned(self, now_us: int) -> None:
+        """Note that the node is back after it was down or cut off."""
+        self._keep_until_us = now_us + self._keep_us
+
+    def contact(self, at_us: int) -> None:
+        """Note that 2f peers in each of the node's groups have answered at `at_us` or later."""
+        if self._has_lapsed(at_us):
+            self.returned(at_us)
+        self._contact_us = max(self._contact_us, at_us)
+
+    def lacks_room(self, now_us: int) -> None:
+        """Note that the node refused a write for lack of room. It then forgets old entries, isolated or not."""
+        self._full_until_us = now_us + self._keep_us
+
+    def keeps_all(self, now_us: int) -> bool:
+        """Return whether the node should forget nothing at present."""
+        return (now_us < self._keep_until_us or self._has_lapsed(now_us)) and now_us >= self._full_until_us
+
+    def _has_lapsed(self, now_us: int) -> bool:
+        return 0 < self._contact_us < now_us - 2 * self._op_time_us

@@ -1,0 +1,126 @@
+"""The part of anti-entropy that concerns exact namespaces (protocol 17, obsolete entries).
+
+It watches the rounds of `AntiEntropy`, records each finished shard as a comparison, and passes slots that the commit
+rules cannot repair to `Disputes`. It also pings all peers, so that the node knows when it is isolated.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from itertools import takewhile
+
+from quorumcache.core import messages as m
+from quorumcache.core.node.fences import reached_by
+from quorumcache.core.node.node import Node
+from quorumcache.core.node.store.instances import Instances
+from quorumcache.core.node.upkeep.disputes import Disputes
+
+
+class ExactRepair:
+    """Sends its requests with `send`. `shards` has, for each peer, the shards that both serve."""
+
+    def __init__(
+        self,
+        node: Node,
+        instances: Instances,
+        shards: dict[int, list[int]],
+        new_id: Callable[[], int],
+        send: Callable[[int, m.Request], None],
+    ) -> None:
+        self.disputes = Disputes(node, instances, new_id, send)
+        #: When `advance` sends the next pings.
+        self.ping_us = 0
+        self._node = node
+        self._instances = instances
+        self._shards = shards
+        self._new_id = new_id
+        self._send = send
+        groups = {group.id: group.members for group in node.configuration.shard_groups}
+        self._groups = [members for members in groups.values() if node.index in members]
+        self._heard_us: dict[int, int] = {}  # by peer
+        self._asked: dict[int, dict[int, list[int]]] = {peer: {} for peer in shards}  # peer -> request id -> shards
+        self._fences_us: dict[int, dict[int, int]] = {peer: {} for peer in shards}  # peer -> shard -> fence
+        self._peer = -1
+        #: The fences that the present round's peer had named before the round began.
+        self._round_fences_us: dict[int, int] = {}
+        #: For each shard that is being listed, the exact slots in which both nodes have an entry.
+        self._shared: dict[int, set[bytes]] = {}
+        self._last_doubtful = b""
+
+    def advance(self, now_us: int, budget: float) -> int:
+        """Send the pings and questions that are due, and return their cost in bytes."""
+        if not self.ping_us:
+            self._instances.isolation.contact(now_us)
+            for peer in self._shards:
+                self.ask_for_fences(peer)
+        if now_us >= self.ping_us:
+            self.ping_us = now_us + self._node.configuration.op_time_us // 2
+            ping = m.Ping(self._new_id(), self._node.configuration.digest)
+            for peer in self._shards:
+                self._send(peer, ping)
+        return self.disputes.advance(now_us, budget)
+
+    def ask_for_fences(self, peer: int) -> None:
+        """Ask `peer` for the fences that its next round needs. The round does not wait for them."""
+        numbers, asked = self._shards[peer], self._asked[peer]
+        asked.clear()
+        for at in range(0, len(numbers), m.FENCES_MAX):
+            request = m.Fences(self._new_id(), self._node.configuration.digest, numbers[at : at + m.FENCES_MAX], [])
+            asked[request.id] = request.shards
+            self._send(peer, request)
+
+    def receive(self, peer: int, reply: m.Reply, now_us: int) -> int:
+        """Take a reply if it is for this object, and return its cost in bytes. Raises Malformed."""
+        if self.disputes.awaits(reply.id):
+            return self.disputes.receive(peer, reply, now_us)
+        if isinstance(reply, m.Pong):
+            self._heard_us[peer] = now_us
+            needed, heard_us = self._node.configuration.q - 1, self._heard_us
+            times_us = [reached_by(needed, (heard_us.get(each, 0) for each in group)) for group in self._groups]
+            self._instances.isolation.contact(min(times_us))
+        elif isinstance(reply, m.FencesReply) and (numbers := self._asked.get(peer, {}).pop(reply.id, None)):
+            self._fences_us[peer].update(zip(numbers, reply.shards, strict=False))
+        return 0
+
+    # --- the steps of a round ---
+
+    def begin_round(self, peer: int) -> None:
+        """Begin to compare with `peer`, and ask the group again about doubtful slots."""
+        self._peer, self._round_fences_us = peer, self._fences_us[peer].copy()
+        self._shared.clear()
+        self._instances.comparisons.abandon()
+        if self._instances.doubtful and not self.disputes.is_busy:
+            # If not all slots can wait at once, the next round continues after the last one that could.
+            ordered = sorted(self._instances.doubtful, key=lambda slot: (slot <= self._last_doubtful, slot))
+            for slot in takewhile(self.disputes.add, ordered):
+                self._last_doubtful = slot
+
+    def equal(self, shard: int) -> None:
+        """Note that the peer has the same checksum for `shard`."""
+        self._instances.comparisons.begin(shard, self._round_fences_us.get(shard, 0))
+        self._instances.comparisons.finish(shard, self._peer)
+
+    def listed(self, request: m.ShardList, reply: m.ShardListReply) -> None:
+        """Take a well-formed page of the peer's keys."""
+        instances, current, number = self._instances, self._node.slots.current, request.shard
+        shard, fence_us = self._node.slots.shards[number], self._round_fences_us.get(number, 0)
+        if not request.after:
+            instances.comparisons.begin(number, fence_us)
+            self._shared[number] = set()
+        shared = self._shared[number]
+        for item in reply.items:
+            if not instances.of(item.slot):
+                continue
+            if item.slot in current:
+                shared.add(item.slot)
+                continue
+            instances.comparisons.only_at_peer(number, item.slot)
+            if item.time_us <= shard.floor_us and not instances.is_silent(item.slot):
+                self.disputes.add(item.slot)
+        if reply.more and reply.items:
+            return
+        del self._shared[number]
+        instances.comparisons.finish(number, self._peer)
+        for slot in shard.slots if fence_us else ():
+            if slot not in shared and instances.of(slot) and current[slot].time_us <= fence_us:
+                self.disputes.add(slot)

@@ -1,0 +1,149 @@
+"""Finds exact keys that too few nodes agree on, so that nobody can write them (protocol 17, "What can block a slot").
+
+It lists the shards that differ at each node, and reads the keys that only some nodes have.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass, field
+from typing import Final
+
+from quorumcache.core import messages as m
+from quorumcache.core.config import Configuration
+from quorumcache.core.config.model import EXACT
+from quorumcache.core.model import Malformed, header_expires_at, header_is_delete, slot_of, slot_parts
+from quorumcache.core.proofs.certificate import Verifier
+from quorumcache.ops.sessions import Sessions, open_sessions
+from quorumcache.wire.keys import SigningKey
+
+#: The search ends when it has found this many keys.
+FOUND_MAX: Final = 1000
+
+
+@dataclass(frozen=True, slots=True)
+class DisputedKey:
+    """An exact key that `holders` have and `refusers` have forgotten or missed. Both are names of nodes."""
+
+    namespace: str
+    key: bytes
+    holders: tuple[str, ...]
+    refusers: tuple[str, ...]
+    #: How many more nodes may fail before nobody can write the key. Below 0, it is blocked.
+    failures_left: int
+
+
+@dataclass(slots=True)
+class Disputed:
+    """The result of a search, the blocked keys first."""
+
+    keys: list[DisputedKey] = field(default_factory=list)
+    #: False if the search ran out of time or found `FOUND_MAX` keys.
+    is_complete: bool = True
+
+
+async def disputed_keys(
+    configuration: Configuration,
+    key: SigningKey | None,
+    shards: Iterable[int],
+    *,
+    doubting: Collection[int],
+    timeout_s: float,
+) -> Disputed:
+    """Search `shards` for about `timeout_s` seconds. The nodes in `doubting` do not vote on keys that they lack."""
+    found = Disputed()
+    namespaces = [info.name.encode() for info in configuration.namespaces if info.type == EXACT]
+    places = [(namespace, shard) for shard in sorted(shards) for namespace in namespaces]
+    if not places:
+        return found
+    async with open_sessions(configuration, key, timeout_s=timeout_s / 4) as sessions:
+        try:
+            async with asyncio.timeout(timeout_s):
+                await _search(sessions, places, doubting, found)
+        except TimeoutError:
+            found.is_complete = False
+    found.keys.sort(key=lambda each: (each.failures_left, each.namespace, each.key))
+    return found
+
+
+async def _search(
+    sessions: Sessions, places: list[tuple[bytes, int]], doubting: Collection[int], found: Disputed
+) -> None:
+    configuration, verifier = sessions.configuration, await sessions.verifier()
+    for namespace, shard in places:
+        slots = await _uneven_slots(sessions, namespace, shard)
+        for at in range(0, len(slots), m.READ_FULL_SLOTS_MAX):
+            if len(found.keys) >= FOUND_MAX:
+                found.is_complete = False
+                return
+            part = slots[at : at + m.READ_FULL_SLOTS_MAX]
+            request = m.ReadFull(sessions.new_id(), configuration.digest, part)
+            replies = await sessions.ask_all(configuration.shard_groups[shard].members, request, m.ReadFullReply)
+            whole = {node: reply for node, reply in replies.items() if len(reply.answers) == len(part)}
+            now_us = min((reply.clock_us for reply in whole.values()), default=0)
+            for place, slot in enumerate(part):
+                answers = {node: reply.answers[place] for node, reply in whole.items()}
+                if (disputed := judge(configuration, verifier, slot, answers, doubting, now_us)) is not None:
+                    found.keys.append(disputed)
+
+
+async def _uneven_slots(sessions: Sessions, namespace: bytes, shard: int) -> list[bytes]:
+    """Return the slots that some nodes list in `shard`, and others do not."""
+    configuration = sessions.configuration
+    group = configuration.shard_groups[shard]
+    listed: dict[int, set[bytes]] = {}
+    starts = dict.fromkeys(group.members, m.Position(shard))
+    while starts:
+        requests = {
+            node: m.Scan(sessions.new_id(), configuration.digest, group.id, namespace, b"", start, m.SCAN_KEYS_MAX)
+            for node, start in starts.items()
+        }
+        starts = {}
+        for node, reply in (await sessions.ask(requests)).items():
+            if isinstance(reply, m.ScanReply):
+                slots = (slot_of(namespace, name) for name in reply.keys)
+                listed.setdefault(node, set()).update(slot for slot in slots if configuration.shard_of(slot) == shard)
+                if reply.stop is not None and reply.stop.shard == shard:
+                    starts[node] = reply.stop
+    counts = Counter(slot for slots in listed.values() for slot in slots)
+    return sorted(slot for slot, count in counts.items() if count < len(listed))
+
+
+def judge(
+    configuration: Configuration,
+    verifier: Verifier,
+    slot: bytes,
+    answers: Mapping[int, m.FullAnswer],
+    doubting: Collection[int],
+    now_us: int,
+) -> DisputedKey | None:
+    """Return the dispute that the nodes' `answers` about `slot` show, or None if a write would repair the slot."""
+    holders, floors_us, latest = [], {}, None
+    for node, answer in answers.items():
+        if answer.entry is None:
+            floors_us[node] = answer.floor_us
+            continue
+        try:
+            header = verifier.check_entry(answer.entry)
+        except Malformed:
+            continue  # The node lies, and counts for neither side. The spot check names such nodes.
+        if header.slot == slot:
+            holders.append(node)
+            latest = header if latest is None or header.stamp > latest.stamp else latest
+    if latest is None or header_is_delete(latest.raw) or 0 < header_expires_at(latest.raw) <= now_us:
+        return None
+    refusers = [node for node, floor_us in floors_us.items() if floor_us >= latest.time_us]
+    if not refusers:
+        return None
+    for_entry = len(holders) + len(floors_us) - len(refusers)
+    for_nothing = sum(node not in doubting for node in floors_us)
+    namespace, name, _ = slot_parts(slot)
+    return DisputedKey(
+        namespace.decode(),
+        name,
+        tuple(configuration.nodes[node].name for node in holders),
+        tuple(configuration.nodes[node].name for node in refusers),
+        max(for_entry, for_nothing) - configuration.q,
+    )

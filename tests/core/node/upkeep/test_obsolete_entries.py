@@ -1,0 +1,344 @@
+"""A node loses an exact entry whose deletion it missed, and gets one that it missed (protocol 17, obsolete entries)."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from quorumcache.core import messages as m
+from quorumcache.core.client.exact.draft import Changer
+from quorumcache.core.client.outcome import Decided
+from quorumcache.core.model import DELETE, TIME_US_MAX
+from quorumcache.core.node.store.comparisons import Comparison
+from quorumcache.core.node.store.instances import Instances
+from quorumcache.core.node.upkeep.anti_entropy import AntiEntropy
+from quorumcache.core.node.upkeep.exact_recovery import ExactRecovery
+from tests.support.cluster import Cluster
+from tests.support.exact import Hand, add, ask, delete, exact_configuration, lock_slot, put, recover, restart
+
+S = 1_000_000
+A, B, C, Z = range(4)
+
+
+class Group(Cluster):
+    """One group whose nodes tick, recover and compare their shards while `live` runs."""
+
+    def __init__(self, f: int = 1) -> None:
+        super().__init__(configuration=exact_configuration(f))
+        self.writer = self.client()
+        self.machines = {index: self._machine(index) for index in self.nodes}
+        self.recoveries: dict[int, ExactRecovery] = {}
+        #: These nodes get no entries from their peers.
+        self.starved: set[int] = set()
+
+    def _machine(self, index: int) -> AntiEntropy:
+        return AntiEntropy(self.nodes[index], first_id=index << 40, now_us=self.now_us, patience_us=2 * S)
+
+    def live(self, seconds: int) -> None:
+        for _ in range(2 * seconds):
+            self.now_us += S // 2
+            for index in self.nodes.keys() - self.down:
+                self.nodes[index].tick(self.now_us)
+                if index in self.recoveries:
+                    recover(self, self.recoveries[index], 3)
+                self._compare(index)
+
+    def _compare(self, index: int) -> None:
+        machine = self.machines[index]
+        machine.wake(self.now_us)
+        while machine.outbox:
+            (peer,), request = machine.outbox.pop(0)
+            reply = self.answer(peer, request)
+            if reply is not None and not (index in self.starved and isinstance(reply, m.ReadFullReply)):
+                machine.receive(peer, reply, self.now_us)
+
+    def reboot(self, index: int) -> None:
+        self.down.discard(index)
+        self.nodes[index].slots.resume(self.now_us)
+        self.machines[index] = self._machine(index)
+
+    def wipe(self, index: int) -> None:
+        self.down.discard(index)
+        self.recoveries[index] = restart(self, index)
+        self.machines[index] = self._machine(index)
+
+    def change(self, change: Changer, key: str = "k") -> bool:
+        token = ask(self.writer, change, key)
+        for _ in range(12):
+            self.writer.run()
+            if token in self.writer.outcomes:
+                break
+            self.advance(S // 2)
+        return isinstance(self.writer.outcomes[token], Decided)
+
+    def holders(self, key: str = "k") -> set[int]:
+        return {index for index, node in self.nodes.items() if lock_slot(key) in node.slots.current}
+
+    def instances(self, index: int) -> Instances:
+        instances = self.nodes[index].slots.instances
+        assert instances is not None
+        return instances
+
+    def fence(self, index: int, key: str = "k") -> m.SlotFence:
+        reply = self.nodes[index].handle(m.Fences(1, self.configuration.digest, [], [lock_slot(key)]), self.now_us)
+        assert isinstance(reply, m.FencesReply)
+        return reply.slots[0]
+
+    def raise_floors(self) -> None:
+        """Let all running nodes forget a deleted key."""
+        assert self.change(put(b"v"), "other")
+        assert self.change(delete(), "other")
+        self.live(45)
+
+
+def calls_all_obsolete(request: m.Request, reply: m.Reply) -> m.Reply:
+    """Deny having anything, and claim to know that everything is obsolete."""
+    if isinstance(reply, m.FencesReply):
+        slots = [m.SlotFence(b"", TIME_US_MAX, TIME_US_MAX) for _ in reply.slots]
+        return replace(reply, shards=[TIME_US_MAX for _ in reply.shards], slots=slots)
+    if isinstance(reply, m.ShardSumsReply):
+        return replace(reply, sums=bytes(len(reply.sums)))
+    if isinstance(reply, m.ShardListReply | m.ExactReportReply):
+        return replace(reply, items=[], more=False)
+    return reply
+
+
+def missed_deletion(away: set[int], change: Changer | None = None, f: int = 1) -> Group:
+    """Return a group in which the nodes `away` are still down, and hold an entry that the others have forgotten."""
+    group = Group(f)
+    assert group.change(put(b"old"))
+    group.live(2)
+    group.down = set(away)
+    assert group.change(change or delete())
+    group.live(60)
+    assert group.holders() == away
+    return group
+
+
+def missed_write() -> Group:
+    """Return a group in which C lacks a live entry, and has a floor above it."""
+    group = Group()
+    group.down, group.starved = {C}, {C}
+    assert group.change(put(b"live"))
+    group.down = set()
+    group.raise_floors()
+    assert group.holders() == {A, B, Z}
+    assert group.fence(C).fence_us > group.nodes[A].slots.current[lock_slot()].time_us
+    return group
+
+
+@pytest.mark.parametrize("change", [delete(), put(b"brief", ttl_us=S)], ids=["deleted", "expired"])
+def test_an_entry_leaves_a_node_that_missed_its_end(change: Changer) -> None:
+    group = missed_deletion({A}, change)
+    group.reboot(A)
+    group.live(6)
+    assert not group.holders()
+    group.down = {Z}
+    assert group.change(add(b"new"))
+
+
+@pytest.mark.parametrize("f", [1, 2])
+def test_the_entry_leaves_although_f_other_nodes_fail_as_its_holders_return(f: int) -> None:
+    away = set(range(f))
+    group = missed_deletion(away, f=f)
+    group.down = set(range(f, 2 * f))
+    for index in away:
+        group.reboot(index)
+    group.live(30)
+    assert not group.holders()
+    assert group.change(add(b"new"))
+
+
+def test_q_fences_suffice_if_the_peers_have_lost_their_comparisons() -> None:
+    group = missed_deletion({A})
+    for index in (B, C, Z):
+        group.instances(index).comparisons._finished.clear()
+        group.machines[index].wake = lambda now_us: None  # type: ignore[method-assign]
+    assert not group.fence(B).obsolete_us
+    group.reboot(A)
+    group.live(6)
+    assert not group.holders()
+
+
+def test_the_entry_leaves_although_another_node_lost_its_disk_meanwhile() -> None:
+    group = missed_deletion({A})
+    group.wipe(Z)
+    group.reboot(A)
+    group.live(40)
+    assert not group.holders()
+    assert not group.instances(Z).unsure
+    group.down = {B}
+    assert group.change(add(b"new"))
+
+
+@pytest.mark.parametrize("what", ["entry", "lock"])
+def test_a_replay_to_a_recovering_node_does_not_block_the_slot(what: str) -> None:
+    group = Group()
+    old = Hand(group.configuration, group.now_us)
+    for index in group.nodes:
+        group.answer(index, old.commit())
+    group.live(1)
+    assert group.change(delete())
+    group.live(40)
+    lock = m.Locked(old.header, old.salted, old.signature, old.stamp, old.lock().votes)
+    item = m.ExactHeld(old.entry(), None) if what == "entry" else m.ExactHeld(None, lock)
+
+    def replay(request: m.Request, reply: m.Reply) -> m.Reply | None:
+        if isinstance(reply, m.ExactReportReply):
+            return replace(reply, items=[item])
+        return None if isinstance(request, m.Fences | m.Vote | m.VoteAll) else reply
+
+    group.lies[Z] = replay
+    group.wipe(A)
+    group.live(22)
+    assert group.instances(A).doubtful == {lock_slot()}
+    group.live(20)
+    assert not group.instances(A).unsure
+    assert not group.holders()
+    assert not group.instances(A).ruled_out
+    assert group.change(add(b"new"))
+
+
+def test_an_accepted_loss_does_not_bring_back_an_entry_that_intact_nodes_refuse() -> None:
+    group = missed_deletion({A})
+    for index in (B, C):
+        group.instances(index).comparisons._finished.clear()
+    group.wipe(Z)
+    group.reboot(A)
+    group.live(60)
+    assert group.instances(Z).doubtful == {lock_slot()}, "nobody can prove that the entry is obsolete"
+    group.instances(Z).accept_loss()
+    group.live(30)
+    assert not group.holders()
+    assert group.change(add(b"new"))
+
+
+def test_a_liar_and_a_node_that_missed_a_live_entry_cannot_remove_it() -> None:
+    group = missed_write()
+    group.lies[Z] = calls_all_obsolete
+    group.live(60)
+    assert group.holders() == {A, B, Z}
+
+
+def test_they_cannot_remove_it_while_a_holder_recovers_either() -> None:
+    group = missed_write()
+    group.lies[Z] = calls_all_obsolete
+    group.wipe(A)
+    group.live(90)
+    assert B in group.holders()
+    assert group.instances(A).doubtful == {lock_slot()}
+
+
+def test_a_comparison_does_not_cover_the_successor_of_an_entry_that_expires_afterwards() -> None:
+    group = Group()
+    assert group.change(put(b"first", ttl_us=80 * S))
+    group.live(1)
+    group.down, group.starved = {C}, {C}
+    assert group.change(put(b"live"))
+    group.down = set()
+    group.raise_floors()
+    group.machines[C].wake = lambda now_us: None  # type: ignore[method-assign]
+    group.instances(C).isolation.lacks_room(group.now_us + 60 * S)
+    group.live(60)
+    assert group.holders() == {A, B, Z}
+    live_us = group.nodes[A].slots.current[lock_slot()].time_us
+    assert group.fence(C).obsolete_us < live_us < group.fence(C, "never written").obsolete_us
+
+
+def test_a_fence_stays_below_a_header_that_the_node_would_still_store() -> None:
+    """A lock lets its header pass the floor at any age, and a vote only while the header is recent."""
+    group = Group()
+    locked, voted = (Hand(group.configuration, group.now_us, key=key) for key in ("k", "voted"))
+    group.now_us += 30 * S
+    group.answer(A, locked.lock(locked.ballot(group.now_us)))
+    group.answer(A, voted.vote(voted.ballot(group.now_us)))
+    slots = group.nodes[A].slots
+    slots.raise_floor(slots.shards[0], group.now_us - 5 * S)
+    below_us = group.now_us - 30 * S - 1
+    assert group.fence(A).fence_us == below_us < group.fence(A, "voted").fence_us
+    assert group.answer(A, m.Fences(1, group.configuration.digest, [0], [])).shards == [below_us]
+    assert group.answer(A, voted.commit()).codes == bytes([m.EVICTED])
+    assert group.answer(A, locked.commit()).codes == bytes([m.OK])
+
+
+def test_a_node_takes_a_live_entry_below_its_floor_if_q_peers_hold_it() -> None:
+    group = missed_write()
+    group.starved = set()
+    group.live(15)
+    assert group.holders() == {A, B, C, Z}
+    group.down = {A}
+    assert group.change(put(b"next"))
+
+
+def test_a_holder_with_a_lock_does_not_count_because_a_successor_may_be_decided() -> None:
+    group = missed_write()
+    successor = Hand(group.configuration, group.now_us, after=group.nodes[A].slots.current[lock_slot()].header)
+    assert group.answer(A, successor.lock()).code == m.OK
+    group.starved = set()
+    group.live(15)
+    assert C not in group.holders()
+
+
+def test_a_node_that_confirms_a_deletion_while_it_asks_does_not_take_the_deleted_entry() -> None:
+    group = missed_write()
+    live = group.nodes[A].slots.current[lock_slot()]
+    deletion = Hand(group.configuration, live.time_us + 1, after=live.header, value=b"", kind=DELETE)
+
+    def confirm_first(request: m.Request, reply: m.Reply) -> m.Reply:
+        if isinstance(request, m.ReadFull):
+            assert group.nodes[C].handle(deletion.commit(), group.now_us).codes == bytes([m.EVICTED])
+        return reply
+
+    group.lies = dict.fromkeys((A, B, Z), confirm_first)
+    group.starved = set()
+    group.live(15)
+    assert C not in group.holders()
+
+
+def test_a_rebooted_node_fetches_what_it_missed_before_it_raises_its_floor() -> None:
+    group = Group()
+    assert group.change(put(b"brief", ttl_us=30 * S), "other")
+    group.live(1)
+    group.down = {A}
+    assert group.change(put(b"live"))
+    group.live(60)
+    group.down = {Z}
+    group.reboot(A)
+    group.live(25)
+    assert group.holders() == {A, B, C, Z}
+    assert not group.holders("other")
+
+
+def test_an_isolated_node_keeps_its_lock_and_gets_the_entry_later() -> None:
+    """A commit has reached two nodes when the network splits in halves. No half may forget the header."""
+    group = Group()
+    group.live(3)
+    half_done = Hand(group.configuration, group.now_us)
+    for index in group.nodes:
+        group.answer(index, half_done.lock())
+    for index in (A, B):
+        group.answer(index, half_done.commit())
+    group.down = {A, B}
+    group.live(60)
+    group.down = set()
+    group.live(6)
+    assert group.holders() == {A, B, C, Z}
+
+
+def test_an_isolated_node_forgets_all_the_same_when_it_needs_room() -> None:
+    group = Group()
+    assert group.change(put(b"v"))
+    assert group.change(delete())
+    group.down = {B, C, Z}
+    group.live(40)
+    assert A in group.holders()
+    group.instances(A).isolation.lacks_room(group.now_us)
+    group.live(6)
+    assert A not in group.holders()
+
+
+def test_a_comparison_with_too_many_exceptions_lowers_its_fence() -> None:
+    comparison = Comparison(100, exceptions_max=2)
+    for slot, time_us in ((b"a", 10), (b"b", 0), (b"young", 100), (b"c", 50)):
+        comparison.limit(slot, time_us)
+    assert [comparison.fence_in(slot) for slot in (b"a", b"b", b"c", b"d")] == [10, 0, 50, 50]
