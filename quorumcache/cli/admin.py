@@ -1,4 +1,4 @@
-"""`quorumcache admin`: drafts a cluster's next configuration, and signs drafts. It needs no running node.
+"""`quorumcache admin`: drafts a cluster's next configuration, and signs drafts. That needs no running node.
 
 core/config/succession.py says which changes are allowed. apply.py applies a signed draft to a running cluster.
 """
@@ -20,6 +20,7 @@ from quorumcache.cli.fetch import fetch
 from quorumcache.cli.list_options import names_in
 from quorumcache.cli.namespaces import add_namespace, remove_namespace, set_namespace, set_quota
 from quorumcache.cli.plan import console_of, current, show_plan, show_rights, show_signatures
+from quorumcache.cli.revocation import keep_data
 from quorumcache.cli.rights import add_right, limits_of, remove_right, set_limits, set_readers, set_writers
 from quorumcache.cli.spares import sign_spares
 from quorumcache.cli.wait import wait
@@ -35,7 +36,7 @@ admin = typer.Typer(
         "the file one after the other, until there are enough signatures. Then quorumcache admin apply moves the "
         "running cluster to the draft. Nothing is sent to nodes before that. Every step can be repeated: it says what "
         "is done already.\n\n"
-        "Example: [bold]quorumcache admin revoke-writer bob --cluster my-cluster[/bold], then "
+        "Example: [bold]quorumcache admin retire-writer bob --cluster my-cluster[/bold], then "
         "[bold]quorumcache admin sign --cluster my-cluster --key my-cluster/keys/admin.key[/bold], then "
         "[bold]quorumcache admin apply --cluster my-cluster[/bold]"
     ),
@@ -223,33 +224,62 @@ def retire_writer(writer: WriterArgument, out: OutOption = None, cluster: Cluste
 
 
 @admin.command("revoke-writer")
-def revoke_writer(writer: WriterArgument, out: OutOption = None, cluster: ClusterOption = None) -> None:
-    """Draft that a writer may no longer write, and that its entries are dropped. For keys that leaked.
+def revoke_writer(
+    writer: WriterArgument,
+    new_key: Annotated[
+        bool, typer.Option("--new-key", help="Revoke the key that the writer got by rotate-key, not its old one.")
+    ] = False,
+    out: OutOption = None,
+    cluster: ClusterOption = None,
+    key: Annotated[
+        Path | None,
+        typer.Option(
+            "--key", "-k", help="A writer's key file, to count keys in namespaces that not everybody may read."
+        ),
+    ] = None,
+) -> None:
+    """Draft that a writer may no longer write, and that its entries are dropped. Cannot be undone.
 
-    Cannot be undone.
+    If the nodes run, it says how many keys each namespace will lose. For a key that leaked, first run rotate-key and
+    keep-data. They save the data that you trust.
 
-    Example: [bold]quorumcache admin revoke-writer bob[/bold]
+    Example: [bold]quorumcache admin revoke-writer bob.1[/bold]
     """
     from quorumcache.core.config import amend
+    from quorumcache.errors import Misuse
 
     file, config = current(cluster)
-    draft_change(file, config, amend.revoke_writer(config, writer), out)
+    after = amend.revoke_writer(config, writer)
+    earlier = amend.earlier_keys(config, writer)
+    if earlier and not new_key and amend.writer_named(config, writer).status == "active":
+        old = earlier[-1]
+        advice = "is revoked already" if old.status == "revoked" else f"can be revoked: admin revoke-writer {old.name}"
+        raise Misuse(
+            f"{writer} names the NEW key since its rotation, and revoking it would drop all that it has written or "
+            f"kept. The old key is called {old.name}, and {advice}. If you do mean the new key, add --new-key"
+        )
+    draft_change(file, config, after, out, key)
 
 
 @admin.command("rotate-key")
 def rotate_key(writer: WriterArgument, key: KeyArgument, out: OutOption = None, cluster: ClusterOption = None) -> None:
-    """Draft a new key for a writer. The old key is retired, and its entries stay valid.
+    """Draft a new key for a writer. The old key is retired under the name WRITER.EPOCH, and its entries stay valid.
 
-    If a key leaked, revoke it instead.
+    If a key leaked, this is the first step. keep-data and revoke-writer follow.
 
     Example: [bold]quorumcache admin rotate-key bob $(quorumcache keygen bob-2.key)[/bold]
     """
     from quorumcache.core.config import amend
 
     file, config = current(cluster)
-    draft_change(file, config, amend.rotate_key(config, writer, _public(key)), out)
+    after = amend.rotate_key(config, writer, _public(key))
+    draft_change(file, config, after, out)
+    old = amend.earlier_keys(after, writer)[-1].name
+    command = shlex.join(["quorumcache", "admin", "keep-data", old, "--cluster", str(file)])
+    typer.echo(f"If the old key has leaked, go on after admin apply with: {command}")
 
 
+admin.command("keep-data")(keep_data)
 admin.command("set-limits")(set_limits)
 admin.command("add-right")(add_right)
 admin.command("remove-right")(remove_right)

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated, TypeAlias
 import typer
 
 from quorumcache.cli.plan import console_of, show_plan
+from quorumcache.cli.revocation import show_losses
 from quorumcache.errors import ConfigurationError, Misuse
 
 if TYPE_CHECKING:
@@ -37,11 +38,13 @@ def given(**options: int | str | None) -> dict[str, int | str]:
     return found
 
 
-def draft_change(file: Path, config: Configuration, after: Configuration, out: Path | None) -> None:
+def draft_change(
+    file: Path, config: Configuration, after: Configuration, out: Path | None, key: Path | None = None
+) -> None:
     """Write the draft `after` to its file, unless the file already has that draft.
 
     If the file has another draft, raise ConfigurationError, because that one may carry signatures. Only a draft that
-    can never be completed is replaced.
+    can never be completed is replaced. The writer's `key` is for counting what a revocation drops.
     """
     from rich.markup import escape
 
@@ -70,6 +73,7 @@ def draft_change(file: Path, config: Configuration, after: Configuration, out: P
             "draft, move its file away, or name another file with --out"
         )
     show_plan(draft, config, target, file)
+    show_losses(file, config, after, key)
     command = shlex.join(["quorumcache", "admin", "sign", str(target), "--cluster", str(file)])
     console_of().print(f"\nNothing has changed yet. Next, each administrator: {escape(command)} --key ADMIN_KEY_FILE")
 

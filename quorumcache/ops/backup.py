@@ -58,8 +58,7 @@ async def back_up(
     with open_spool(directory) as spool:
         async with open_source(signed, key, timeout_s=timeout_s) as source:
             readers = {name: source.reader(name) for name in namespaces}
-            chain = sorted(source.verifier.chain.values(), key=lambda each: -each.epoch)
-            writer.begin(signed, chain[1:], list(readers), source.client.time_us)
+            writer.begin(signed, source.earlier(), list(readers), source.client.time_us)
             # Exact namespaces come last. A map that a gateway moves there meanwhile is then in at least one place.
             for name, reader in sorted(readers.items(), key=lambda pair: pair[1].operations.is_exact):
                 if not reader.operations.is_exact:

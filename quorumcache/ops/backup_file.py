@@ -270,10 +270,11 @@ class Backup:
         place = self._place(slot)
         return None if place is None else self._key_at(place.at)
 
-    def has(self, entry: Entry) -> bool:
-        """Return whether the backup has this very entry of a key without fields, or of a page."""
-        place = self._place(header_slot(entry.header))
-        return place is not None and self.entry_of(place).header == entry.header
+    def headers_in(self, slot: bytes) -> set[bytes]:
+        """Return the headers of all entries of the key or page in `slot`."""
+        place = self._place(slot)
+        found = None if place is None else self._entries(place.at)
+        return set() if found is None else {entry.header for entry in found[0]}
 
     def pages_of(self, key: Key) -> list[Page]:
         """Return the pages of a key, if it is a large Redis collection. Raises PagesMissing."""

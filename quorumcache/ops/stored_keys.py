@@ -23,7 +23,7 @@ from quorumcache.core import messages as m
 from quorumcache.core.client.outcome import Found, Listed, Missed, Outcome
 from quorumcache.core.client.transaction.marks import Seen, seen_in
 from quorumcache.core.client.transaction.runner import Callback
-from quorumcache.core.config import SignedConfiguration
+from quorumcache.core.config import Configuration, SignedConfiguration
 from quorumcache.core.model import Entry, Malformed, header_slot, header_stamp, slot_of
 from quorumcache.core.proofs.certificate import Verifier
 from quorumcache.core.types import FIELD_TYPES
@@ -69,6 +69,10 @@ class Source(NamedTuple):
         """Return the reader of a namespace. Raises Misuse if there is no such namespace."""
         return KeyReader(self.client.namespace(namespace, attempts=3)._operations, self.sessions, self.verifier)
 
+    def earlier(self) -> list[Configuration]:
+        """Return the configurations before the present one, the latest first."""
+        return sorted(self.verifier.chain.values(), key=lambda each: -each.epoch)[1:]
+
 
 @asynccontextmanager
 async def open_source(
@@ -110,12 +114,12 @@ class KeyReader:
         """Yield the key in each of `slots`."""
         for at in range(0, len(slots), KEYS_AT_ONCE):
             some = slots[at : at + KEYS_AT_ONCE]
-            for slot, outcome in zip(some, await self._outcomes(some), strict=True):
+            for slot, outcome in zip(some, await self.outcomes(some), strict=True):
                 yield await self._completed(slot, outcome)
 
     async def read_one(self, slot: bytes) -> Stored:
         """Return the key in `slot`."""
-        return await self._completed(slot, (await self._outcomes([slot]))[0])
+        return await self._completed(slot, (await self.outcomes([slot]))[0])
 
     async def pages(
         self,
@@ -149,6 +153,19 @@ class KeyReader:
         if gone:
             raise PagesMissing(gone)
 
+    async def outcomes(self, slots: Sequence[bytes], *, full: bool = True) -> list[Outcome]:
+        """Read each of `slots` once. A read that is not `full` is faster, and has no certificates."""
+        operations = self.operations
+
+        def begin(token: Token, i: int) -> None:
+            # Only the core's own tokens get marks. For any other, the core would wait until the mark is gone.
+            own = Callback(lambda outcome: operations.engine.core.done.append((token, outcome)))
+            operations.engine.core.read(slots[i], own if operations.is_exact else token, full=full)
+
+        outcomes = await operations.runner.many(len(slots), begin, is_write=False) if slots else []
+        self.check_epoch()
+        return outcomes
+
     def check_epoch(self) -> None:
         """Raise Unavailable if the cluster has moved to its next epoch."""
         if self.operations.configuration != self._sessions.configuration:
@@ -167,18 +184,6 @@ class KeyReader:
             raise error_of(outcome)
         return outcome
 
-    async def _outcomes(self, slots: Sequence[bytes]) -> list[Outcome]:
-        operations = self.operations
-
-        def begin(token: Token, i: int) -> None:
-            # Only the core's own tokens get marks. For any other, the core would wait until the mark is gone.
-            own = Callback(lambda outcome: operations.engine.core.done.append((token, outcome)))
-            operations.engine.core.read(slots[i], own if operations.is_exact else token, full=True)
-
-        outcomes = await operations.runner.many(len(slots), begin, is_write=False)
-        self.check_epoch()
-        return outcomes
-
     async def _completed(self, slot: bytes, outcome: Outcome) -> Stored:
         """Return the key whose first read has ended with `outcome`."""
         configuration = self._sessions.configuration
@@ -187,7 +192,7 @@ class KeyReader:
         for attempt in range(KEY_READS_MAX):
             if attempt:
                 await asyncio.sleep(backoff_s(attempt, 0.005, 0.5))
-                (outcome,) = await self._outcomes([slot])
+                (outcome,) = await self.outcomes([slot])
             if isinstance(outcome, Found):
                 if entries := await self._entries(outcome):
                     return Stored(slot, entries, entries[0].header)

@@ -18,6 +18,12 @@ from tests.support.command_line import run
 NEW = SigningKey.generate().public.hex()
 
 
+@pytest.fixture(autouse=True)
+def _count_no_keys(monkeypatch: pytest.MonkeyPatch) -> None:
+    """No nodes run here, and the default addresses may belong to another cluster."""
+    monkeypatch.setattr("quorumcache.cli.drafts.show_losses", lambda *_: None)
+
+
 @pytest.fixture
 def cluster(tmp_path: Path) -> Path:
     assert run("init", tmp_path / "c", "--nodes", 5, "--writers", "alice,bob")[0] == exit_codes.EXIT_OK

@@ -19,6 +19,12 @@ from quorumcache.wire.signing import read_draft, write_draft
 from tests.support.command_line import run
 
 
+@pytest.fixture(autouse=True)
+def _count_no_keys(monkeypatch: pytest.MonkeyPatch) -> None:
+    """No nodes run here, and the default addresses may belong to another cluster."""
+    monkeypatch.setattr("quorumcache.cli.drafts.show_losses", lambda *_: None)
+
+
 @pytest.fixture
 def desks(tmp_path: Path) -> list[Path]:
     """Return the directories of three administrators, each with the cluster file and a key.

@@ -44,7 +44,7 @@ async def test_collections_and_transactions_that_change_during_a_backup_restore_
                 await redis.pipeline().decrby(payer, number + 1).incrby(payee, number + 1).execute()
             await redis.pipeline().rpush("queue", *map(item, range(first, first + 50))).lpop("queue", 50).execute()
 
-        read, changes_left = KeyReader._outcomes, [1] * 4
+        read, changes_left = KeyReader.outcomes, [1] * 4
 
         async def read_amid_changes(reader: KeyReader, slots: list[bytes]) -> list[Any]:
             outcomes = await read(reader, slots[: len(slots) // 2 or 1])
@@ -52,7 +52,7 @@ async def test_collections_and_transactions_that_change_during_a_backup_restore_
                 await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(change(), loop))
             return outcomes + (await read(reader, slots[len(outcomes) :]) if len(slots) > 1 else [])
 
-        monkeypatch.setattr(KeyReader, "_outcomes", read_amid_changes)
+        monkeypatch.setattr(KeyReader, "outcomes", read_amid_changes)
         await run_beside("backup", file, *options_for(source, tmp_path / "source")[:2])
         assert not changes_left
     await run_beside("verify", file)

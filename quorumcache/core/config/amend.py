@@ -74,7 +74,7 @@ def add_writer(
 
 def retire_writer(config: Configuration, name: str) -> Configuration:
     """Retire a writer: it gets no new grants, but its entries stay valid."""
-    writer = _writer(config, name)
+    writer = writer_named(config, name)
     if writer.status != "active":
         raise fault("writers", f"{name} is {writer.status} already")
     return _with_writer(config, replace(writer, status="retired"))
@@ -82,7 +82,7 @@ def retire_writer(config: Configuration, name: str) -> Configuration:
 
 def revoke_writer(config: Configuration, name: str) -> Configuration:
     """Revoke a writer: it gets no new grants, and its entries are dropped."""
-    writer = _writer(config, name)
+    writer = writer_named(config, name)
     if writer.status == "revoked":
         raise fault("writers", f"{name} is revoked already")
     return _with_writer(config, replace(writer, status="revoked"))
@@ -91,9 +91,9 @@ def revoke_writer(config: Configuration, name: str) -> Configuration:
 def rotate_key(config: Configuration, name: str, key: bytes) -> Configuration:
     """Give a writer a new key. The old key is retired under the name NAME.EPOCH, so its entries stay valid.
 
-    Limits and rights move to the new key. If the old key leaked, revoke the writer instead.
+    Limits and rights move to the new key.
     """
-    writer = _writer(config, name)
+    writer = writer_named(config, name)
     if writer.status != "active":
         raise fault("writers", f"{name} is {writer.status}; only an active writer's key is rotated")
     old = replace(writer, name=f"{name}.{config.epoch}", status="retired", limits=Limits())
@@ -340,7 +340,14 @@ def replace_node(
     return successor_of(config, nodes=tuple(node if x is gone else x for x in config.nodes))
 
 
-def _writer(config: Configuration, name: str) -> WriterInfo:
+def earlier_keys(config: Configuration, name: str) -> list[WriterInfo]:
+    """Return the keys that `rotate_key` has taken from a writer, the latest last."""
+    found = [x for x in config.writers if x.name.rpartition(".")[0] == name and x.name.rpartition(".")[2].isdigit()]
+    return sorted((x for x in found if x.status != "active"), key=lambda x: int(x.name.rpartition(".")[2]))
+
+
+def writer_named(config: Configuration, name: str) -> WriterInfo:
+    """Return the writer called `name`."""
     for writer in config.writers:
         if writer.name == name:
             return writer
@@ -350,7 +357,7 @@ def _writer(config: Configuration, name: str) -> WriterInfo:
 
 
 def _active(config: Configuration, name: str) -> WriterInfo:
-    writer = _writer(config, name)
+    writer = writer_named(config, name)
     if writer.status != "active":
         raise fault("writers", f"{name} is {writer.status}; only active writers have rights and limits")
     return writer

@@ -1,0 +1,391 @@
+"""Counts the keys that a revocation will drop, and saves those that can be trusted by signing them with another key.
+
+Nodes drop every entry of a revoked writer. A key goes with any of its entries: a field, or a page of a collection.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import Counter
+from collections.abc import AsyncIterator, Callable, Collection, Iterator, Sequence
+from contextlib import contextmanager, nullcontext
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final, Literal
+
+from quorumcache.client.exact.transaction import read_versions
+from quorumcache.client.namespace.operations import Operations
+from quorumcache.client.redis_data.records import HIDDEN
+from quorumcache.client.runtime.outcomes import check_written, error_of
+from quorumcache.core.client.exact.draft import Change, Swap
+from quorumcache.core.client.outcome import Failed, Found
+from quorumcache.core.client.transaction.marks import Content, seen_in
+from quorumcache.core.config import SignedConfiguration
+from quorumcache.core.model import (
+    DELETE,
+    KIND_AT,
+    PUT,
+    SALT_BYTES,
+    STAMP_CLIENT_AT,
+    Entry,
+    header_expires_at,
+    header_is_mark,
+    header_slot,
+    header_stamp,
+    header_writer,
+    slot_parts,
+)
+from quorumcache.core.types import FIELD_TYPES
+from quorumcache.core.types.base import base_slot_of, is_base_slot
+from quorumcache.errors import InvalidProof, Unavailable
+from quorumcache.ops import rewrite
+from quorumcache.ops.backup_file import NAMED_MAX, Backup, Key, create_backup, name_of, open_backup
+from quorumcache.ops.feeds import follow
+from quorumcache.ops.paged_values import PagesMissing, has_pages, is_tree_page
+from quorumcache.ops.restore import Restorer, is_crowded, revoked_in
+from quorumcache.ops.stored_keys import KEYS_AT_ONCE, KeyReader, Source, Stored
+from quorumcache.wire.keys import SigningKey
+from quorumcache.wire.sealing import DataKeys
+
+#: How often the pages of a collection are read, if it keeps changing.
+COLLECTION_READS_MAX: Final = 8
+#: The types whose fields only their own writer may replace. Such a key has to be deleted, and written again.
+_OWNED_FIELDS: Final = ("counter", "siblings")
+
+#: The result for one key that has entries of the writer.
+Result = Literal["kept", "set back", "untrusted", "crowded"]
+
+
+def _is_visible(operations: Operations, slot: bytes) -> bool:
+    """Return whether a slot has a key of a program, and no record that gateways keep for themselves."""
+    return not (operations.is_exact and slot_parts(slot)[1].startswith(HIDDEN))
+
+
+async def _key_slots(reader: KeyReader) -> AsyncIterator[list[bytes]]:
+    async for slots in reader.slots():
+        yield [slot for slot in slots if not (reader.operations.is_exact and is_tree_page(slot))]
+
+
+# --- counting ---
+
+
+@dataclass
+class Losses:
+    """The keys of one namespace that go with some writers."""
+
+    lost: int = 0
+    examined: int = 0
+    #: False if the time was over before the last key.
+    is_complete: bool = True
+
+
+async def count_losses(
+    reader: KeyReader, writers: Collection[bytes], time_s_max: float, show: Callable[[str], None]
+) -> Losses:
+    """Count the keys with an entry of one of `writers`, for about `time_s_max` seconds at most."""
+    operations, losses, end_s = reader.operations, Losses(), time.monotonic() + time_s_max
+    async for listed in _key_slots(reader):
+        slots = [slot for slot in listed if _is_visible(operations, slot)]
+        for slot, found in zip(slots, await reader.outcomes(slots, full=False), strict=True):
+            if time.monotonic() > end_s:
+                return Losses(losses.lost, losses.examined, is_complete=False)
+            if not isinstance(found, Found):
+                operations.check_miss(found, strict=not operations.configuration.is_primary(slot))
+                continue
+            headers = (found.header, *(header for header, _ in found.fields or ()))
+            is_lost = any(header_writer(header) in writers for header in headers)
+            losses.lost += is_lost or (operations.is_exact and await _has_page_of(reader, found, writers))
+            losses.examined += 1
+        show(f"{operations.namespace}: looked at {losses.examined:,} keys")
+    return losses
+
+
+async def _has_page_of(reader: KeyReader, found: Found, writers: Collection[bytes]) -> bool:
+    seen = seen_in(found.header, found.salted)
+    content = seen.content if seen.mark is None else seen.mark.old or seen.mark.new
+    try:
+        async for page in reader.pages(header_slot(found.header), content.salted[SALT_BYTES:] if content else b""):
+            if page.certificate.writer in writers:
+                return True
+    except PagesMissing:
+        return False  # A gateway has replaced these pages meanwhile, so their writer does not matter.
+    return False
+
+
+# --- keeping ---
+
+
+@dataclass(frozen=True)
+class Trust:
+    """The proofs that an entry is older than a leak. A stamp is none, because its writer chooses it."""
+
+    #: Nodes certified the entry in this epoch or an earlier one. 0 trusts no epoch.
+    until_epoch: int = 0
+    #: A verified backup has the entry.
+    backup: Backup | None = None
+
+
+@dataclass
+class Report:
+    """The results of `Keeper.run`."""
+
+    results: dict[str, Counter[Result]] = field(default_factory=dict)
+    #: The untrusted keys by the epoch that would have to be trusted. 0 stands for keys whose epoch proves nothing.
+    epochs: Counter[int] = field(default_factory=Counter)
+    #: Keys for which another client's write may have been replaced by the older value, and the names of the first ones.
+    raced_count: int = 0
+    raced: list[str] = field(default_factory=list)
+
+
+class Keeper:
+    """Signs the trusted entries of a retired `writer` again, with the key of the client in `source`.
+
+    An untrusted key gets its value from the trusted backup, if it is there. A key with fields that has to be
+    deleted first waits in the file `spare`. If the process dies, the next run finds it there.
+    """
+
+    def __init__(
+        self,
+        source: Source,
+        signed: SignedConfiguration,
+        writer: bytes,
+        trust: Trust,
+        *,
+        key: SigningKey | None,
+        data_keys: DataKeys | None,
+        spare: Path,
+        timeout_s: float,
+    ) -> None:
+        self._source = source
+        self._signed = signed
+        self._writer = writer
+        self._trust = trust
+        self._key = key
+        self._data_keys = data_keys
+        self._spare = spare
+        self._timeout_s = timeout_s
+        self._report = Report()
+        self._show: Callable[[str], None] = lambda text: None
+        self._pages_count = 0
+
+    async def run(self, namespaces: Sequence[str], show: Callable[[str], None]) -> Report:
+        """Go through `namespaces`. Without anything to trust, only count. Raises the client's errors."""
+        self._show = show
+        if self._spare.exists():
+            await self._take_spare()
+        for name in namespaces:
+            self._report.results[name] = Counter()
+            reader = self._source.reader(name)
+            await (self._keep_exact(reader) if reader.operations.is_exact else self._keep_plain(reader))
+        return self._report
+
+    def _show_counts(self) -> None:
+        name, results = next(reversed(self._report.results.items()))
+        self._show(f"{name}: found {results.total():,} keys and {self._pages_count:,} pages of the writer")
+
+    def _epoch_of(self, entry: Entry) -> int:
+        """Return the epoch in which nodes certified an entry, or 0. In mode primary, only the writer has signed."""
+        certificate = entry.certificate
+        configuration = self._source.verifier.chain.get(certificate.configuration)
+        return configuration.epoch if configuration is not None and certificate.grants else 0
+
+    def _doubts(self, entries: Sequence[Entry]) -> list[int]:
+        """Return the epochs of the writer's untrusted entries among those of one key or page."""
+        doubted = [x for x in self._theirs(entries) if not 0 < self._epoch_of(x) <= self._trust.until_epoch]
+        saved = self._trust.backup.headers_in(header_slot(entries[0].header)) if doubted and self._trust.backup else ()
+        return [self._epoch_of(entry) for entry in doubted if entry.header not in saved]
+
+    def _theirs(self, entries: Sequence[Entry]) -> list[Entry]:
+        return [entry for entry in entries if entry.certificate.writer == self._writer]
+
+    def _note(self, operations: Operations, slot: bytes, result: Result) -> None:
+        if _is_visible(operations, slot):
+            self._report.results[operations.namespace][result] += 1
+
+    async def _give_up(self, operations: Operations, slot: bytes, doubts: list[int]) -> None:
+        """Replace an untrusted key by the one in the backup, or count it."""
+        if not _is_visible(operations, slot):
+            return
+        backup = self._trust.backup
+        if backup is not None and (key := backup.key_in(slot)) is not None:
+            with self._spared(key) if operations.type in FIELD_TYPES else nullcontext():
+                result = await self._restorer(backup, overwrite=True).restore_one(key)
+            if result in ("restored", "empty"):
+                self._note(operations, slot, "set back")
+                return
+        self._note(operations, slot, "untrusted")
+        self._report.epochs[max(doubts) if all(doubts) else 0] += 1
+
+    def _restorer(self, backup: Backup, *, overwrite: bool) -> Restorer:
+        distrusted = revoked_in(self._signed.configuration)
+        return Restorer(backup, self._source.client, distrusted, self._data_keys, overwrite=overwrite)
+
+    # --- exact namespaces ---
+
+    async def _keep_exact(self, reader: KeyReader) -> None:
+        operations = reader.operations
+        async for slots in _key_slots(reader):
+            trusted = []
+            async for stored in reader.read(slots):
+                if not stored.entries:
+                    continue
+                if doubts := self._doubts(stored.entries):
+                    await self._give_up(operations, stored.slot, doubts + await self._keep_pages(reader, stored))
+                elif header_is_mark(stored.header) or has_pages(stored.entries[0].value):
+                    await self._keep_collection(reader, stored)
+                else:
+                    trusted += self._theirs(stored.entries)
+            await _sign_again(operations, trusted)
+            for entry in trusted:
+                self._note(operations, header_slot(entry.header), "kept")
+            self._show_counts()
+
+    async def _keep_collection(self, reader: KeyReader, stored: Stored) -> None:
+        """Keep a root or a mark that is trusted, with its pages."""
+        pages_count, theirs = self._pages_count, self._theirs(stored.entries)
+        if theirs and header_is_mark(stored.header):
+            # The retired key cannot end its transaction. This read does, and signs the result.
+            await read_versions(reader.operations, [stored.slot])
+            stored = await reader.read_one(stored.slot)
+        if doubts := await self._keep_pages(reader, stored):
+            await self._give_up(reader.operations, stored.slot, doubts)
+        elif theirs or self._pages_count > pages_count:
+            await _sign_again(reader.operations, self._theirs(stored.entries))
+            self._note(reader.operations, stored.slot, "kept")
+
+    async def _keep_pages(self, reader: KeyReader, stored: Stored) -> list[int]:
+        """Sign the trusted pages of a key again, and return the `_doubts` about the others."""
+        done: set[bytes] = set()
+        doubts: list[int] = []
+        for _ in range(COLLECTION_READS_MAX):
+            seen = stored.seen()
+            contents = (seen.content,) if seen.mark is None else (seen.mark.old, seen.mark.new)
+            try:
+                for content in filter(None, contents):
+                    pages = reader.pages(stored.slot, content.salted[SALT_BYTES:], is_known=done.__contains__)
+                    await self._keep_each(reader.operations, pages, done, doubts)
+            except PagesMissing:
+                before, stored = stored, await reader.read_one(stored.slot)
+                if stored.header != before.header:
+                    continue
+            return doubts
+        raise Unavailable(f"the collection {name_of(stored.slot)} changes too fast. Stop its writers")
+
+    async def _keep_each(
+        self, operations: Operations, pages: AsyncIterator[Entry], done: set[bytes], doubts: list[int]
+    ) -> None:
+        trusted: list[Entry] = []
+        try:
+            async for page in pages:
+                done.add(header_slot(page.header))
+                self._pages_count += len(self._theirs([page]))
+                doubts += (found := self._doubts([page]))
+                trusted += [] if found else self._theirs([page])
+                if len(trusted) == KEYS_AT_ONCE:
+                    await _sign_again(operations, trusted)
+                    trusted = []
+                self._show_counts()
+        except PagesMissing:
+            await _sign_again(operations, trusted)
+            raise
+        await _sign_again(operations, trusted)
+
+    # --- other namespaces ---
+
+    async def _keep_plain(self, reader: KeyReader) -> None:
+        """Without compare-and-set, a write can replace a concurrent one. So follow the feeds, and report that."""
+        operations, heard = reader.operations, list[bytes]()
+        core = (await operations.open()).core
+        following = follow(
+            operations.configuration, self._key, operations.namespace, heard.extend, timeout_s=self._timeout_s
+        )
+        async with following as follower:
+            async for slots in reader.slots():
+                heard.clear()
+                nonces, trusted = {core.nonce}, []
+                async for stored in reader.read(slots):
+                    if doubts := self._doubts(stored.entries):
+                        await self._give_up(operations, stored.slot, doubts)
+                    elif self._theirs(stored.entries):
+                        trusted.append(stored)
+                results = await asyncio.gather(*(self._rewrite(operations, stored) for stored in trusted))
+                if trusted:
+                    await follower.catch_up()
+                own = {(operations.writer or b"") + nonce.to_bytes(8) for nonce in (*nonces, core.nonce)}
+                for stored, result in zip(trusted, results, strict=True):
+                    self._note(operations, stored.slot, result)
+                    if _was_raced(stored, heard, own, is_whole=operations.type in _OWNED_FIELDS):
+                        self._report.raced_count += 1
+                        self._report.raced = [*self._report.raced, name_of(stored.slot)][:NAMED_MAX]
+                self._show_counts()
+
+    async def _rewrite(self, operations: Operations, stored: Stored) -> Result:
+        base, *fields = stored.entries
+        key = Key(
+            operations.namespace, stored.slot, stored.entries, Content(base.salted, header_expires_at(base.header))
+        )
+        if operations.type not in FIELD_TYPES:
+            value = rewrite.opened(operations, key, operations.configuration.cluster_id, self._data_keys)
+            check_written(await operations.write(key.slot, PUT, value, key.content.expires_at_us))
+        elif operations.type not in _OWNED_FIELDS:
+            changes = [(header_slot(x.header), x.header[KIND_AT], x.value, b"") for x in self._theirs(fields)]
+            await rewrite.write_all(operations, changes, key.content.expires_at_us)
+            if self._theirs([base]):
+                await rewrite.write_base(operations, key)
+        elif is_crowded(rewrite.value_of_fields(operations, key)):
+            return "crowded"
+        else:
+            with self._spared(key):
+                check_written(await operations.write(key.slot, DELETE, b"", 0))
+                await rewrite.write_fields(operations, key)
+        return "kept"
+
+    @contextmanager
+    def _spared(self, key: Key) -> Iterator[None]:
+        """Keep `key` in the spare file until the block has succeeded."""
+        with create_backup(self._spare) as spare:
+            spare.begin(self._signed, self._source.earlier(), [key.namespace], self._source.client.time_us)
+            spare.add(key.entries)
+            spare.end()
+        yield
+        self._spare.unlink()
+
+    async def _take_spare(self) -> None:
+        with open_backup(self._spare) as spare:
+            if not spare.is_from(list(self._source.verifier.chain.values())):
+                raise InvalidProof(f"{self._spare}: is not a backup of this cluster")
+            await self._restorer(spare, overwrite=False).run(list(spare.verify().counts))
+        self._spare.unlink()
+
+
+async def _sign_again(operations: Operations, entries: Sequence[Entry]) -> None:
+    """Replace exact entries by equal ones, unless they have changed. Versions stay, so no transaction fails."""
+
+    def swap(entry: Entry) -> Swap:
+        return Swap(entry.header, Change(PUT, entry.value, header_expires_at(entry.header), entry.salted[:SALT_BYTES]))
+
+    for outcome in await asyncio.gather(*(operations.compare_and_set(header_slot(x.header), swap(x)) for x in entries)):
+        if isinstance(outcome, Failed):
+            raise error_of(outcome)
+
+
+def _was_raced(stored: Stored, heard: list[bytes], own: Collection[bytes], *, is_whole: bool) -> bool:
+    """Return whether another client wrote between the read of `stored` and the write that replaced it.
+
+    `heard` has the headers of that time. `own` has this client's parts of stamps. With `is_whole`, the whole key was
+    replaced, and otherwise single entries.
+    """
+    read = {header_slot(entry.header): entry.stamp for entry in stored.entries}
+    ours: dict[bytes, bytes] = {}
+    others = []
+    for header in heard:
+        slot, stamp = header_slot(header), header_stamp(header)
+        if base_slot_of(slot) != stored.slot:
+            continue
+        if stamp[STAMP_CLIENT_AT] in own:
+            ours[slot] = max(stamp, ours.get(slot, b""))
+        elif stamp > read.get(slot, b""):
+            others.append((slot, stamp))
+    latest = max(ours.values(), default=b"")
+    return any(stamp < (latest if is_whole or is_base_slot(slot) else ours.get(slot, b"")) for slot, stamp in others)

@@ -1,0 +1,147 @@
+"""After a leak, the commands keep the data that an epoch or a backup proves old, and nothing that a thief wrote."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from quorumcache.cli.exit_codes import EXIT_DENIED, EXIT_MISUSE, EXIT_OTHER
+from quorumcache.client import Client
+from quorumcache.client.redis_data.records import PAGE_PREFIX
+from quorumcache.core.config import NamespaceInfo, amend, to_toml
+from quorumcache.core.model import PUT, slot_of
+from quorumcache.errors import Unavailable
+from quorumcache.ops import rewrite
+from quorumcache.wire.keys import SigningKey, write_key_file
+from tests.support.backups import item, redis_over, run_beside
+from tests.support.changing_cluster import Live, live
+
+SPACES = (
+    NamespaceInfo("default"),
+    *(NamespaceInfo(kind, kind) for kind in ("exact", "map", "set", "counter", "siblings")),
+    NamespaceInfo("fast", mode="primary", ack=4),
+)
+ITEMS = list(map(item, range(40)))
+
+
+class Leak:
+    """A cluster in which the key of alice leaks."""
+
+    def __init__(self, cluster: Live, place: Path) -> None:
+        self.cluster, self.place, self.new = cluster, place, SigningKey.generate()
+        cluster.founded.write(place)
+        write_key_file(place / "new.key", self.new, role="writer")
+
+    def client(self, writer: str) -> Client:
+        return Client(self.cluster.signed, key=self.cluster.founded.writers.get(writer, self.new))
+
+    async def change(self, function: Any, *arguments: object) -> None:
+        await self.cluster.change(function(self.cluster.configuration, *arguments))
+        (self.place / "cluster.toml").write_text(to_toml(self.cluster.signed))
+        (self.place / "next.toml").unlink(missing_ok=True)
+
+    async def admin(self, *words: object, code: int = 0) -> str:
+        return await run_beside("admin", *words, "--cluster", self.place, code=code)
+
+    async def keep(self, *words: object, code: int = 0) -> str:
+        return await self.admin("keep-data", "alice.2", "--key", self.place / "new.key", *words, code=code)
+
+
+@pytest.fixture
+async def leak(tmp_path: Path) -> AsyncIterator[Leak]:
+    async with live(tmp_path, namespaces=SPACES, is_new=True, op_time_us=20_000_000) as cluster:
+        yield Leak(cluster, tmp_path / "c")
+
+
+async def fill(client: Client, key: str) -> None:
+    for name in ("default", "exact", "fast"):
+        await client.within(name).set(key, b"good", ttl=1000)
+    await client.map_(key + "-map").set_many({"a": b"good", "b": b"good"})
+    await client.map_(key + "-map").remove("b")
+    await client.counter(key).add(5)
+    await client.siblings(key).write(b"good")
+
+
+async def values(client: Client, key: str) -> list[object]:
+    plain = [await client.within(name).get(key) for name in ("default", "exact", "fast")]
+    table, counter = await client.map_(key + "-map").items(), await client.counter(key).value()
+    return [*plain, table, counter, await client.siblings(key).values()]
+
+
+@pytest.mark.parametrize("proof", ["epoch", "backup"])
+async def test_old_data_survives_a_revocation_and_a_thiefs_does_not(leak: Leak, proof: str) -> None:
+    async with leak.client("alice") as alice, redis_over(alice) as redis:
+        await asyncio.gather(fill(alice, "quiet"), fill(alice, "spoiled"))
+        await redis.rpush("spoiled-list", *ITEMS)
+        page = max((await alice.within("exact").scan(PAGE_PREFIX)).keys)
+        await redis.rpush("list", *ITEMS)
+    await run_beside("backup", leak.place / "backup", "--cluster", leak.place)
+    await leak.change(amend.set_limits, "bob", {"keys_max": 1000})
+    async with leak.client("alice") as thief:
+        await asyncio.gather(fill(thief, "planted"), fill(thief, "spoiled"))
+        await thief.within("exact")._operations.write(slot_of(b"exact", page), PUT, b"evil", 0)
+    assert "rotate-key alice" in await leak.admin("keep-data", "alice", code=EXIT_MISUSE)
+    assert "keep-data alice.2" in await leak.admin("rotate-key", "alice", leak.new.public.hex())
+    await leak.change(amend.rotate_key, "alice", leak.new.public)
+    async with leak.client("new") as new, redis_over(new) as redis:
+        await redis.rpush("list", b"last")
+
+    assert "revoke-writer alice.2" in await leak.admin("revoke-writer", "alice", code=EXIT_MISUSE)
+    assert "exact: 5 of 5" in await leak.admin("revoke-writer", "alice.2")
+    assert "--until-epoch 1 keeps 6." in await leak.admin("keep-data", "alice.2", code=EXIT_MISUSE)
+    trust = ("--until-epoch", 1) if proof == "epoch" else ("--backup", leak.place / "backup")
+    await leak.keep(*trust, "--key", leak.place / "keys/writer-alice.key", code=EXIT_DENIED)
+    counts = "3 not trusted" if proof == "epoch" else "2 set back to the backup, 1 not trusted"
+    assert f"exact: 2 kept, {counts}" in await leak.keep(*trust)
+    assert f"exact: {3 if proof == 'epoch' else 1} of 5" in await leak.admin("revoke-writer", "alice.2")
+    await leak.change(amend.revoke_writer, "alice.2")
+
+    good, gone = [b"good"] * 3 + [{"a": b"good"}, 5, [b"good"]], [None, None, None, {}, 0, []]
+    async with leak.client("new") as new, redis_over(new) as redis:
+        # In mode primary, an epoch proves nothing.
+        assert await values(new, "quiet") == (good if proof == "backup" else [*good[:2], None, *good[3:]])
+        assert await values(new, "spoiled") == (good if proof == "backup" else gone)
+        assert await values(new, "planted") == gone
+        assert await new.ttl("quiet") < 1000
+        assert await redis.lrange("list", 0, -1) == [*ITEMS, b"last"]
+        if proof == "backup":
+            assert await redis.lrange("spoiled-list", 0, -1) == ITEMS
+    assert "--trust-writer alice.2" in await leak.keep(*trust, code=EXIT_MISUSE)
+
+
+async def test_a_crash_loses_no_counter_and_an_undone_write_is_reported(
+    leak: Leak, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with leak.client("alice") as alice:
+        await fill(alice, "key")
+    await leak.change(amend.set_limits, "bob", {"keys_max": 1000})
+    await leak.change(amend.rotate_key, "alice", leak.new.public)
+
+    async def crash(*_: object) -> None:
+        raise Unavailable("the network is gone")
+
+    async with leak.client("bob") as bob:
+        with monkeypatch.context() as patch:
+            patch.setattr(rewrite, "write_fields", crash)
+            assert "Repeat it" in await leak.keep("--until-epoch", 1, "-n", "counter", code=EXIT_OTHER)
+        assert not await bob.counter("key").exists()
+        opened, loop = rewrite.opened, asyncio.get_running_loop()
+
+        def open_beside_a_write(*arguments: Any) -> bytes:
+            asyncio.run_coroutine_threadsafe(bob.set("key", b"newer"), loop).result()
+            return opened(*arguments)
+
+        monkeypatch.setattr(rewrite, "opened", open_beside_a_write)
+        assert "'key' in default\n" in await leak.keep("--until-epoch", 1, code=EXIT_OTHER)
+        assert await bob.counter("key").value() == 5
+    assert not list(leak.place.glob("keep-data*"))
+
+
+async def test_a_revoking_draft_says_what_it_could_not_count(leak: Leak) -> None:
+    await leak.change(amend.set_readers, "exact", ["bob"])
+    assert "exact: unknown" in await leak.admin("revoke-writer", "alice")
+    assert "exact: 0 of 0" in await leak.admin("revoke-writer", "alice", "--key", leak.place / "keys/writer-bob.key")
+    await asyncio.gather(*(leak.cluster.running.popitem()[1].stop() for _ in range(2)))
+    assert "could not be counted: 2 of 4 nodes answer" in await leak.admin("revoke-writer", "alice")
