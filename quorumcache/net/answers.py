@@ -24,6 +24,8 @@ REPLIES_BYTES_GOAL: Final = 256 << 10
 #: To save time, answers faster than this are only sampled for the histograms: one in `_QUICK_WEIGHT`.
 _QUICK_NS: Final = 1_000_000
 _QUICK_WEIGHT: Final = 11
+#: A shorter frame is sent without a timer.
+_SHORT_BYTES: Final = 1 << 16
 
 
 class Responder(Protocol):
@@ -170,7 +172,8 @@ class Answers:
             parts = await self._when_stored(stored, parts)
         self._count_durations()
         if parts:
-            await self._send(self._channel.sealer.seal(codec.join(parts)))
+            frame = self._channel.sealer.seal(codec.join(parts))
+            await (self._send_bytes(frame) if self._wrap is None and len(frame) < _SHORT_BYTES else self._send(frame))
         return stored is not False
 
     def _count_durations(self) -> None:
@@ -216,8 +219,10 @@ class Answers:
             if wrapped is None:
                 return
             frame = wrapped
-        if len(frame) < 1 << 16:
+        if len(frame) < _SHORT_BYTES:
             await self._send_bytes(frame)
             return
+        if asyncio.current_task() is None:
+            await asyncio.sleep(0)  # A timeout needs a task. The session's task goes on from here (at_once.py).
         async with asyncio.timeout(SEND_S_MAX):
             await self._send_bytes(frame)

@@ -33,6 +33,7 @@ from quorumcache.wire.versions import OWN_PROTOCOLS, PROTOCOLS_HEADER, SPARE_HEA
 RECEIVE_BYTES_MAX: Final = 64 << 10
 #: The errors that a network or a node can cause. The session is of no use after one of them.
 SESSION_FAULTS: Final = (OSError, Unreadable, WrongNodeKey, WrongKey)
+_BINARY_FRAME: Final = Opcode.BINARY
 
 
 class BlockingSession:
@@ -125,7 +126,7 @@ class BlockingSession:
                 tls.do_handshake()
                 return
             except ssl.SSLWantReadError:
-                self._write(self._outgoing.read())
+                self._write(b"")
             self._incoming.write(await self._next_bytes())
 
     async def _upgrade(self) -> None:
@@ -150,19 +151,18 @@ class BlockingSession:
     # --- bytes and messages ---
 
     def _send_message(self, message: bytes) -> None:
-        if self._websocket.state is not State.OPEN:
-            raise ConnectionResetError("the node closed the session")
-        self._websocket.send_binary(message)
-        self._transmit()
+        self._write(Frame(_BINARY_FRAME, message).serialize(mask=True))
 
     def _transmit(self) -> None:
-        data = b"".join(self._websocket.data_to_send())
-        if self._tls is not None:
-            self._tls.write(data)
-            data = self._outgoing.read()
-        self._write(data)
+        """Send what the WebSocket has made by itself: its request, a pong, or its end."""
+        self._write(b"".join(self._websocket.data_to_send()))
 
     def _write(self, data: bytes) -> None:
+        """Send `data`, and whatever TLS itself has to send."""
+        if self._tls is not None:
+            if data:
+                self._tls.write(data)
+            data = self._outgoing.read()
         sent = 0
         if not self.unsent:
             try:
@@ -193,14 +193,14 @@ class BlockingSession:
         messages = []
         for frame in self._websocket.events_received():
             assert isinstance(frame, Frame)
-            if frame.opcode is Opcode.BINARY and frame.fin and self._owed_count:
+            if frame.opcode is _BINARY_FRAME and frame.fin and self._owed_count:
                 self._owed_count -= 1
                 messages.append(bytes(frame.data))
             elif frame.opcode is Opcode.PING:
                 self._answer_ping()
             else:
                 raise Unreadable("the node closed the session, or sent something that nobody asked for")
-        if self._websocket.state is not State.OPEN or self._websocket.parser_exc is not None:
+        if self._websocket.parser_exc is not None:
             raise Unreadable("the node broke the rules of WebSocket")
         return messages
 

@@ -57,7 +57,7 @@ class Connection(web.RequestHandler):
     they are many. aiohttp keeps the parts of a message in memory until its end, however long that takes.
     """
 
-    __slots__ = ("_slow", "_wire", "client", "is_unwanted", "on_large", "received_bytes", "unread_bytes")
+    __slots__ = ("_slow", "_wire", "client", "is_unwanted", "on_event", "on_large", "received_bytes", "unread_bytes")
 
     def __init__(self, server: web.Server, slow: SlowPeers[Connection], **options: Any) -> None:
         super().__init__(server, loop=asyncio.get_running_loop(), **options)
@@ -69,6 +69,8 @@ class Connection(web.RequestHandler):
         #: The key that the session's client has proven; empty until then, and for clients without a key.
         self.client = b""
         self.on_large: Callable[[Connection], None] | None = None
+        #: Called when aiohttp has taken the bytes that arrived, and when the connection has ended.
+        self.on_event: Callable[[], None] | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         # Keep the transport here, because aiohttp forgets it while replies may still be unsent.
@@ -82,6 +84,8 @@ class Connection(web.RequestHandler):
         self._wire = None
         self._slow.remove(self)
         super().connection_lost(exc)
+        if self.on_event is not None:
+            self.on_event()
 
     def data_received(self, data: bytes) -> None:
         self.received_bytes += len(data)
@@ -89,6 +93,8 @@ class Connection(web.RequestHandler):
         if self.unread_bytes > LARGE_BYTES and self.on_large is not None:
             self.on_large(self)
         super().data_received(data)
+        if self.on_event is not None:
+            self.on_event()
 
     def pause_writing(self) -> None:
         super().pause_writing()

@@ -24,6 +24,7 @@ from quorumcache.core.node.pieces import SplitRequest
 from quorumcache.net import tls
 from quorumcache.net.admission import Admission
 from quorumcache.net.answers import Answers, Responder
+from quorumcache.net.at_once import AtOnce
 from quorumcache.net.fair_turns import Turns
 from quorumcache.net.held_answers import HeldAnswers
 from quorumcache.net.http_server import Connection, Listener, error
@@ -136,6 +137,7 @@ class NodeServer:
         self._wrap = wrap
         self._timings = Timings()
         self._sockets: set[web.WebSocketResponse] = set()
+        self._at_once: set[AtOnce] = set()
         #: Connections that are receiving a large message.
         self._large: set[Connection] = set()
 
@@ -178,6 +180,10 @@ class NodeServer:
 
     async def stop(self) -> None:
         """Close all sessions and stop listening."""
+        # Unless a session's task is in `receive`, aiohttp waits until the client confirms the end.
+        for at_once in self._at_once:
+            at_once.stop()
+        await asyncio.sleep(0)
         for websocket in list(self._sockets):
             with contextlib.suppress(OSError, aiohttp.ClientError):
                 await websocket.close(code=aiohttp.WSCloseCode.GOING_AWAY, message=b"the node stops")
@@ -411,21 +417,15 @@ class NodeServer:
         open_, receive, binary = channel.opener.open, websocket.receive, aiohttp.WSMsgType.BINARY
         client, turns, large, pings = channel.client, self.turns, self._large, Pings()
         add, is_long = answers.add, answers.is_long
-        while True:
-            message = await receive()
+
+        async def answer(frame: bytes) -> None:
             connection.unread_bytes = 0
             if large:
                 large.discard(connection)
-            if message.type is not binary:
-                if await pings.took(websocket, message):
-                    continue
-                if message.type in (aiohttp.WSMsgType.TEXT, aiohttp.WSMsgType.ERROR):
-                    raise Unreadable("a message that is not binary, or is too long")
-                return
             if (turn := turns.wait(client)) is not None:
                 await turn
             answers.begin()
-            payload = open_(message.data)
+            payload = open_(frame)
             may_be_large = len(payload) > SMALL_BYTES_MAX
             requests = codec.decode_requests(payload)
             last = len(requests) - 1
@@ -444,6 +444,25 @@ class NodeServer:
                 if number < last and is_long():
                     await answers.pause()
             await answers.send()
+
+        at_once = AtOnce(websocket, connection, answer)
+        self._at_once.add(at_once)
+        try:
+            while True:
+                await at_once.wait()
+                message = await receive()
+                if message.type is binary:
+                    await answer(message.data)
+                    continue
+                connection.unread_bytes = 0
+                if large:
+                    large.discard(connection)
+                if not await pings.took(websocket, message):
+                    if message.type in (aiohttp.WSMsgType.TEXT, aiohttp.WSMsgType.ERROR):
+                        raise Unreadable("a message that is not binary, or is too long")
+                    return
+        finally:
+            self._at_once.remove(at_once)
 
 
 def _free_session(websocket: web.WebSocketResponse) -> None:
