@@ -51,13 +51,13 @@ class Dispatcher:
     def __init__(self, client: Client, thread: LoopThread, keepers: dict[int, Keeper] | None = None) -> None:
         self._client = client
         self._connection = client._operations.connection
-        self._thread = thread
+        self.thread = thread
         self._keepers = {} if keepers is None else keepers  # By process.
         self._on_driver: tuple[BlockingDriver, Client] | None = None
 
     def of(self, client: Client) -> Dispatcher:
         """Return the dispatcher for a client with other settings, over the same connection."""
-        return Dispatcher(client, self._thread, self._keepers)
+        return Dispatcher(client, self.thread, self._keepers)
 
     @property
     def keeper(self) -> Keeper:
@@ -87,14 +87,14 @@ class Dispatcher:
                         if not driver.is_orderly:
                             driver.is_retired = True
                         driver.is_in_use = False
-            return self._thread.run(call(self._client))
+            return self.thread.run(call(self._client))
         finally:
             callers.pop()
 
     def _run_on(self, driver: BlockingDriver, call: Callable[[Client], Coroutine[Any, Any, T]]) -> T:
         on_driver = self._on_driver
         if on_driver is None or on_driver[0] is not driver:
-            on_driver = self._on_driver = driver, client_on(driver, self._client, self._thread.run)
+            on_driver = self._on_driver = driver, client_on(driver, self._client, self.thread.run)
         driver.limit_us = math.inf
         try:
             call(on_driver[1]).send(None)

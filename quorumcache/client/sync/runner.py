@@ -5,8 +5,8 @@ from __future__ import annotations
 import copy
 import math
 import time
-from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import Callable, Sequence
+from contextlib import AbstractAsyncContextManager
 from typing import Any
 
 from quorumcache.client.client import Client
@@ -59,17 +59,26 @@ class BlockingRunner(DirectRunner):
         self._driver.run(begin, indexes, outcomes, self._in_loop)
         return outcomes
 
-    @asynccontextmanager
-    async def limit(self, seconds: float | None) -> AsyncIterator[None]:
-        driver, outer_us = self._driver, self._driver.limit_us
-        driver.limit_us = min(outer_us, math.inf if seconds is None else now_us() + seconds * 1e6)
-        try:
-            yield
-        finally:
-            driver.limit_us = outer_us
+    def limit(self, seconds: float | None) -> AbstractAsyncContextManager[object]:
+        return _Limit(self._driver, math.inf if seconds is None else now_us() + seconds * 1e6)
 
     async def pause(self, seconds: float) -> None:
         left_s = (self._driver.limit_us - now_us()) / 1e6
         time.sleep(max(0.0, min(seconds, left_s)))  # noqa: ASYNC251 - no event loop runs this
         if left_s <= seconds:
             raise TimeoutError
+
+
+class _Limit:
+    """Lets the driver's operations raise TimeoutError at `end_us`, or earlier if an outer limit says so."""
+
+    __slots__ = ("_driver", "_end_us", "_outer_us")
+
+    def __init__(self, driver: BlockingDriver, end_us: float) -> None:
+        self._driver, self._end_us, self._outer_us = driver, end_us, driver.limit_us
+
+    async def __aenter__(self) -> None:
+        self._driver.limit_us = min(self._outer_us, self._end_us)
+
+    async def __aexit__(self, *_: object) -> None:
+        self._driver.limit_us = self._outer_us
