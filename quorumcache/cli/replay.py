@@ -62,7 +62,7 @@ def replay(
             raise Misuse("--cluster needs a writer's key file too (--key), because a set follows each miss")
         if cluster is not None and memory_percent:
             raise Misuse("--memory-percent works only without --cluster, for the cluster that this command starts")
-        requests = read_trace(file, limit, columns)
+        requests = read_trace(file, limit, columns, typer.echo)
         main = _replay(console, requests, cluster, read_key(key), namespace, tasks, value_bytes_max, memory_percent)
         run_loop(main)
     except QuorumCacheError as fault:

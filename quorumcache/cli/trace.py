@@ -11,12 +11,14 @@ import gzip
 import io
 import itertools
 import lzma
+import re
 import zlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from enum import Enum
 from pathlib import Path
 from typing import Final, NamedTuple, TextIO
 
+from quorumcache.cli.trace_columns import Unclear, meaning_of, meanings_of, size_of
 from quorumcache.errors import Misuse
 from quorumcache.wire.text_file import encoding_of, why_not_text
 
@@ -27,6 +29,10 @@ TRACE_KEY_BYTES_MAX: Final = 1000
 VALUE_BYTES: Final = 128
 #: The columns of a trace are recognised from this many lines.
 SAMPLE_LINES: Final = 200
+#: A title or comments above the header may have this many lines.
+TITLE_LINES_MAX: Final = 10
+#: Stands for a byte that the encoding does not allow.
+_UNDECODED: Final = re.compile("[\udc80-\udcff]")
 
 
 class Operation(Enum):
@@ -54,16 +60,6 @@ _OPERATIONS: Final = {
     **dict.fromkeys(("delete", "del", "unlink", "remove"), Operation.DELETE),
 }
 
-#: Column names that files use in their header line -> the column's meaning here; "-" is a column that is not needed.
-_COLUMN_NAMES: Final = {
-    **dict.fromkeys(
-        ("key", "object", "object id", "obj id", "obj", "id", "oid", "url", "path", "anonymized key"), "key"
-    ),
-    **dict.fromkeys(("size", "bytes", "object size", "obj size", "value size", "response size", "length"), "size"),
-    **dict.fromkeys(("operation", "op", "command", "cmd", "method"), "operation"),
-    **dict.fromkeys(("time", "timestamp", "ts", "date", "key size", "client", "client id", "ttl", "-"), "-"),
-}
-
 #: In the order in which they are tried.
 _SEPARATORS: Final = {"\t": "tabs", ",": "commas", ";": "semicolons", "|": "bars", " ": "spaces"}
 _TWITTER: Final = ("-", "key", "-", "size", "-", "operation", "-")
@@ -79,14 +75,29 @@ class _Layout(NamedTuple):
 
     separator: str
     columns: tuple[str, ...]
-    has_header: bool = False
+    #: The names in the header line, if there is one, and how many lines come before the requests.
+    names: tuple[str, ...] = ()
+    skipped: int = 0
+
+    def explained(self) -> str:
+        """Return which columns are used and which are ignored, in words."""
+        names = [repr(name[:40]) for name in self.names] or [f"column {n + 1}" for n in range(len(self.columns))]
+        by_meaning = dict(zip(self.columns, names if self.separator else ["the whole line"], strict=True))
+        defaults = {"key": "", "size": f"none, so {VALUE_BYTES} bytes", "operation": "none, so get"}
+        text = " ".join(f"{what.capitalize()}: {by_meaning.get(what, default)}." for what, default in defaults.items())
+        ignored = [name for name, meaning in zip(names, self.columns, strict=True) if meaning == "-"]
+        if self.skipped > 1:
+            ignored.append("the lines above the header")
+        return f"{text} Ignored: {', '.join(ignored)}." if ignored else text
 
 
-def read_trace(path: Path, limit: int = 0, columns: str = "") -> list[Request]:
+def read_trace(
+    path: Path, limit: int = 0, columns: str = "", tell: Callable[[str], None] | None = None
+) -> list[Request]:
     """Return the requests of a trace file, the first `limit` of them unless that is 0.
 
-    `columns` names the columns, with commas between them; without it they are recognised. Raises Misuse, with the line
-    if there is one, for a file that cannot be read or whose columns are not clear.
+    `columns` names the columns, with commas between them; without it they are recognised. `tell` gets a sentence about
+    the columns. Raises Misuse, with the line if there is one, for a file that cannot be read or is not clear.
     """
     requests: list[Request] = []
     keys: dict[str, str] = {}
@@ -96,8 +107,12 @@ def read_trace(path: Path, limit: int = 0, columns: str = "") -> list[Request]:
             sample = list(itertools.islice(lines, SAMPLE_LINES))
             if not sample:
                 raise Misuse(f"the trace {path} is empty")
+            if all(line[0] == "\t" for _, line in sample):  # The table is indented.
+                sample, lines = [(n, line.lstrip()) for n, line in sample], ((n, line.lstrip()) for n, line in lines)
             layout = _named(columns, sample) if columns else _recognised(path, sample)
-            for number, line in itertools.chain(sample[layout.has_header :], lines):
+            if tell is not None:
+                tell(layout.explained())
+            for number, line in itertools.chain(sample[layout.skipped :], lines):
                 request = _request(path, number, line, layout)
                 requests.append(request._replace(key=keys.setdefault(request.key, request.key)))
                 if len(requests) == limit:
@@ -124,7 +139,8 @@ def _text_in(file: io.BufferedReader, path: Path) -> TextIO:
         content = gzip.GzipFile(fileobj=file)
     elif magic.startswith(b"BZh"):
         content = bz2.BZ2File(file)
-    return io.TextIOWrapper(content, encoding=encoding_of(content.peek(64)[:64]))
+    # The decoder reads ahead, so its own error would not show the line.
+    return io.TextIOWrapper(content, encoding=encoding_of(content.peek(64)[:64]), errors="surrogateescape")
 
 
 def _lines(file: TextIO, path: Path) -> Iterator[tuple[int, str]]:
@@ -138,17 +154,19 @@ def _lines(file: TextIO, path: Path) -> Iterator[tuple[int, str]]:
         try:
             line = file.readline(LINE_CHARS_MAX)
         except UnicodeDecodeError:
-            # The decoder reads ahead: the fault is in this line or a little further on.
+            # Only UTF-16 and UTF-32 come here. The fault is in this line or a little further on.
             raise Misuse(f"the trace {path} cannot be read: {why_not_text(file.encoding, number)}") from None
         if not line:
             return
+        if not line.isascii() and _UNDECODED.search(line):
+            raise Misuse(f"the trace {path} cannot be read: {why_not_text(file.encoding, number)}")
         if len(line) == LINE_CHARS_MAX:
             raise Misuse(f"{path}, line {number}: more than {LINE_CHARS_MAX} characters; is this a trace?")
         if "\0" in line:
             raise Misuse(f"{path}, line {number}: zero bytes, so this is not text")
         if number > TRACE_LINES_MAX:
             raise Misuse(f"{path} has more than {TRACE_LINES_MAX:,} lines: name a --limit")
-        line = line.strip()
+        line = line.strip(" \r\n").rstrip()  # A tab at the start stands for an empty column.
         if number == 1 and line in ("sep=,", "sep=;"):
             continue  # This line only tells Excel the separator.
         if line.strip(",; \t"):  # Spreadsheets save empty rows as separators alone.
@@ -169,11 +187,13 @@ def _named(columns: str, sample: Sequence[tuple[int, str]]) -> _Layout:
 
     Its separator is the one that splits the most lines into this number of columns.
     """
-    names = [name.strip().lower().replace("_", " ") for name in columns.split(",")]
-    unknown = [name for name in names if name not in _COLUMN_NAMES]
-    if unknown:
-        raise Misuse(f"--columns: {unknown[0][:40]!r} is not one of time, key, size, operation, and - for any other")
-    known = tuple(_COLUMN_NAMES[name] for name in names)
+    meanings = {name: meaning_of(name) for name in columns.split(",")}
+    for name, meaning in meanings.items():
+        if meaning is None:
+            raise Misuse(
+                f"--columns: {name.strip()[:40]!r} is not one of time, key, size, operation, and - for any other"
+            )
+    known = tuple(meanings[name] or "-" for name in columns.split(","))
     if known.count("key") != 1 or known.count("size") > 1 or known.count("operation") > 1:
         raise Misuse("--columns names the key once, and size and operation at most once")
     if len(known) == 1:
@@ -182,25 +202,63 @@ def _named(columns: str, sample: Sequence[tuple[int, str]]) -> _Layout:
         separator: sum(len(_parts(line, separator)) == len(known) for _, line in sample) for separator in _SEPARATORS
     }
     separator = max(fits, key=lambda each: fits[each])
-    first = _parts(sample[0][1], separator)
-    return _Layout(separator, known, _is_header(first))
+    rows = [_parts(line, separator) for _, line in sample]
+    at = _header_in(rows)
+    if at is None and len(rows[0]) == len(known) and _has_other_names(rows[0], known):
+        at = 0
+    if at is None:
+        return _Layout(separator, known)
+    return _Layout(separator, known, tuple(rows[at]) if len(rows[at]) == len(known) else (), at + 1)
 
 
-def _is_header(parts: Sequence[str]) -> bool:
-    """Return whether these are names of columns. A single word is not: it is a key that looks like a column's name."""
-    return len(parts) > 1 and "key" in _meanings(parts) and all(not part.isdigit() for part in parts)
+def _header_in(rows: Sequence[Sequence[str]]) -> int | None:
+    """Return the index of the row with the names of the columns, or None.
+
+    A single word is no header: it is a key that looks like a column's name. Below the first row, two names have to be
+    known, and the rows above have to be shorter, as titles are.
+    """
+    for at, row in enumerate(rows[: TITLE_LINES_MAX + 1]):
+        known = [meaning for part in row if part and (meaning := meaning_of(part))]
+        if len(row) < 2 or "key" not in known or any(part.isdigit() for part in row):
+            continue
+        is_title = (len(above) < len(row) or not any(map(str.isdigit, above)) for above in rows[:at])
+        if not at or (len(known) > 1 and all(is_title)):
+            return at
+    return None
 
 
-def _meanings(parts: Sequence[str]) -> tuple[str, ...]:
-    return tuple(_COLUMN_NAMES.get(part.lower().replace("_", " "), "-") for part in parts)
+def _has_other_names(row: Sequence[str], columns: Sequence[str]) -> bool:
+    """Return whether `row` is a header with unknown names: it has no digit, but should have a size or an operation."""
+    cells = dict(zip(columns, row, strict=True))
+    has_no_operation = "operation" in cells and cells["operation"].lower() not in _OPERATIONS
+    return not any(map(str.isdigit, "".join(row))) and ("size" in cells or has_no_operation)
+
+
+def _meanings(header: Sequence[str], rows: Sequence[Sequence[str]]) -> tuple[str, ...]:
+    """Return the meanings of the columns. A column of operations is also found by its content. Raises Unclear."""
+    meanings = list(meanings_of(header))
+    for at, meaning in enumerate(meanings):
+        cells = [row[at].lower() for row in rows if at < len(row)]
+        if (
+            meaning == "-"
+            and "operation" not in meanings
+            and 2 * sum(map(_OPERATIONS.__contains__, cells)) > len(cells)
+        ):
+            meanings[at] = "operation"
+    return tuple(meanings)
 
 
 def _recognised(path: Path, sample: Sequence[tuple[int, str]]) -> _Layout:
     """Return the layout of a trace whose columns nobody named. Raises Misuse if the columns are not clear."""
     for separator in _SEPARATORS:
         rows = [_parts(line, separator) for _, line in sample]
-        if len(rows[0]) > 1 and _is_header(rows[0]) and _meanings(rows[0]).count("key") == 1:
-            return _Layout(separator, _meanings(rows[0]), has_header=True)
+        if (at := _header_in(rows)) is not None:
+            try:
+                return _Layout(separator, _meanings(rows[at], rows[at + 1 :]), tuple(rows[at]), at + 1)
+            except Unclear as fault:
+                raise Misuse(f"{path}, line {sample[at][0]}: {fault}. {_COLUMNS_HINT}") from None
+    for separator in _SEPARATORS:
+        rows = [_parts(line, separator) for _, line in sample]
         # A majority of the lines decides the layout, so that a later error can name the line that differs.
         if 2 * sum(map(_is_of_twitter, rows)) > len(rows):
             return _Layout(separator, _TWITTER)
@@ -231,11 +289,13 @@ def _is_of_twitter(row: Sequence[str]) -> bool:
 
 def _request(path: Path, number: int, line: str, layout: _Layout) -> Request:
     if not layout.separator:
-        parts = [line]
+        parts = [line.strip()]
     else:
         parts = _parts(line, layout.separator)
         if layout.columns == _TWITTER and len(parts) > 7:
             parts[1:-5] = [layout.separator.join(parts[1:-5])]  # These keys may contain commas, which nothing escapes.
+    if layout.names and layout.separator != " " and set(layout.columns[len(parts) :]) == {"-"}:
+        parts += [""] * (len(layout.columns) - len(parts))  # The last columns are empty, and not needed.
     if len(parts) != len(layout.columns):
         raise Misuse(
             f"{path}, line {number}: {len(parts)} column{'s' * (len(parts) != 1)}, but the trace has "
@@ -246,7 +306,10 @@ def _request(path: Path, number: int, line: str, layout: _Layout) -> Request:
         if name == "key":
             key = part
         elif name == "size":
-            size = _size(path, number, part)
+            try:
+                size = size_of(part)
+            except Unclear as fault:
+                raise Misuse(f"{path}, line {number}: {fault}. {_COLUMNS_HINT}") from None
         elif name == "operation":
             try:
                 operation = _OPERATIONS[part.lower()]
@@ -255,11 +318,3 @@ def _request(path: Path, number: int, line: str, layout: _Layout) -> Request:
     if not 0 < len(key.encode("utf-8", "surrogatepass")) <= TRACE_KEY_BYTES_MAX:
         raise Misuse(f"{path}, line {number}: a key has 1 to {TRACE_KEY_BYTES_MAX} bytes")
     return Request(key, size, operation)
-
-
-def _size(path: Path, number: int, text: str) -> int:
-    """Return a size in bytes. Some programs save whole numbers as `1045.0` if a column has gaps."""
-    whole, dot, fraction = text.partition(".")
-    if not (whole.isascii() and whole.isdigit() and len(whole) < 19) or (dot and fraction.strip("0")):
-        raise Misuse(f"{path}, line {number}: {text[:40]!r} is not a size in bytes. {_COLUMNS_HINT}")
-    return int(whole)
