@@ -82,7 +82,7 @@ class Operations:
         self.namespace = info.name
         self.type = info.type
         self.is_exact = info.type == EXACT
-        self._is_primary = info.mode == "primary"
+        self.is_primary = info.mode == "primary"
         self._prefix = bytes((len(info.name.encode()),)) + info.name.encode()
         self.serializer = serializer_of(settings.serializer)
         self._encryption = encryption_for(self.configuration, info.name, keyring)
@@ -163,7 +163,7 @@ class Operations:
         needed = self.configuration.f + 1
         if outcome.vouchers >= needed:
             return
-        if not self._is_primary:  # In mode primary, one node answers even if the cluster is healthy.
+        if not self.is_primary:  # In mode primary, one node answers even if the cluster is healthy.
             self.connection.counts["reads_missed_uncertain"] += 1
             self.connection.loader_limit.note_outage()
             if strict is None:

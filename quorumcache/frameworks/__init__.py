@@ -1,0 +1,1 @@
+"""Cache backends for Django and Flask-Caching, which use the client directly. See docs/frameworks.md."""

@@ -1,0 +1,211 @@
+"""The operations that cache backends need beyond those of `Client`, on serialized values.
+
+Backends serialize in their caller's thread, because pickling may use that thread's database connection.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import AsyncIterator, Callable, Coroutine, Mapping
+from hashlib import blake2b
+from typing import Any, Final, TypeVar
+from weakref import WeakValueDictionary
+
+from quorumcache.client import SyncClient
+from quorumcache.client.exact.locks import Lock
+from quorumcache.client.loaders.loader_lock import check_lock, release_or_expire
+from quorumcache.client.namespace.lease import Lease, header_of
+from quorumcache.client.runtime.outcomes import error_of
+from quorumcache.client.runtime.process import this_process
+from quorumcache.client.values import envelope
+from quorumcache.core.client.exact.combined import Joining
+from quorumcache.core.client.exact.draft import Change
+from quorumcache.core.client.outcome import Failed, Found
+from quorumcache.core.config.model import EXACT
+from quorumcache.core.model import KEY_BYTES_MAX, PUT, SALT_BYTES, header_expires_at
+from quorumcache.errors import Unavailable
+
+T = TypeVar("T")
+#: Takes the present value, or None for no value. Returns the new one, or None to change nothing.
+Changer = Callable[[bytes | None], bytes | None]
+
+#: How often a change in a plain namespace begins again because others wrote the key.
+CHANGE_TRIES: Final = 16
+_HASH_BYTES: Final = 16
+
+_log = logging.getLogger("quorumcache.frameworks")
+
+
+def key_of(text: str) -> bytes:
+    """Return the key for a framework's key of any length. The end of a long one is replaced by a hash."""
+    key = text.encode("utf-8", "surrogatepass")
+    if len(key) < KEY_BYTES_MAX:
+        return key
+    return key[: KEY_BYTES_MAX - 2 * _HASH_BYTES] + blake2b(key, digest_size=_HASH_BYTES).hexdigest().encode()
+
+
+def value_of(data: bytes | None, loads: Callable[[bytes], Any], default: Any) -> Any:
+    """Return the value in `data`. Return `default` for None, and for a value that `loads` cannot read."""
+    if data is None:
+        return default
+    try:
+        return loads(data)
+    except Exception as fault:  # noqa: BLE001 - for example, its class is gone after a deployment
+        _log.warning("a cached value cannot be read, and counts as missing: %s", type(fault).__name__)
+        return default
+
+
+class Entries:
+    """The entries of one namespace. A `ttl` is in seconds: `math.inf` for ever, and 0 or less for expired at once.
+
+    Its async methods belong in the client's event loop: give them to `run` or `wait_for`.
+    """
+
+    def __init__(self, client: SyncClient, lock: str | None) -> None:
+        """`lock`: the exact namespace for atomic changes in a plain one. The default is the first. Raises Misuse."""
+        self.client = client
+        self.twin = client._twin
+        self.is_closed = False
+        self._operations = operations = self.twin._operations
+        operations.slot(b"key")  # Refuse a namespace of counters, sets or maps at once.
+        configuration = operations.configuration
+        self._lock = lock or next((info.name for info in configuration.namespaces if info.type == EXACT), None)
+        # Long enough for a read and a write. Others wait for so long if the holder dies.
+        self._lock_s = (2 * configuration.op_time_us + 4 * configuration.max_skew_us) / 1e6
+        self._turns: WeakValueDictionary[tuple[int, bytes], asyncio.Lock] = WeakValueDictionary()
+        if self._lock is not None:
+            check_lock(operations, self._lock, self._lock_s)
+        else:
+            _log.warning(
+                "the cluster has no namespace of type exact, so the cache's add and incr are atomic only within one "
+                "process. Add one: quorumcache admin add-namespace exact --type exact"
+            )
+
+    def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
+        """Block until `coroutine` has run in the client's loop, and return its result."""
+        return self.client._run(coroutine)
+
+    async def wait_for(self, coroutine: Coroutine[Any, Any, T]) -> T:
+        """Do `run` from any event loop, without blocking it."""
+        return await asyncio.wrap_future(self.client._thread.submit(coroutine))
+
+    def close(self) -> None:
+        """Close the client."""
+        self.is_closed = True
+        self.client.close()
+
+    def set(self, key: bytes, data: bytes, ttl: float) -> bool:
+        """Do `set_many` for one key, blocking. Return whether the value was accepted."""
+        if ttl <= 0 or len(data) > self._operations.own_bytes_max:
+            return not self.run(self.set_many({key: data}, ttl))
+        self.client.set(key, data, ttl=ttl)
+        return True
+
+    async def set_many(self, items: Mapping[bytes, bytes], ttl: float) -> list[bytes]:
+        """Store `items`, and return the keys whose values are too large. These are deleted, so no old value stays."""
+        if ttl <= 0:
+            await self.twin.delete_many(items)
+            return []
+        most = self._operations.own_bytes_max
+        large = [key for key, data in items.items() if len(data) > most]
+        if large:
+            _log.warning("%d values are not cached, because they have more than %d bytes", len(large), most)
+            await self.twin.delete_many(large)
+        await self.twin.set_many({key: data for key, data in items.items() if len(data) <= most}, ttl=ttl)
+        return large
+
+    async def delete(self, key: bytes) -> bool:
+        """Delete the key, and return whether it had a value just before."""
+        existed = await self.twin.exists(key)
+        await self.twin.delete(key)  # Also if it had none, because a loader may be running.
+        return existed
+
+    async def touch(self, key: bytes, ttl: float) -> bool:
+        """Give the key a new time to live, and return whether it has a value."""
+        return await (self.twin.touch(key, ttl) if ttl > 0 else self.delete(key))
+
+    async def clear(self, prefix: bytes) -> None:
+        """Delete all keys that begin with `prefix`."""
+        await (self.twin.delete_prefix(prefix) if prefix else self.twin.clear())
+
+    async def add(self, key: bytes, data: bytes, ttl: float) -> bool:
+        """Store the value unless the key has one, atomically. Return whether the key had none."""
+        if await self.twin.exists(key):
+            return False
+        return ttl <= 0 or await self.change(key, lambda present: data if present is None else None, ttl)
+
+    async def change(self, key: bytes, change: Changer, ttl: float) -> bool:
+        """Replace the key's value by the result of `change`, atomically. Return False if that is None.
+
+        Only a new key gets `ttl`. `change` may be called several times, and its errors are raised.
+        """
+        operations = self._operations
+        slot = operations.slot(key)
+        await operations.open()
+        if operations.is_exact:
+            return await self._compare_and_set(slot, change, ttl)
+        async with self._locked(slot) as lock:
+            for _ in range(CHANGE_TRIES):
+                since_us = operations.cluster_us()
+                outcome = await operations.read(slot)
+                header = header_of(outcome)
+                if type(outcome) is Found:
+                    made = self._changed(change, header, operations.bytes_of(slot, outcome), ttl)
+                else:
+                    operations.check_miss(outcome, None if operations.is_primary else True)
+                    made = self._changed(change, b"", b"", ttl)
+                if made is None:
+                    return False
+                if lock is not None and not lock.left:
+                    break
+                # The lock keeps other changes away, and the lease gives way to a `set` or `delete`.
+                async with Lease(operations, {slot: header}, since_us) as lease:
+                    if await lease.store({slot: (made.value, made.expires_at_us)}):
+                        return True
+        raise Unavailable("others kept writing the key, or the cluster is slow, and nothing was changed: try again")
+
+    async def _compare_and_set(self, slot: bytes, change: Changer, ttl: float) -> bool:
+        last: list[Change | Exception | None] = [None]
+
+        def changer(header: bytes, salted: bytes, cluster_us: int) -> Change | None:
+            try:
+                made = last[0] = self._changed(change, header, salted[SALT_BYTES:], ttl)
+            except Exception as fault:  # noqa: BLE001 - the caller gets it, and the core must go on
+                made, last[0] = None, fault
+            return made
+
+        outcome = await self._operations.compare_and_set(slot, Joining(changer))
+        if isinstance(outcome, Failed):
+            raise error_of(outcome)
+        if isinstance(last[0], Exception):
+            raise last[0]
+        return last[0] is not None
+
+    def _changed(self, change: Changer, header: bytes, stored: bytes, ttl: float) -> Change | None:
+        """Apply `change` to an entry. `header` is empty if there is none."""
+        operations = self._operations
+        present = operations.value_of(stored) if header else None
+        is_there = isinstance(present, bytes)
+        data = change(present if isinstance(present, bytes) else None)
+        if data is None:
+            return None
+        fresh_until_us = envelope.parse(stored).fresh_until_us
+        expires_at_us = (fresh_until_us or header_expires_at(header)) if is_there else operations.expires_at(ttl)
+        return Change(PUT, operations.encode(data), expires_at_us)
+
+    @contextlib.asynccontextmanager
+    async def _locked(self, slot: bytes) -> AsyncIterator[Lock | None]:
+        """Hold the lock for changes of `slot`. The callers of one process line up, so that only one of them polls."""
+        async with self._turns.setdefault((this_process(), slot), asyncio.Lock()):
+            if self._lock is None:
+                yield None
+                return
+            name = b"changing " + blake2b(slot, digest_size=_HASH_BYTES).hexdigest().encode()
+            lock = Lock(self._operations.with_settings(name=self._lock), name, self._lock_s, wait=2 * self._lock_s)
+            await lock.acquire()
+            try:
+                yield lock
+            finally:
+                await release_or_expire(lock)

@@ -1,0 +1,100 @@
+"""A cache backend for Flask-Caching.
+
+Cache(app, config={"CACHE_TYPE": "quorumcache.frameworks.flask.QuorumCache", "CACHE_OPTIONS": {"cluster": "mycluster"}})
+"""
+
+from __future__ import annotations
+
+import math
+from datetime import timedelta
+from typing import Any, Self
+
+from flask import Flask
+from flask_caching.backends.base import BaseCache
+
+from quorumcache.client.values.durations import seconds_of
+from quorumcache.errors import InvalidValue
+from quorumcache.frameworks.backend import Backend
+from quorumcache.frameworks.entries import key_of, value_of
+
+Timeout = int | timedelta | None
+
+
+class QuorumCache(Backend, BaseCache):
+    """The methods are those of cachelib's `BaseCache`. docs/frameworks.md has the options."""
+
+    def __init__(
+        self,
+        cluster: Any = None,
+        *,
+        default_timeout: int = 300,
+        key_prefix: str | None = "flask_cache_",
+        ignore_delete_many_errors: bool = False,
+        **options: Any,
+    ) -> None:
+        """Raises Misuse for an unknown option. `ignore_delete_many_errors` has no effect: an outage always raises."""
+        BaseCache.__init__(self, default_timeout)
+        self.key_prefix = key_prefix or ""
+        self._configure({"cluster": cluster} | options)
+
+    @classmethod
+    def factory(cls, app: Flask, config: dict[str, Any], args: list[Any], kwargs: dict[str, Any]) -> Self:
+        """Return the backend for an application's settings."""
+        return cls(*args, **{"key_prefix": config["CACHE_KEY_PREFIX"]} | kwargs)
+
+    def get(self, key: str) -> Any:
+        return value_of(self._entries.client.get(self._key(key)), self.serializer.loads, None)
+
+    def get_many(self, *keys: str) -> list[Any]:
+        names = [self._key(key) for key in keys]
+        found = self._entries.client.get_many(names)
+        return [value_of(found.get(name), self.serializer.loads, None) for name in names]
+
+    def has(self, key: str) -> bool:
+        return self._entries.client.exists(self._key(key))
+
+    def set(self, key: str, value: Any, timeout: Timeout = None) -> bool:
+        return self._entries.set(self._key(key), self._dumps(value), self._ttl(timeout))
+
+    def set_many(self, mapping: dict[str, Any], timeout: Timeout = None) -> list[Any]:
+        items = {self._key(key): self._dumps(value) for key, value in mapping.items()}
+        refused = set(self._entries.run(self._entries.set_many(items, self._ttl(timeout))))
+        return [key for key in mapping if self._key(key) not in refused]
+
+    def add(self, key: str, value: Any, timeout: Timeout = None) -> bool:
+        return self._entries.run(self._entries.add(self._key(key), self._dumps(value), self._ttl(timeout)))
+
+    def inc(self, key: str, delta: int = 1) -> int:
+        total: int = self._entries.run(self._add_to(self._key(key), delta, self._ttl(None), int))
+        return total
+
+    def dec(self, key: str, delta: int = 1) -> int:
+        return self.inc(key, -delta)
+
+    def delete(self, key: str) -> bool:
+        return self._entries.run(self._entries.delete(self._key(key)))
+
+    def delete_many(self, *keys: str) -> list[Any]:
+        self._entries.client.delete_many([self._key(key) for key in keys])
+        return list(keys)
+
+    def clear(self) -> bool:
+        """Delete the keys with this cache's prefix."""
+        self._entries.run(self._entries.clear(key_of(self.key_prefix)))
+        return True
+
+    def _key(self, key: str) -> bytes:
+        return key_of(f"{self.key_prefix}{key}")
+
+    def _dumps(self, value: Any) -> bytes:
+        data: object = self.serializer.dumps(value)
+        if not isinstance(data, bytes):  # The serializers of cachelib log their error, and return None.
+            raise InvalidValue(f"the cache's serializer cannot hold a value of type {type(value).__name__}")
+        return data
+
+    def _ttl(self, timeout: Timeout) -> float:
+        """Return the time to live. For Flask-Caching, 0 means for ever."""
+        given = self.default_timeout if timeout is None else timeout
+        if isinstance(given, (int, float)) and given < 0:
+            return 0.0
+        return seconds_of(given, "timeout", or_zero=True) or math.inf
