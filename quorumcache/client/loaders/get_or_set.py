@@ -112,14 +112,19 @@ class Cached(NamedTuple):
     is_due: bool
 
 
-async def get_or_set(operations: Operations, key: Key, loader: Loader, policy: Policy) -> Any:
-    """Do the work of `Client.get_or_set`. `policy` comes from `Policy.checked`."""
+async def get_or_set(
+    operations: Operations, key: Key, loader: Loader, policy: Policy, read: tuple[Cached | None, bytes] | None = None
+) -> Any:
+    """Do the work of `Client.get_or_set`. `policy` comes from `Policy.checked`.
+
+    `read`: the result of `read_cached`, if the caller has just called that.
+    """
     check_loader(loader)
     slot = operations.slot(key)
     cached: Cached | None = None
     try:
         async with asyncio.timeout(policy.timeout) as deadline:
-            cached, seen = await _read_cached(operations, slot, policy)
+            cached, seen = read or await read_cached(operations, slot, policy)
             if cached is not None and not cached.is_due:
                 return cached.value
             work = partial(
@@ -160,10 +165,10 @@ def check_loader(loader: object) -> None:
     raise Misuse(f"a loader of type {type(loader).__name__}: give a function that returns the value, as lambda: value")
 
 
-async def _read_cached(operations: Operations, slot: bytes, policy: Policy) -> tuple[Cached | None, bytes]:
+async def read_cached(operations: Operations, slot: bytes, policy: Policy) -> tuple[Cached | None, bytes]:
     """Return the cached value of `slot`, or None for a miss or an outage, and the header that the read found."""
     try:
-        async with asyncio.timeout(policy.cache_timeout):
+        async with operations.limit(policy.cache_timeout):
             outcome = await operations.read(slot)
         if type(outcome) is not Found:
             operations.check_miss(outcome)
@@ -217,7 +222,7 @@ async def _load_with_lock(
 
     async def look() -> Cached | None:
         nonlocal seen
-        cached, seen = await _read_cached(operations, slot, policy)
+        cached, seen = await read_cached(operations, slot, policy)
         return None if cached is None or cached.is_due else cached
 
     lock, found = await lock_or_value(operations, slot, policy.lock, policy.lock_ttl, look)

@@ -9,6 +9,7 @@ from __future__ import annotations
 import copy
 import math
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import AbstractAsyncContextManager
 from functools import partial
 from typing import Any, Final, NamedTuple
 
@@ -138,6 +139,10 @@ class Operations:
     def open(self) -> Awaitable[Engine]:
         """Connect if necessary, and return the engine. Raises Misuse, PermissionDenied and Unavailable."""
         return self._direct.open()
+
+    def limit(self, seconds: float) -> AbstractAsyncContextManager[object]:
+        """Return a context that raises TimeoutError if the operations in it take longer, on either driver."""
+        return self._direct.limit(seconds)
 
     # --- reads ---
 

@@ -225,7 +225,7 @@ class SyncClient:
         """The loader runs in the thread of one caller, and cannot be interrupted. So `timeout` applies only to the
         other callers. Nothing runs in the background: the caller that reloads a value early waits for the loader."""
         policy = policy_of(ttl, eagerness, stale, timeout, cache_timeout, on_unavailable, lock, lock_ttl, keep_none)
-        return blocking_get_or_set(self._twin._operations, self._thread, key, loader, policy)
+        return blocking_get_or_set(self._twin._operations, self._dispatcher, key, loader, policy)
 
     @overload
     def cached(self, function: Callable[P, R], /, **options: Unpack[CachedOptions]) -> SyncCachedFunction[P, R]: ...
@@ -251,7 +251,7 @@ class SyncClient:
     ) -> Any:
         """`SyncClient` takes functions that are not async. They run in the thread of one of their callers."""
         policy = policy_of(ttl, eagerness, stale, timeout, cache_timeout, on_unavailable, lock, lock_ttl, keep_none)
-        decorator = SyncDecorator(self._twin._decorator(policy, key), self._thread)
+        decorator = SyncDecorator(self._twin._decorator(policy, key), self._dispatcher)
         return decorator if function is None else decorator(function)
 
     def namespace(

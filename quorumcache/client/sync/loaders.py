@@ -8,10 +8,10 @@ from collections.abc import Callable
 from typing import Any, Generic, ParamSpec, TypeVar
 
 from quorumcache.client.loaders.cached import CachedFunction, Decorator
-from quorumcache.client.loaders.get_or_set import Policy, check_loader, get_or_set
+from quorumcache.client.loaders.get_or_set import Policy, check_loader, get_or_set, read_cached
 from quorumcache.client.namespace.operations import Operations
 from quorumcache.client.sync.caller_thread import run_with_blocking_loader
-from quorumcache.client.sync.loop_thread import LoopThread
+from quorumcache.client.sync.dispatcher import Dispatcher
 from quorumcache.client.sync.wrappers import documented_as
 from quorumcache.client.values.keys import Key
 from quorumcache.errors import Misuse
@@ -21,9 +21,9 @@ R = TypeVar("R")
 
 
 def blocking_get_or_set(
-    operations: Operations, thread: LoopThread, key: Key, loader: Callable[[], Any], policy: Policy
+    operations: Operations, dispatcher: Dispatcher, key: Key, loader: Callable[[], Any], policy: Policy
 ) -> Any:
-    """Run `get_or_set` on `thread`, and its `loader` in the caller's thread."""
+    """Run `get_or_set` in the client's loop, and its `loader` in the caller's thread."""
     check_loader(loader)
     if inspect.iscoroutinefunction(loader):
         raise Misuse("an async loader for a blocking client: give a plain function, or use Client")
@@ -37,23 +37,29 @@ def blocking_get_or_set(
         return value
 
     # The loader needs its caller's thread, so it cannot run in the background.
-    policy = policy._replace(in_background=False)
+    policy = policy._replace(in_background=False).checked(operations)
+    read = None
+    if policy.timeout is None:  # A hit is a short call. A timeout for the whole call needs the loop.
+        slot = operations.slot(key)
+        cached, _ = read = dispatcher.run(lambda client: read_cached(client._operations, slot, policy))
+        if cached is not None and not cached.is_due:
+            return cached.value
 
     async def ask(load: Callable[[], Any]) -> Any:
-        return await get_or_set(operations, key, load, policy.checked(operations))
+        return await get_or_set(operations, key, load, policy, read)
 
-    return run_with_blocking_loader(ask, checked, thread.submit)
+    return run_with_blocking_loader(ask, checked, dispatcher.thread.submit)
 
 
 @documented_as(CachedFunction)
 class SyncCachedFunction(Generic[P, R]):
     """A function whose results the cache keeps. Call it as the function itself."""
 
-    def __init__(self, thread: LoopThread, cached: CachedFunction[P, R]) -> None:
+    def __init__(self, dispatcher: Dispatcher, cached: CachedFunction[P, R]) -> None:
         functools.update_wrapper(self, cached._keys.function)
         self.__wrapped__ = cached.__wrapped__
         self._cached = cached
-        self._thread = thread
+        self._dispatcher = dispatcher
 
     def __repr__(self) -> str:
         return repr(self._cached)
@@ -64,13 +70,13 @@ class SyncCachedFunction(Generic[P, R]):
 
     def __get__(self, instance: Any, owner: type | None = None) -> SyncCachedFunction[..., R]:
         """Return the function as a method that is bound to `instance`."""
-        return self if instance is None else SyncCachedFunction(self._thread, self._cached.__get__(instance))
+        return self if instance is None else SyncCachedFunction(self._dispatcher, self._cached.__get__(instance))
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:
         """Return the result, from the cache or else computed. Raises as `SyncClient.get_or_set` does."""
         loader = functools.partial(self.__wrapped__, *args, **kwargs)
         value: R = blocking_get_or_set(
-            self._cached._operations, self._thread, self.key_of(*args, **kwargs), loader, self._cached.policy
+            self._cached._operations, self._dispatcher, self.key_of(*args, **kwargs), loader, self._cached.policy
         )
         return value
 
@@ -78,22 +84,22 @@ class SyncCachedFunction(Generic[P, R]):
         return self._cached.key_of(*args, **kwargs)
 
     def invalidate(self, *args: P.args, **kwargs: P.kwargs) -> None:
-        self._thread.run(self._cached.invalidate(*args, **kwargs))
+        self._dispatcher.thread.run(self._cached.invalidate(*args, **kwargs))
 
     def clear(self) -> int:
-        return self._thread.run(self._cached.clear())
+        return self._dispatcher.thread.run(self._cached.clear())
 
 
 class SyncDecorator:
     """Keeps the results of the function that it is called with. Made by `SyncClient.cached(...)`."""
 
-    def __init__(self, decorator: Decorator, thread: LoopThread) -> None:
+    def __init__(self, decorator: Decorator, dispatcher: Dispatcher) -> None:
         self._decorator = decorator
-        self._thread = thread
+        self._dispatcher = dispatcher
 
     def __call__(self, function: Callable[P, R]) -> SyncCachedFunction[P, R]:
         """Return `function` as a cached function. Raises Misuse."""
         cached = self._decorator(function)
         if cached.is_async:
             raise Misuse(f"{function.__qualname__} is async, and this client blocks: use Client for it")
-        return SyncCachedFunction(self._thread, cached)
+        return SyncCachedFunction(self._dispatcher, cached)

@@ -74,6 +74,7 @@ def test_lone_calls_need_no_other_thread_and_count_as_the_clients(cache: SyncCli
             assert client.get("lone") == large
             assert client.get_many(["lone", "none"]) == {"lone": large}
             assert 0 < (client.ttl("lone") or 0) <= 60
+            assert client.get_or_set("lone", bytes) == large
             client.delete("lone")
             assert "lone" not in client
             with pytest.raises(InvalidKey):
