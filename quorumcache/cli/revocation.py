@@ -48,8 +48,8 @@ def keep_data(
     backup: Annotated[
         Path | None,
         typer.Option(
-            help="Trust what is in this backup from before the leak. Keys that the old key changed later get the "
-            "backup's value."
+            help="Trust what is in this backup, if it is older than the leak. Keys that the old key changed later "
+            "get the backup's value."
         ),
     ] = None,
     namespaces: NamespacesOption = None,
@@ -114,12 +114,12 @@ def _retired(config: Configuration, name: str) -> WriterInfo:
     writer = amend.writer_named(config, name)
     if writer.status == "revoked":
         raise Misuse(
-            f"{name} is revoked, so nodes have dropped its data. A backup from before the leak brings it back: "
+            f"{name} is revoked, so nodes have dropped its data. A backup older than the leak brings it back: "
             f"quorumcache restore FILE --trust-writer {name}"
         )
     if writer.status == "active":
         earlier = [x.name for x in amend.earlier_keys(config, name) if x.status == "retired"]
-        hint = f"Its key from before the rotation is called {earlier[-1]}" if earlier else ""
+        hint = f"Its previous key is called {earlier[-1]}" if earlier else ""
         raise Misuse(
             f"{name} may still write. "
             + (
@@ -154,7 +154,7 @@ def _show_report(report: Report, name: str, cluster: Path, *, writes: bool) -> N
                 f"  --until-epoch {epoch} keeps {kept:,}. It trusts all that the key wrote up to that epoch's end"
             )
         if not writes or report.epochs[0]:
-            typer.echo("  --backup FILE keeps the keys in that backup. Choose one from before the leak")
+            typer.echo("  --backup FILE keeps the keys in that backup. It has to be older than the leak")
         if report.epochs[0]:
             typer.echo(f"  {report.epochs[0]:,} keys are in mode primary, where only a backup proves their age")
     if writes and (crowded := sum(results["crowded"] for results in report.results.values())):
