@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, TypeAlias
+from typing import TYPE_CHECKING, Annotated, Any, Final, TypeAlias
 
 import typer
 
@@ -14,11 +14,14 @@ from quorumcache.cli.plan import console_of
 
 if TYPE_CHECKING:
     from quorumcache.core.config import Configuration
+    from quorumcache.ops.blocked_keys import Disputed
     from quorumcache.ops.divergence import Divergence
     from quorumcache.ops.examination import Examination
     from quorumcache.ops.health import Health, Problem
     from quorumcache.ops.spot_check import SpotCheck
     from quorumcache.ops.survey import NodeReport
+
+KEYS_SHOWN_MAX: Final = 20
 
 ReaderKeyOption: TypeAlias = Annotated[
     Path | None, typer.Option("--key", "-k", help="A writer's key file, for namespaces that not everybody may read.")
@@ -55,7 +58,7 @@ def status(
 
     A node counts as failed if it is down or unreachable, lags, takes no writes, has a wrong clock, lies, or is accused
     or convicted. Exit status 0 if at most f nodes of each group have failed, otherwise 3. With --deep also 3 if the
-    nodes' data differs, and 6 if this command catches a node lying.
+    nodes' data differs, and 6 if this command catches a node lying. --deep also names exact keys that are blocked.
 
     A node is accused if more than f other nodes have signed that they caught it lying.
 
@@ -87,6 +90,8 @@ def status(
         _print_verdict(found)
         if found.divergence is not None and found.sample is not None:
             _print_deep(found.configuration, found.divergence, found.sample)
+        if found.disputed is not None:
+            _print_disputed(found.disputed)
     if not found.health.works:
         raise typer.Exit(exit_codes.EXIT_UNAVAILABLE)
     if any(problem.kind == "lies" for problem in found.health.problems):
@@ -97,6 +102,7 @@ def status(
 
 def _print_json(found: Examination) -> None:
     import json
+    from dataclasses import asdict
 
     import msgspec
 
@@ -143,6 +149,12 @@ def _print_json(found: Examination) -> None:
         }
     if found.sample is not None:
         told["sample"] = {"keys": found.sample.keys_count, "unreadable": found.sample.unreadable}
+    if found.disputed is not None:
+        keys = [
+            asdict(x) | {"key": _text_of(x.key), "key_hex": x.key.hex(), "is_blocked": x.failures_left < 0}
+            for x in found.disputed.keys
+        ]
+        told["disputed"] = {"keys": keys, "is_complete": found.disputed.is_complete}
     typer.echo(json.dumps(told, indent=2))
 
 
@@ -162,7 +174,8 @@ def _print_deep(configuration: Configuration, divergence: Divergence, sample: Sp
     if divergence.odd or divergence.undecided:
         console.print(
             "Nodes get missing entries from their peers within seconds, with two exceptions: entries that they "
-            "evicted, and entries below their floor after a restart. These differ until the keys are written again."
+            "evicted, and entries below their floor outside exact namespaces. These differ until the keys are written "
+            "again."
         )
     if sample.unreadable:
         names = ", ".join(sample.unreadable)
@@ -175,6 +188,34 @@ def _print_deep(configuration: Configuration, divergence: Divergence, sample: Sp
             console.print(f"The nodes report equal digests {where}.")
         else:
             console.print(f"[green]All nodes agree[/green] {where}. No key was found to check their answers with.")
+
+
+def _print_disputed(disputed: Disputed) -> None:
+    from rich.markup import escape
+
+    from quorumcache.net.link import printable
+
+    console = console_of()
+    for each in disputed.keys[:KEYS_SHOWN_MAX]:
+        name, left = escape(printable(f"{each.namespace}/{_text_of(each.key[:200])}")), each.failures_left
+        state = "[red]is blocked: nobody can write it[/red]"
+        if left >= 0:
+            state = f"[yellow]is blocked if {left + 1} more node{'s fail' if left else ' fails'}[/yellow]"
+        sides = f"It is on {', '.join(each.holders)}, and not on {', '.join(each.refusers)}."
+        console.print(f"Key {name} {state}. {sides}", emoji=False)
+    if (more := len(disputed.keys) - KEYS_SHOWN_MAX) > 0:
+        console.print(f"--json has {more} more such keys.")
+    if disputed.keys:
+        console.print(
+            "  Start the nodes that are down. Nodes repair most such keys within a minute. If a key stays blocked, "
+            "more than f nodes have lost it: see docs/lost-memory.md."
+        )
+    if not disputed.is_complete:
+        console.print("[yellow]The search for blocked keys ended early,[/yellow] so there may be more.")
+
+
+def _text_of(key: bytes) -> str:
+    return key.decode(errors="backslashreplace")
 
 
 def _print_table(found: Examination) -> None:

@@ -12,6 +12,7 @@ from quorumcache.core.config import Configuration
 from quorumcache.errors import Misuse, PermissionDenied
 from quorumcache.net.testimonies import fetch_testimonies
 from quorumcache.ops.audit import Auditor
+from quorumcache.ops.blocked_keys import Disputed, disputed_keys
 from quorumcache.ops.divergence import Divergence, diverging
 from quorumcache.ops.health import Health, Problem, judge
 from quorumcache.ops.spot_check import SpotCheck, spot_check
@@ -27,7 +28,7 @@ AUDIT_TIMEOUTS_MAX: Final = 4
 
 @dataclass(frozen=True, slots=True)
 class Examination:
-    """The state of a cluster. Only a deep examination has `divergence` and `sample`."""
+    """The state of a cluster. Only a deep examination has `divergence`, `sample` and `disputed`."""
 
     #: The latest configuration that the nodes have proven.
     configuration: Configuration
@@ -37,6 +38,7 @@ class Examination:
     convicted_writers: list[str]
     divergence: Divergence | None
     sample: SpotCheck | None
+    disputed: Disputed | None = None
 
 
 async def examine(
@@ -71,16 +73,19 @@ async def examine(
         offences |= {verdict.key: verdict.offence for verdict, _ in auditor.findings.proofs}
     known = [Problem(x.name, "convicted", f"it {offences[x.key]}") for x in configuration.nodes if x.key in offences]
     writers = [x.name for x in configuration.writers if x.key in offences and x.status != "revoked"]
-    divergence = sample = None
+    divergence = sample = disputed = None
     if deep:
         deep_s = max(timeout_s, DEEP_TIMEOUT_S_MIN)
         divergence, sample = await asyncio.gather(
             diverging(configuration, timeout_s=deep_s), spot_check(configuration, key, timeout_s=deep_s)
         )
+        shards = divergence.undecided.union(*divergence.odd.values())
+        doubting = {x.node.index for x in reports if number_of(x.status or {}, "keys_blocked")}
+        disputed = await disputed_keys(configuration, key, shards, doubting=doubting, timeout_s=deep_s)
         # A node that is down or recovering fails the spot check too. Report that as a further problem only if the node
         # lied.
         plain = judge(configuration, reports)
         known += [x for x in sample.problems if x.kind == "lies" or plain.gravest(x.node) is None]
         known += sample.slow
     health = judge(configuration, reports, known, testimonies=testimonies, trusted_writers=trusted_writers)
-    return Examination(configuration, reports, health, writers, divergence, sample)
+    return Examination(configuration, reports, health, writers, divergence, sample, disputed)
