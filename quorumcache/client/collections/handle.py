@@ -110,7 +110,13 @@ class Handle:
 
     async def _read(self, slot: bytes) -> Found | None:
         """Read one slot of the key; None if the key is not there. Raises Unavailable if that is not certain."""
-        outcome = await self._operations.read(slot)
+        return self._certain(await self._operations.read(slot))
+
+    async def _read_many(self, slots: Sequence[bytes]) -> list[Found | None]:
+        """Do the same as `_read` for several slots."""
+        return [self._certain(outcome) for outcome in await self._operations.read_many(slots)]
+
+    def _certain(self, outcome: Outcome) -> Found | None:
         if isinstance(outcome, Found):
             return outcome
         self._operations.check_miss(outcome, strict=True)
@@ -121,8 +127,11 @@ class Handle:
         return await self._read(self._base)
 
     async def _base_found(self) -> Found | None:
-        """Read the key without its fields, by asking for a field that cannot exist."""
-        return await self._read(field_slot(self._base, _NO_FIELD))
+        """Read the key without its fields."""
+        return await self._read(self._probe_slot())
+
+    def _probe_slot(self) -> bytes:
+        return field_slot(self._base, _NO_FIELD)
 
     async def _fields(self) -> list[FieldEntry]:
         found = await self._found()
@@ -153,13 +162,8 @@ class Handle:
         return _live_field(await self._read(field_slot(self._base, name_field(name))))
 
     async def _read_fields(self, names: Sequence[bytes]) -> list[FieldEntry | None]:
-        outcomes = await self._operations.read_many([field_slot(self._base, name_field(name)) for name in names])
-        found: list[FieldEntry | None] = []
-        for outcome in outcomes:
-            if not isinstance(outcome, Found):
-                self._operations.check_miss(outcome, strict=True)
-            found.append(_live_field(outcome))
-        return found
+        slots = [field_slot(self._base, name_field(name)) for name in names]
+        return [_live_field(found) for found in await self._read_many(slots)]
 
     async def _change(self, changes: Sequence[FieldChange], names: Sequence[Name]) -> None:
         """Write fields in one batch. Raises as `Client.set_many` does, with `names` as the keys of `failed`."""

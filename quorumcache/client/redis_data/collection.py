@@ -4,19 +4,23 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, Final, TypeVar, cast
+from weakref import WeakKeyDictionary
 
 from quorumcache.client.namespace.operations import Operations
 from quorumcache.client.redis_data.database import databases_of
 from quorumcache.client.redis_data.errors import Fault, error_in
+from quorumcache.client.redis_data.executor.checks import Checks
 from quorumcache.client.redis_data.executor.executor import Executor
 from quorumcache.client.redis_data.executor.job import Job
 from quorumcache.client.redis_data.executor.memory import ReplyBudget, ReplyMemory
+from quorumcache.client.redis_data.executor.store import change_record
 from quorumcache.client.redis_data.keyspace.hashes import open_hash
+from quorumcache.client.redis_data.keyspace.items import read_items
 from quorumcache.client.redis_data.keyspace.keys import Keys
 from quorumcache.client.redis_data.keyspace.trees import members_in, store
-from quorumcache.client.redis_data.keyspace.view import names_of
+from quorumcache.client.redis_data.keyspace.view import Name, names_of
 from quorumcache.client.redis_data.structures.section import Section
 from quorumcache.client.redis_data.structures.tree import PagedMap
 from quorumcache.client.redis_data.whole_values import HASH
@@ -34,7 +38,10 @@ class _Embedded:
     def __init__(self, operations: Operations) -> None:
         replies = ReplyBudget()
         self.database = databases_of(operations, {}, {})[0]
-        self.executor = Executor(operations, [self.database], lambda: ReplyMemory(replies), lambda *_: None)
+        checks = _checks.setdefault(operations.engine, Checks())
+        self.executor = Executor(
+            operations, [self.database], lambda: ReplyMemory(replies), lambda *_: None, checks=checks
+        )
         self.calls_count = 0
 
     async def close(self) -> None:
@@ -46,6 +53,8 @@ class _Embedded:
 
 
 _in_use: dict[Engine, _Embedded] = {}
+#: The checks outlast the executors, because one may have read all pages of a value.
+_checks: WeakKeyDictionary[Engine, Checks] = WeakKeyDictionary()
 
 
 class RedisCollection:
@@ -58,7 +67,13 @@ class RedisCollection:
 
     async def count(self) -> int:
         """Return the number of names."""
-        return await self._run(lambda keys: len(self._open(keys)[0]))
+        return await self._run(lambda keys: len(read_items(keys, self._key, self._kind)))
+
+    async def expires_at_us(self) -> int | None:
+        """Return when the key expires, 0 for never, or None if it does not exist."""
+        return await self._run(
+            lambda keys: keys.expires_at_us(self._key) if keys.kind(self._key) == self._kind else None
+        )
 
     async def items(self, first: bytes = b"", limit: int | None = None) -> dict[bytes, bytes]:
         """Return up to `limit` items in the order of their names, from the name `first` on."""
@@ -72,16 +87,10 @@ class RedisCollection:
 
     async def values(self, names: Sequence[bytes]) -> list[bytes | None]:
         """Return the value of each name, or None."""
-
-        def read(keys: Keys) -> list[bytes | None]:
-            tree, get = self._open(keys)
-            tree.prefetch(names)
-            return [get(name) for name in names]
-
-        return await self._run(read)
+        return await self._run(lambda keys: read_items(keys, self._key, self._kind).values(names))
 
     async def change(self, changes: Mapping[bytes, bytes | None]) -> bool:
-        """Set names, and remove those with None. Return False, and change nothing, if the key does not exist."""
+        """Set names, and remove those with None. Return False, and change nothing, if the key has no root."""
 
         def change_hash(keys: Keys) -> None:
             found = open_hash(keys, self._key, changes)
@@ -105,12 +114,33 @@ class RedisCollection:
         return await self._write(change_hash if self._kind == HASH else change_set)
 
     async def expire(self, at_us: int) -> bool:
-        """Set when the key expires; 0 for never. Return whether it exists."""
+        """Set when the key expires; 0 for never. Return whether it has a root."""
         return await self._write(lambda keys: keys.expire(self._key, at_us // 1000 or None))
 
-    async def delete(self) -> None:
-        """Delete the key."""
-        await self._write(lambda keys: keys.delete(self._key))
+    async def delete(self) -> bool:
+        """Delete the key. Return whether it had a root."""
+        return await self._write(lambda keys: keys.delete(self._key))
+
+    async def finish_move(self) -> None:
+        """Finish the key's move, if one has begun, and remove any fields that a root hides."""
+
+        def finish(embedded: _Embedded) -> Awaitable[None]:
+            database = embedded.database
+            return embedded.executor.moves.finish(database.string_slot(self._key), Name(database, self._key))
+
+        await self._use(finish, is_write=True)
+
+    async def fence(self) -> bool:
+        """Make sure that no unfinished write brings an expired root back. Return False if the key has a value."""
+
+        async def write(embedded: _Embedded) -> bool:
+            database = embedded.database
+            if not database.may_write(slot := database.string_slot(self._key)):
+                return True
+            removal = database.removal(slot)
+            return (await change_record(database, slot, lambda now: None if now.version else removal)).data is None
+
+        return await self._use(write, is_write=True)
 
     def _open(self, keys: Keys) -> tuple[Section | PagedMap, Callable[[bytes], bytes | None]]:
         """Return the tree of the names, and the function that returns a name's value."""
@@ -122,24 +152,34 @@ class RedisCollection:
 
     async def _write(self, change: Callable[[Keys], object]) -> bool:
         def if_it_exists(keys: Keys) -> bool:
-            if exists := keys.kind(self._key) == self._kind:
+            if exists := keys.record(self._key).data is not None and keys.kind(self._key) == self._kind:
                 change(keys)
             return exists
 
         return await self._run(if_it_exists, is_write=True)
 
     async def _run(self, work: Callable[[Keys], T], *, is_write: bool = False) -> T:
+        async def run(embedded: _Embedded) -> T:
+            database, replies = embedded.database, asyncio.Queue[Any](1)
+            names = names_of(database, [self._key])
+            embedded.executor.submit(
+                Job(names, lambda view: work(Keys(view, database, 0, 0)), replies.put_nowait, is_write)
+            )
+            if isinstance(reply := await replies.get(), Exception):
+                raise reply
+            return cast("T", reply)
+
+        return await self._use(run, is_write=is_write)
+
+    async def _use(self, work: Callable[[_Embedded], Awaitable[T]], *, is_write: bool) -> T:
         engine, timeout = await self._operations.open(), self._operations.settings.timeout
         embedded = _in_use[engine] = _in_use.get(engine) or _Embedded(self._operations)
-        database, replies = embedded.database, asyncio.Queue[Any](1)
-        names = names_of(database, [self._key])
-        embedded.executor.submit(
-            Job(names, lambda view: work(Keys(view, database, 0, 0)), replies.put_nowait, is_write)
-        )
         embedded.calls_count += 1
         try:
             async with asyncio.timeout(None if timeout is None else seconds_of(timeout, "timeout")):
-                reply = await replies.get()
+                return await work(embedded)
+        except Fault as fault:
+            raise error_in(fault) from None
         except TimeoutError:
             if is_write:
                 raise OutcomeUnknown("not confirmed within the timeout: it may take effect or not") from None
@@ -148,6 +188,3 @@ class RedisCollection:
             embedded.calls_count -= 1
             if not embedded.calls_count:
                 await _in_use.pop(engine).close()
-        if isinstance(reply, Exception):
-            raise error_in(reply) if isinstance(reply, Fault) else reply
-        return cast("T", reply)

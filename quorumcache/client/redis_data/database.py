@@ -15,12 +15,15 @@ from typing import Any, Final, NamedTuple, TypeGuard
 from quorumcache.client.namespace.operations import Operations
 from quorumcache.client.pipeline import Operation, ReadSlot, WriteSlot, run_pipeline
 from quorumcache.client.redis_data.errors import WRONG_TYPE, Fault, fault_of
-from quorumcache.client.redis_data.records import HIDDEN, kind_in
+from quorumcache.client.redis_data.records import HIDDEN, OWNER, kind_in, page_key
 from quorumcache.client.redis_data.whole_values import HASH, SET
 from quorumcache.client.runtime.outcomes import error_of
 from quorumcache.client.values.envelope import MAGIC, parse
+from quorumcache.core.client.exact.draft import Change
 from quorumcache.core.client.outcome import Found, Outcome, Written
-from quorumcache.core.model import DELETE, KEY_BYTES_MAX, PUT, SALT_BYTES, header_slot
+from quorumcache.core.client.transaction.marks import change_to
+from quorumcache.core.config.rights import DELETE_ROLE, WRITE
+from quorumcache.core.model import DELETE, KEY_BYTES_MAX, PUT, SALT_BYTES, header_slot, slot_parts
 from quorumcache.core.types.base import NAME_BYTES_MAX, field_name, field_of, field_slot, name_field
 from quorumcache.core.types.ranges import COUNT
 from quorumcache.errors import Misuse, QuorumCacheError
@@ -120,8 +123,9 @@ class Database:
         self._root = self
         #: Whether strings can be changed depending on their present value, by compare-and-set (docs/redis.md).
         self.is_exact = strings.type == "exact"
-        #: Whether commands write hashes and sets to `collections`, field by field. With `adopts`, `collections` is
-        #: only read, and the first change moves a key to the exact namespace.
+        #: Whether the first change of a key in `collections` moves it to the exact namespace (homes.py).
+        self.adopts = bool(self.collections) and adopts
+        #: Whether commands write hashes and sets to `collections`, field by field.
         self.is_by_fields = bool(self.collections) and not adopts
 
     # --- parts ---
@@ -185,6 +189,23 @@ class Database:
     def hidden_slot(self, stored: bytes) -> bytes:
         """Return the slot of a record that clients do not see, such as a page."""
         return self._string_slot(stored)
+
+    def page_slot(self, value_id: bytes, number: int) -> bytes:
+        """Return the slot of a page. Raises Fault for a number that no page can have."""
+        return self._string_slot(page_key(value_id, number))
+
+    def owner_slot(self, value_id: bytes) -> bytes:
+        """Return the slot of the record that names the key of a value with pages."""
+        return self.page_slot(value_id, OWNER)
+
+    def may_write(self, slot: bytes, role: str = WRITE) -> bool:
+        """Return whether this client has the right `role` for a slot."""
+        writer = self.strings.writer
+        return writer is not None and self.strings.configuration.rights_table.may(writer, role, *slot_parts(slot)[:2])
+
+    def removal(self, slot: bytes) -> Change:
+        """Return the change that leaves an exact slot without a value. It needs only the right to write."""
+        return change_to(None, may_delete=self.may_write(slot, DELETE_ROLE))
 
     def check_size(self, size: int) -> None:
         """Raise Fault if the namespace of the strings takes no value of `size` bytes."""
@@ -311,6 +332,16 @@ class Database:
             return self.strings.expires_at(None)
         except QuorumCacheError as error:
             raise fault_of(error) from None
+
+    def latest_expiry_us(self) -> int:
+        """Return the latest expiry time that the nodes take from this client, or 0 if a key may live for ever."""
+        space, configuration = self.strings, self.strings.configuration
+        namespace, writer = (
+            configuration.namespace(space.namespace.encode()),
+            configuration.writer_by_key(space.writer or b""),
+        )
+        limits_s = (namespace.ttl_s_max if namespace else 0, writer.limits.ttl_s_max if writer else 0)
+        return min((space.cluster_us() + limit_s * 1_000_000 for limit_s in limits_s if limit_s), default=0)
 
     def put_string(self, key: bytes, value: bytes, expires_at_us: int) -> WriteSlot:
         """Return the write of a string. Raises Fault if the key or the value is invalid."""

@@ -9,17 +9,13 @@ take part in commits, however large the change is.
 
 from __future__ import annotations
 
-import os
 import struct
 from typing import Final, NamedTuple
 
 from quorumcache.client.redis_data import whole_values
 from quorumcache.client.redis_data.errors import DAMAGED, Fault
 from quorumcache.client.values.envelope import ROOT_KINDS, ROOT_MARK
-from quorumcache.core.model import SALT_BYTES
 
-#: The salt of a value that a gateway may evict begins like this.
-_EVICTABLE: Final = b"\xc1qevic"
 #: Clients see no stored key with one of these beginnings. The first is for messages between gateways.
 HIDDEN: Final = (b"\0\xfe", b"\0\xff")
 PAGE_PREFIX: Final = b"\0\xffp"
@@ -28,6 +24,8 @@ PRIORITY_KEY: Final = b"\0\xff!"
 PROBE_KEY: Final = b"\0\xff?"
 #: The page with this number names the key that the value belongs to.
 OWNER: Final = 0
+#: The content of an owner record whose value has no root, and may never get one.
+ENDED: Final = b""
 VALUE_ID_BYTES: Final = 12
 NUMBER_BYTES: Final = 6
 _ROOT_HEAD: Final = struct.Struct(f">4sB{VALUE_ID_BYTES}sIIQQQ")
@@ -43,8 +41,10 @@ class Record(NamedTuple):
     expires_at_us: int = 0
     #: Changes with each write. Empty for an empty slot, and for a record that is not committed yet.
     version: bytes = b""
-    #: "hash" or "set" if the slot is empty, but the key exists in a namespace of type map or set.
+    #: "hash" or "set" if the key has items in a namespace of type map or set (homes.py).
     outside: str = ""
+    #: The salt with which `data` is stored (salts.py).
+    salt: bytes = b""
 
 
 NO_RECORD: Final = Record(None)
@@ -62,7 +62,7 @@ class Head(NamedTuple):
     #: When the last field of a hash expires, or 0. The whole key expires no later than this.
     ends_at_us: int = 0
     #: The expiry time that EXPIRE gave the key. Used only if `ends_at_us` is set, because `Record.expires_at_us` is
-    #: then the earlier of the two times.
+    #: then the earlier of the two times. A move uses it too (homes.py).
     expires_at_us: int = 0
 
 
@@ -79,21 +79,22 @@ def head_of(data: bytes | None) -> Head | None:
     return Head(ROOT_KINDS[code], value_id if any(value_id) else b"", *counts)
 
 
-def evictable_salt() -> bytes:
-    """Return a random salt that allows gateways to evict its value."""
-    return _EVICTABLE + os.urandom(SALT_BYTES - len(_EVICTABLE))
-
-
-def is_evictable(salted: bytes) -> bool:
-    """Return whether a gateway may evict a value. Exact values that Python programs wrote must stay."""
-    return salted.startswith(_EVICTABLE) or salted.startswith(ROOT_MARK, SALT_BYTES)
-
-
 def page_key(value_id: bytes, number: int) -> bytes:
     """Return the stored key of a page. Raises Fault for a number that no page can have."""
     if not 0 <= number < 1 << 8 * NUMBER_BYTES:
         raise Fault(DAMAGED)
     return PAGE_PREFIX + value_id + number.to_bytes(NUMBER_BYTES)
+
+
+def id_of_page(stored: bytes) -> bytes:
+    """Return the id of the value that the stored key of a page names, or no bytes for any other key."""
+    is_page = stored.startswith(PAGE_PREFIX) and len(stored) == len(PAGE_PREFIX) + VALUE_ID_BYTES + NUMBER_BYTES
+    return stored[len(PAGE_PREFIX) : -NUMBER_BYTES] if is_page else b""
+
+
+def is_owner(stored: bytes) -> bool:
+    """Return whether the stored key of a page is that of an owner record."""
+    return int.from_bytes(stored[-NUMBER_BYTES:]) == OWNER
 
 
 def kind_in(data: bytes) -> str | None:

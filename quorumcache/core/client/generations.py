@@ -13,6 +13,8 @@ from collections import OrderedDict
 from collections.abc import Callable
 from typing import Final
 
+import msgspec
+
 from quorumcache.core.client.context import Context
 from quorumcache.core.client.full_read_fields import FullKeyRead
 from quorumcache.core.client.operation import Operation
@@ -54,6 +56,20 @@ _VACANT_MAX: Final = 1024
 #: Limits for the fields in the batch of a new base. Further fields wait until the base is written.
 _WITH_BASE_MAX: Final = 256
 _WITH_BASE_BYTES_MAX: Final = 1 << 20
+
+
+class OnlyIn(msgspec.Struct, frozen=True):
+    """The `details` of a touch that is only for one generation. In any other, it is a miss (protocol 6, writer 10)."""
+
+    generation: bytes
+
+    def __call__(self, generation: bytes) -> bytes:
+        assert generation == self.generation
+        return b""
+
+
+def _is_for_another(write: FieldWrite, generation: bytes) -> bool:
+    return isinstance(write.details, OnlyIn) and write.details.generation != generation
 
 
 class _Waiting(Operation):
@@ -145,7 +161,7 @@ class Generations:
                 doomed.setdefault(slot, []).append(write)
                 continue
             entry = self._known.get(slot)
-            if entry is not None and not self._has_expired(entry, now_us) and not self._was_tried(write, entry):
+            if entry is not None and not self._has_expired(entry, now_us) and self._may_use(write, entry):
                 self._use_base(write, entry)
                 ready.append([write])
                 continue
@@ -164,6 +180,9 @@ class Generations:
             self._vacant.pop(slot, None)
             self._create(slot, created, now_us)
         return ready
+
+    def _may_use(self, write: FieldWrite, entry: Entry) -> bool:
+        return not self._was_tried(write, entry) and not _is_for_another(write, generation_of(entry.header))
 
     def _was_tried(self, write: FieldWrite, entry: Entry) -> bool:
         """Return whether `write` was committed under this base's generation. Proposed again, it could appear twice."""
@@ -268,11 +287,13 @@ class Generations:
     def _without_late_touches(self, slot: bytes, writes: list[FieldWrite], generation: bytes) -> list[FieldWrite]:
         """Return `writes` without the touches that have given up `generation`. Those touches end as misses.
 
-        Too few nodes still have the key to accept the touch. Unlike a field, a touch never wipes the key.
+        Too few nodes still have the key to accept the touch. Unlike a field, a touch never wipes the key. A touch for
+        another generation is a miss too.
         """
         left = []
         for write in writes:
-            if write.slot == slot and write.given_up == generation != write.committed:
+            is_given_up = write.slot == slot and write.given_up == generation != write.committed
+            if is_given_up or _is_for_another(write, generation):
                 self._context.finish_write(write, Missed(0))
             else:
                 left.append(write)

@@ -87,6 +87,7 @@ class Versioned(msgspec.Struct, frozen=True, gc=False):
     value: bytes | None
     expires_at_us: int
     version: bytes
+    salt: bytes = b""
 
 
 class Versions(msgspec.Struct, frozen=True):

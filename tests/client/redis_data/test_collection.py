@@ -5,6 +5,7 @@ import math
 
 import pytest
 from redis.asyncio import Redis
+from redis.exceptions import WatchError
 
 from quorumcache.client import Client
 from quorumcache.errors import PermissionDenied
@@ -55,3 +56,27 @@ async def test_python_and_redis_share_a_set_and_the_map_of_that_key_stays_empty(
         assert await client.map_("tags").items() == {}
         with pytest.raises(PermissionDenied):
             await readers_tags.add("black")
+
+
+async def test_watch_moves_a_map_and_so_notices_a_write_by_python(gateway: RedisGateway, client: Client) -> None:
+    async with Redis(port=gateway.port) as r, r.pipeline() as pipe:
+        await client.map_("watched").set("n", b"1")
+        await pipe.watch("watched")
+        pipe.multi()
+        assert await pipe.hincrby("watched", "n").execute() == [2]
+        await client.map_("rivalled").set("n", b"1")
+        await pipe.watch("rivalled")
+        await client.map_("rivalled").set("n", b"5")
+        pipe.multi()
+        with pytest.raises(WatchError):
+            await pipe.hincrby("rivalled", "n").execute()
+
+
+async def test_reads_leave_a_map_in_its_fields(gateway: RedisGateway, client: Client) -> None:
+    items = {b"%d" % number: b"v" for number in range(600)}
+    await client.map_("read").set_many(items)
+    async with Redis(port=gateway.port) as r:
+        assert (await r.hlen("read"), await r.hmget("read", ["1", "none", "x" * 2000])) == (600, [b"v", None, None])
+        assert (await r.hgetall("read"), await r.hscan("read")) == (items, (0, items))
+        assert (await r.copy("read", "copy"), await r.hgetall("copy")) == (True, items)
+    assert await client.namespace("exact").get("read") is None

@@ -18,20 +18,23 @@ from quorumcache.client.namespace.operations import Operations
 from quorumcache.client.pipeline import ChangeSlot, ReadSlot, line_up_pipeline
 from quorumcache.client.redis_data.errors import Fault, fault_of
 from quorumcache.client.redis_data.executor.attempt import Attempt
+from quorumcache.client.redis_data.executor.checks import Checks
 from quorumcache.client.redis_data.executor.commits import (
     changes_of,
     commit_view,
     database_of,
+    may_have_missed_move,
     repeat_commit,
     write_outside,
 )
 from quorumcache.client.redis_data.executor.eviction import Eviction
 from quorumcache.client.redis_data.executor.job import Job, TooLarge
+from quorumcache.client.redis_data.executor.loader import Loader
 from quorumcache.client.redis_data.executor.memory import ReplyMemory
+from quorumcache.client.redis_data.executor.moves import Moves
 from quorumcache.client.redis_data.executor.page_cache import PageCache
 from quorumcache.client.redis_data.executor.priority import Priority
 from quorumcache.client.redis_data.executor.store import (
-    Loader,
     are_all_absent,
     raise_if_failed,
     record_in,
@@ -41,8 +44,9 @@ from quorumcache.client.redis_data.executor.store import (
 from quorumcache.client.redis_data.executor.sweeper import Sweeper
 from quorumcache.client.redis_data.executor.turns import Turns
 from quorumcache.client.redis_data.executor.waiters import Waiter, Waiters
+from quorumcache.client.redis_data.homes import MOVING_KINDS
 from quorumcache.client.redis_data.keyspace.view import Event, Name, Snapshot, View
-from quorumcache.client.redis_data.records import Record
+from quorumcache.client.redis_data.records import Record, kind_in
 from quorumcache.client.runtime.outcomes import error_of
 from quorumcache.core.client.exact.draft import Change, Unconditional
 from quorumcache.core.client.outcome import Decided, Failed, Outcome
@@ -50,6 +54,12 @@ from quorumcache.errors import OutcomeUnknown, QuorumCacheError, Unavailable
 
 #: The limit of keys that one job may name.
 KEYS_MAX: Final = 4096
+#: The limit of keys that one batch may use, with those that its jobs find while they run, as SORT and scripts do.
+USED_KEYS_MAX: Final = 16_384
+TOO_MANY_KEYS: Final = (
+    f"ERR one atomic step may use {KEYS_MAX} keys, or {USED_KEYS_MAX} with those that SORT or a script looks up: "
+    "split it"
+)
 #: A write with more keys uses `Job.fallback`, if it has one, because a larger commit could time out on busy nodes.
 BULK_KEYS_MAX: Final = 1024
 #: A batch asks for priority (priority.py) after it has had conflicts for this time.
@@ -71,6 +81,8 @@ class Services:
     turns: Turns
     priority: Priority
     sweeper: Sweeper
+    checks: Checks
+    moves: Moves
     eviction: Eviction
     new_limit: Callable[[], ReplyMemory]
     #: Takes the events of a commit, and the versions of the keys that it wrote.
@@ -92,6 +104,7 @@ class Batch:
         "_claimed",
         "_ended",
         "_has_proposed",
+        "_is_write",
         "_jobs",
         "_names",
         "_outcomes",
@@ -107,7 +120,8 @@ class Batch:
         self._jobs = jobs
         self._names = names
         self._ended = ended
-        self._snapshot = Snapshot(services.pages.get)
+        self._is_write = any(job.is_write for job in jobs)
+        self._snapshot = Snapshot(services.pages.get, services.checks.losses(services.space))
         self._claimed: list[Waiter] = []
         self._attempt: Attempt | None = None
         self._has_proposed = False
@@ -120,8 +134,7 @@ class Batch:
         services = self._services
         if len(self._names) == 1:
             ((slot, (database, key)),) = self._names.items()
-            is_write = any(job.is_write for job in self._jobs)
-            first = ChangeSlot(slot, Unconditional(self._change)) if is_write else ReadSlot(slot)
+            first = ChangeSlot(slot, Unconditional(self._change)) if self._is_write else ReadSlot(slot)
             # A recently used key is probably in the exact namespace, so do not look in those of type map and set.
             probes = () if services.eviction.was_used(slot) else database.probes(key)
             self._outcomes = line_up_pipeline(services.space, [first, *probes], self)
@@ -142,12 +155,21 @@ class Batch:
         # (core/client/exact/last_entries.py), then with the one that it has read.
         is_repeated = self._may_keep_attempt() and self._snapshot.roots[slot] == record
         self._snapshot.roots[slot] = record
+        database = name.database
+        # A read may come before any fields that begin while it runs, so its own probes are early enough.
+        may_be_new = not self._is_write and self._probes_found_nothing()
+        if not self._services.checks.is_ready(database, record, may_be_new=may_be_new):
+            self._attempt = None
+            return None
         try:
             view = self._view if is_repeated else self._run_jobs(now_us)
         except Exception:  # noqa: BLE001 - the client's core calls this; `_run` meets the bug again and reports it
             self._attempt = None
             return None
-        may_be_outside = record.data is None and name.database.collections and slot in view.read
+        if record.data is None:
+            may_be_outside = bool(database.collections) and slot in view.read
+        else:  # Outdated fields have to go before the root that hides them.
+            may_be_outside = database.adopts and view.root(slot).data is None and kind_in(record.data) in MOVING_KINDS
         if may_be_outside and not self._probes_found_nothing():
             return None
         return view if view.is_complete and not view.pages else None
@@ -192,7 +214,8 @@ class Batch:
                 is_inside = self._snapshot.roots[slot].data is not None and view.root(slot).data is not None
             if is_inside and type(first) is Decided:
                 return self._succeed({slot: version_after(first)})
-            if is_inside and view.is_complete and not changes_of(view):
+            is_sure = not (self._is_write and may_have_missed_move(view))
+            if is_inside and is_sure and view.is_complete and not changes_of(view):
                 return self._succeed({})
         return self._services.spawn(self._run(outcomes))
 
@@ -200,19 +223,21 @@ class Batch:
 
     async def _run(self, outcomes: Sequence[Outcome]) -> None:
         """Do all that is left after the `outcomes` of `start`, if there are any."""
+        services = self._services
         try:
             try:
-                with closing(Loader(self._services.space, self._snapshot, self._services.new_limit())) as loader:
+                with closing(Loader(services.space, self._snapshot, services.new_limit(), services.checks)) as loader:
                     versions = await self._commit_with_room(loader, outcomes)
+                await services.moves.finish_deletions(self._view)
             except (Fault, QuorumCacheError) as error:
                 await self._recover(error if isinstance(error, Fault) else self._fault_of(error))
             else:
                 self._succeed(versions)
         except Exception as bug:  # noqa: BLE001 - a bug must not leave clients waiting; their connections report it
             self._answer_all(bug)
-        self._services.priority.wanted.pop(self, None)
+        services.priority.wanted.pop(self, None)
         if self._priority:
-            await self._services.priority.give_back(self._priority)
+            await services.priority.give_back(self._priority)
 
     async def _commit_with_room(self, loader: Loader, outcomes: Sequence[Outcome]) -> dict[bytes, bytes]:
         """Do the same as `_commit`, but try again while the nodes are full and eviction is making room."""
@@ -250,21 +275,28 @@ class Batch:
         if len(self._names) > (BULK_KEYS_MAX if self._jobs[0].fallback and self._jobs[0].is_write else KEYS_MAX):
             raise TooLarge(f"ERR one atomic step may use {KEYS_MAX} keys, not {len(self._names)}: split it")
         earlier = self._view if outcomes and self._may_keep_attempt() else None
+        roots = dict(self._snapshot.roots)
         if outcomes and (versions := await self._resume(loader, outcomes)):
             return versions
+        if roots != self._snapshot.roots:
+            earlier = None
         is_rename = len(self._jobs) == 1 and self._jobs[0].is_rename
         names, pause_s, began_s = self._names, _CONFLICT_PAUSE_S, time.monotonic()
-        is_known = None if any(job.is_write for job in self._jobs) else self._services.eviction.was_used
+        services, is_write = self._services, self._is_write
+        is_known = None if is_write else services.eviction.was_used
         while True:
             await loader.load_roots(names, is_known)
             view = await self._complete_view(loader, earlier)
-            has_turn = self._services.priority.yielded.isdisjoint(view.roots)
-            if (
-                has_turn
-                and (versions := await commit_view(view, self._services.sweeper, is_rename=is_rename)) is not None
-            ):
-                await write_outside(view, loader)
-                return versions
+            if await services.moves.make_way(view, is_write=is_write):
+                self._check_time("its keys had to move to the exact namespace first")
+                names, earlier = view.names, None
+                loader.forget_roots()
+                continue
+            if services.priority.yielded.isdisjoint(view.roots):
+                versions = await commit_view(view, services.sweeper, is_rename=is_rename, is_write=is_write)
+                if versions is not None:
+                    await write_outside(view, loader)
+                    return versions
             self._check_time("other clients changed its keys again and again")
             await self._pause(view, pause_s, is_losing=time.monotonic() > began_s + _LOSING_S)
             names, pause_s, earlier = view.names, min(2 * pause_s, _CONFLICT_PAUSE_S_MAX), None
@@ -274,10 +306,12 @@ class Batch:
         """Run the jobs until nothing is missing. If the first run has been made already, pass it as `earlier`."""
         view = earlier or self._run_jobs(self._services.space.cluster_us())
         while not view.is_complete:
+            if len(view.names) > USED_KEYS_MAX:
+                raise TooLarge(TOO_MANY_KEYS)
             self._check_time("its keys could not be loaded")
             await loader.load_missing(view)
             for slot in view.missing_pages:
-                self._services.pages.put(slot, self._snapshot.pages[slot])
+                self._services.pages.put(slot, self._snapshot.pages.get(slot))
             view = self._run_jobs(self._services.space.cluster_us())
         return view
 
@@ -301,10 +335,10 @@ class Batch:
             raise fault_of(error_of(first))
         raise_if_failed(first)
         if isinstance(first, Decided):
-            await write_outside(self._view, loader)
+            await write_outside(self._view, loader, probed)
             return {slot: version_after(first)}
         if slot in self._snapshot.roots:
-            await loader.add_root(slot, name, self._snapshot.roots[slot], probed)
+            await loader.add_roots([(slot, name, self._snapshot.roots[slot], probed)])
         return None
 
     def _run_jobs(self, now_us: int) -> View:
@@ -363,6 +397,7 @@ class Batch:
         view.versions = versions
         services.sweeper.note(view)
         services.eviction.note(view)
+        services.moves.note(view)
         for key, at_ms in view.changes_at_ms.items():
             services.will_change(key, at_ms / 1e3 - services.space.cluster_us() / 1e6)
         if view.events or versions:

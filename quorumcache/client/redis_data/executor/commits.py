@@ -3,41 +3,42 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
 from quorumcache.client.exact.transaction import commit
 from quorumcache.client.pipeline import WriteSlot, run_pipeline
+from quorumcache.client.redis_data import homes
 from quorumcache.client.redis_data.database import Database
 from quorumcache.client.redis_data.errors import Fault
 from quorumcache.client.redis_data.executor.job import TooLarge
-from quorumcache.client.redis_data.executor.store import (
-    Loader,
-    raise_if_failed,
-    write_records,
-)
+from quorumcache.client.redis_data.executor.loader import Loader
+from quorumcache.client.redis_data.executor.store import end_generation, put_records, raise_if_failed, write_records
 from quorumcache.client.redis_data.executor.sweeper import STAGING_S_MAX, Sweeper
 from quorumcache.client.redis_data.keyspace.view import Snapshot, View
-from quorumcache.client.redis_data.records import evictable_salt
+from quorumcache.client.redis_data.records import Record, head_of, id_in, is_owner, kind_in
+from quorumcache.client.redis_data.salts import NEW, SETTLED, evictable_salt, root_salt
 from quorumcache.core.client.exact.draft import Change
-from quorumcache.core.client.outcome import Committed
+from quorumcache.core.client.outcome import Committed, Outcome
 from quorumcache.core.client.transaction.marks import Content
-from quorumcache.core.model import DELETE, PUT
+from quorumcache.core.model import DELETE, PUT, slot_parts
 from quorumcache.errors import InvalidValue, OutcomeUnknown, QuorumCacheError, Unavailable
 
 
-async def commit_view(view: View, sweeper: Sweeper, *, is_rename: bool) -> dict[bytes, bytes] | None:
+async def commit_view(
+    view: View, sweeper: Sweeper, *, is_rename: bool = False, is_write: bool = False
+) -> dict[bytes, bytes] | None:
     """Write the new pages, then commit the roots. Return their versions, or None after a conflict."""
     snapshot, changes = view.snapshot, changes_of(view)
-    # A read of one root and its pages is consistent without a commit. The exception is a missing page, which probably
-    # means that the root has changed.
-    if not changes and len(view.read) <= 1 and not snapshot.items and None not in snapshot.pages.values():
+    # A read of one root and its pages is consistent without a commit.
+    if not changes and len(view.read) <= 1 and not (is_write and may_have_missed_move(view)):
         return {}
     database, pages = database_of(view), view.new_pages()
     unused = [slot for slot, _ in pages]
     try:
-        await _stage(database, pages)
+        owners = await _stage(database, pages)
         expected = {slot: snapshot.roots[slot].version for slot in view.read}
+        expected |= {slot: owners[slot] for slot in _owners_of_new_keys(view)}
         result = await commit(database.strings, expected, changes)
     except InvalidValue as error:
         if is_rename and not view.pages:
@@ -54,23 +55,51 @@ async def commit_view(view: View, sweeper: Sweeper, *, is_rename: bool) -> dict[
     return None
 
 
-async def write_outside(view: View, loader: Loader) -> None:
-    """Update the namespaces of type map and set after a commit.
+def may_have_missed_move(view: View) -> bool:
+    """Return whether a missing key may be a hash or set that moved between the reads of its two homes."""
+    return view.has_missed and any(name.database.adopts for name in view.names.values())
 
-    Delete the keys there that the commit has replaced. For keys that stay there, set the expiry time.
+
+def is_plain_deletion(view: View, slot: bytes) -> bool:
+    """Return whether a view deletes a key that has fields, without having used them. Such a key needs no merge."""
+    after = view.roots.get(slot)
+    is_deleted = after is not None and after.data is None and not after.outside
+    return is_deleted and bool(view.snapshot.roots[slot].outside) and slot not in view.read_outside
+
+
+async def write_outside(view: View, loader: Loader, probed: Sequence[Outcome] = ()) -> None:
+    """Update the namespaces of type map and set after a commit. `probed` is for a view with one key (`Read`).
+
+    Remove the keys there that the commit has replaced. For keys that stay there, set the expiry time.
     """
-    with _after_commit():
-        for slot in view.roots.keys() - loader.outside.keys():
-            await loader.add_root(slot, view.names[slot], view.snapshot.roots[slot], ())
-    writes = [
-        WriteSlot(space, base, PUT, b"", record.expires_at_us) if record.outside else WriteSlot(space, base, DELETE)
-        for slot, record in view.roots.items()
-        if slot in loader.outside
-        for space, base in loader.outside[slot].slots
-    ]
-    with _after_commit():
+    writes = []
+    with after_commit():
+        for slot, record in view.roots.items():
+            name, loaded = view.names[slot], view.snapshot.roots[slot]
+            database, key = name
+            if (place := view.snapshot.places.get(slot)) is None:
+                outcomes = probed or await run_pipeline(loader.space, database.probes(key))
+                place = await loader.place_of(name, loaded, outcomes)
+            for kind, fields in place.fields.items():
+                if database.is_by_fields:
+                    space, base = database.collections[kind], database.base_slot(kind, key)
+                    is_kept = bool(record.outside)
+                    writes.append(WriteSlot(space, base, *((PUT, b"", record.expires_at_us) if is_kept else (DELETE,))))
+                elif _replaces(view, slot, kind):
+                    await end_generation(database, kind, key, fields.generation)
         for outcome in await run_pipeline(loader.space, writes):
             raise_if_failed(outcome)
+
+
+def _replaces(view: View, slot: bytes, kind: str) -> bool:
+    """Return whether a commit ends the fields of type `kind` under the same key.
+
+    A mere change of another type leaves them alone, because a Python program may be using them.
+    """
+    after, loaded = view.roots[slot], view.snapshot.roots[slot]
+    if kind_in(after.data or b"") == kind or (after.data is None and kind_in(loaded.data or b"") == kind):
+        return False  # These fields need a move, which does not lose the writes that come meanwhile.
+    return after.data is None or slot not in view.read or bool(loaded.outside)
 
 
 async def repeat_commit(view: View, loader: Loader) -> dict[bytes, bytes] | None:
@@ -78,6 +107,8 @@ async def repeat_commit(view: View, loader: Loader) -> dict[bytes, bytes] | None
 
     Both commits replace the same versions, so the second has a conflict if the first has taken effect.
     """
+    if _owners_of_new_keys(view):
+        return None  # The first commit may have created the key, and its pages may have been deleted with it since.
     roots, changes = view.snapshot.roots, changes_of(view)
     expected = {slot: roots[slot].version for slot in view.names}
     result = await commit(database_of(view).strings, expected, changes)
@@ -97,12 +128,55 @@ def changes_of(view: View) -> dict[bytes, Change]:
     """Return the writes of roots that a complete view needs."""
     loaded = view.snapshot.roots
     return {
-        slot: Change(DELETE)
-        if record.data is None
-        else Change(PUT, record.data, record.expires_at_us, view.salts.setdefault(slot, evictable_salt()))
+        slot: _change_of(view, slot, record)
         for slot, record in view.roots.items()
-        if record.data is not None or loaded[slot].data is not None or slot not in view.read
+        if record.data is not None
+        or loaded[slot].version
+        or slot not in view.read
+        or (loaded[slot].outside and view.names[slot].database.adopts)
     }
+
+
+def _change_of(view: View, slot: bytes, record: Record) -> Change:
+    snapshot, database = view.snapshot, view.names[slot].database
+    kind = snapshot.roots[slot].outside
+    if kind and database.adopts and (record.data is None or kind_in(record.data) == kind):
+        fields = snapshot.places[slot].fields[kind]
+        change = homes.merged(record, kind, fields, snapshot.losses, database.latest_expiry_us())
+        view.salts[slot] = change.salt
+        return change
+    if record.data is None:
+        return Change(DELETE)
+    if slot not in view.salts:
+        view.salts[slot] = _salt_of(view, slot, record)
+    return Change(PUT, record.data, record.expires_at_us, view.salts[slot])
+
+
+def _salt_of(view: View, slot: bytes, record: Record) -> bytes:
+    if (head := head_of(record.data)) is None:
+        return evictable_salt()
+    loaded = view.snapshot.roots[slot]
+    # A database that adopts fields has found the loaded root alone before any command could change it.
+    was_alone = view.names[slot].database.adopts or homes.stage_in(loaded) == SETTLED
+    is_settled = head.kind not in homes.MOVING_KINDS or (was_alone and _is_root_of(loaded, head.kind))
+    return root_salt(view.snapshot.losses, SETTLED if is_settled else NEW)
+
+
+def _is_root_of(record: Record, kind: str) -> bool:
+    head = head_of(record.data)
+    return head is not None and head.kind == kind
+
+
+def _owners_of_new_keys(view: View) -> list[bytes]:
+    """Return the slots of the owner records whose roots go into empty slots.
+
+    An empty slot looks the same after a fence. So the commit expects the version of the owner record too.
+    """
+    return [
+        view.names[slot].database.owner_slot(value_id)
+        for slot, record in view.roots.items()
+        if not view.snapshot.roots[slot].version and (value_id := id_in(record))
+    ]
 
 
 def database_of(view: View) -> Database:
@@ -121,19 +195,25 @@ async def _rename_in_two_steps(
     result = await commit(database.strings, {new: snapshot.roots[new].version}, {new: put})
     if not isinstance(result, Committed):
         return None
-    with _after_commit():
+    with after_commit():
         if not isinstance(await commit(database.strings, {old: snapshot.roots[old].version}, {old: delete}), Committed):
             raise Fault("another client has used the old key")
     return result.versions | {old: b""}
 
 
-async def _stage(database: Database, pages: list[tuple[bytes, bytes]]) -> None:
-    """Write new pages. No root points to them yet, so after any error the commands have had no effect."""
+async def _stage(database: Database, pages: list[tuple[bytes, bytes]]) -> dict[bytes, bytes]:
+    """Write new pages, after their owner records. Return the versions of the owner records.
+
+    No root points to the pages yet, so after any error the commands have had no effect.
+    """
     if not pages:
-        return
+        return {}
+    owners = {slot: Change(PUT, content) for slot, content in pages if is_owner(slot_parts(slot)[1])}
     try:
         async with asyncio.timeout(STAGING_S_MAX):
-            await write_records(database, pages)
+            versions = await put_records(database, owners)
+            await write_records(database, [page for page in pages if page[0] not in owners])
+            return versions
     except TimeoutError:
         raise Unavailable(
             f"nothing was changed: {len(pages)} pages take too long to write. Split the command"
@@ -143,7 +223,7 @@ async def _stage(database: Database, pages: list[tuple[bytes, bytes]]) -> None:
 
 
 @contextmanager
-def _after_commit() -> Iterator[None]:
+def after_commit() -> Iterator[None]:
     """Turn errors into OUTCOMEUNKNOWN, because they would otherwise claim that nothing was written."""
     try:
         yield

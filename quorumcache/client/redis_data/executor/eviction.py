@@ -22,7 +22,8 @@ from quorumcache.client.redis_data.executor.store import record_of
 from quorumcache.client.redis_data.executor.sweeper import Sweeper
 from quorumcache.client.redis_data.keyspace.view import Event, Name, View
 from quorumcache.client.redis_data.listings import keys_of_shards
-from quorumcache.client.redis_data.records import PROBE_KEY, id_in, is_evictable, size_of
+from quorumcache.client.redis_data.records import PROBE_KEY, id_in, size_of
+from quorumcache.client.redis_data.salts import is_evictable
 from quorumcache.core.client.exact.draft import Change
 from quorumcache.core.client.outcome import Decided, Found
 from quorumcache.core.client.transaction.marks import version_of

@@ -17,9 +17,11 @@ from quorumcache.client.pipeline import ReadSlot, run_pipeline
 from quorumcache.client.redis_data.database import Database
 from quorumcache.client.redis_data.errors import Fault
 from quorumcache.client.redis_data.executor.batch import Batch, Services
+from quorumcache.client.redis_data.executor.checks import Checks
 from quorumcache.client.redis_data.executor.eviction import POLICIES, Eviction
 from quorumcache.client.redis_data.executor.job import Job
 from quorumcache.client.redis_data.executor.memory import ReplyMemory
+from quorumcache.client.redis_data.executor.moves import Moves
 from quorumcache.client.redis_data.executor.page_cache import PageCache
 from quorumcache.client.redis_data.executor.priority import Priority
 from quorumcache.client.redis_data.executor.store import record_in
@@ -67,6 +69,7 @@ class Executor:
         *,
         timeout_s: float = STEP_S_MAX,
         policy: str = POLICIES[0],
+        checks: Checks | None = None,
     ) -> None:
         self._space = space
         self._timeout_s = timeout_s
@@ -76,7 +79,9 @@ class Executor:
         self.turns = Turns()
         self.priority = Priority(exact)
         self._is_active = asyncio.Event()
-        self.sweeper = Sweeper(exact, new_limit)
+        checks = checks or Checks()
+        self.sweeper = Sweeper(exact, checks, new_limit, committed)
+        self.moves = Moves(space, checks, self.sweeper, new_limit, committed, self._spawn)
         self.eviction = Eviction(policy, exact, self.sweeper, committed, self._spawn)
         self._services = Services(
             space,
@@ -85,6 +90,8 @@ class Executor:
             self.turns,
             self.priority,
             self.sweeper,
+            checks,
+            self.moves,
             self.eviction,
             new_limit,
             committed,

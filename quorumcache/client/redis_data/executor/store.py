@@ -2,27 +2,25 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Callable, Sequence
-from typing import Any, Final
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from functools import partial
+from typing import Final
 
 from quorumcache.client.exact.transaction import read_versions
 from quorumcache.client.namespace.operations import Operations
-from quorumcache.client.pipeline import ReadSlot, WriteSlot, run_pipeline
-from quorumcache.client.redis_data.database import Database, Lookup, run_steps
-from quorumcache.client.redis_data.errors import Fault
-from quorumcache.client.redis_data.executor.memory import ReplyMemory
-from quorumcache.client.redis_data.keyspace.view import Name, Snapshot, View
-from quorumcache.client.redis_data.listings import all_keys
+from quorumcache.client.pipeline import ChangeSlot, ReadSlot, WriteSlot, run_pipeline
+from quorumcache.client.redis_data.database import Database
 from quorumcache.client.redis_data.records import NO_RECORD, Record
 from quorumcache.client.runtime.outcomes import error_of
-from quorumcache.core.client.outcome import Decided, Failed, Found, Missed, Outcome
+from quorumcache.core.client.exact.draft import Change
+from quorumcache.core.client.generations import OnlyIn
+from quorumcache.core.client.outcome import Decided, Failed, Found, Missed, Outcome, Unchanged, is_gone
 from quorumcache.core.client.transaction.marks import version_of
 from quorumcache.core.model import DELETE, PUT, SALT_BYTES, header_expires_at, header_is_delete
+from quorumcache.errors import OutcomeUnknown, Unavailable
 
-#: The limit for all records that one batch loads.
-LOADED_BYTES_MAX: Final = 256 << 20
-_READS_MIN: Final = 16
+#: A record has up to 1 MiB, so this bounds the memory of `read_records`.
+_READS_MAX: Final = 64
 _WRITES_MAX: Final = 256
 
 
@@ -39,7 +37,9 @@ def version_after(decided: Decided) -> bytes:
 
 def record_of(header: bytes, salted: bytes) -> Record:
     """Return the record of an entry. `header` is empty if there is no entry."""
-    return Record(salted[SALT_BYTES:], header_expires_at(header), version_of(header)) if header else NO_RECORD
+    if not header:
+        return NO_RECORD
+    return Record(salted[SALT_BYTES:], header_expires_at(header), version_of(header), "", salted[:SALT_BYTES])
 
 
 def record_in(space: Operations, outcome: Outcome) -> Record | None:
@@ -57,7 +57,61 @@ def are_all_absent(space: Operations, outcomes: Sequence[Outcome | None]) -> boo
 async def read_record(database: Database, slot: bytes) -> Record:
     """Return the record in `slot`. Its `data` is None only if the nodes vouch that the slot is empty."""
     found = (await read_versions(database.strings, [slot]))[slot]
-    return Record(found.value, found.expires_at_us, found.version)
+    return Record(found.value, found.expires_at_us, found.version, "", found.salt)
+
+
+async def certain_record(database: Database, slot: bytes, outcome: Outcome) -> Record:
+    """Return the record that a read of `slot` found. Read again if too few nodes vouch for its miss."""
+    raise_if_failed(outcome)
+    return record_in(database.strings, outcome) or await read_record(database, slot)
+
+
+async def read_records(database: Database, slots: Sequence[bytes]) -> AsyncIterator[tuple[bytes, Record]]:
+    """Yield each slot with its record. A miss is certain, as in `read_record`."""
+    for at in range(0, len(slots), _READS_MAX):
+        some = slots[at : at + _READS_MAX]
+        for slot, outcome in zip(some, await run_pipeline(database.strings, [*map(ReadSlot, some)]), strict=True):
+            yield slot, await certain_record(database, slot, outcome)
+
+
+async def change_record(database: Database, slot: bytes, change: Callable[[Record], Change | None]) -> Record:
+    """Apply `change` to the record in `slot` by compare-and-set, and return the slot's record afterwards.
+
+    This is only for writes that change no value for clients. So it raises Unavailable in place of OutcomeUnknown.
+    """
+    space = database.strings
+    operation = ChangeSlot(slot, lambda header, salted, cluster_us: change(record_of(header, salted)))
+    (outcome,) = await run_pipeline(space, [operation])
+    if not isinstance(outcome, Decided | Unchanged):
+        error = error_of(outcome)
+        raise Unavailable(f"a write was not confirmed ({error})") if isinstance(error, OutcomeUnknown) else error
+    is_absent = isinstance(outcome, Decided) and is_gone(outcome.header, space.cluster_us())
+    return NO_RECORD if is_absent else record_of(outcome.header, outcome.salted)
+
+
+async def end_generation(database: Database, kind: str, key: bytes, generation: bytes) -> None:
+    """Remove a key from a namespace of type map or set, unless it has another generation by now.
+
+    A tombstone would remove any generation. So the key gets an expiry time in the past instead.
+    """
+    space = database.collections[kind]
+    write = partial(space.queue_write, database.base_slot(kind, key), PUT, b"", 1, details=OnlyIn(generation))
+    raise_if_failed(await space.runner.one(write, is_write=True))
+
+
+async def put_records(database: Database, changes: Mapping[bytes, Change]) -> dict[bytes, bytes]:
+    """Write slots, each by itself, and return their versions."""
+    writes = [ChangeSlot(slot, partial(_always, change)) for slot, change in changes.items()]
+    versions = {}
+    for slot, outcome in zip(changes, await run_pipeline(database.strings, writes), strict=True):
+        if not isinstance(outcome, Decided):
+            raise error_of(outcome)
+        versions[slot] = version_after(outcome)
+    return versions
+
+
+def _always(change: Change, header: bytes, salted: bytes, cluster_us: int) -> Change:
+    return change
 
 
 async def write_records(database: Database, records: Sequence[tuple[bytes, bytes | None]]) -> None:
@@ -68,97 +122,3 @@ async def write_records(database: Database, records: Sequence[tuple[bytes, bytes
         writes = [WriteSlot(space, slot, DELETE if data is None else PUT, data or b"") for slot, data in some]
         for outcome in await run_pipeline(space, writes):
             raise_if_failed(outcome)
-
-
-class Loader:
-    """Fills one snapshot."""
-
-    def __init__(self, space: Operations, snapshot: Snapshot, limit: ReplyMemory) -> None:
-        self.space = space
-        self._snapshot = snapshot
-        self._limit = limit
-        self._loaded_bytes = 0
-        #: Slot -> what the namespaces of type map and set have under the same key.
-        self.outside: dict[bytes, Lookup] = {}
-
-    async def load_missing(self, view: View) -> None:
-        """Load everything that the commands missed in `view`."""
-        snapshot = self._snapshot
-        await self.load_roots(view.names)
-        pages = view.missing_pages
-        for (slot, database), outcome in zip(
-            pages.items(), await self._read([[ReadSlot(s)] for s in pages]), strict=True
-        ):
-            snapshot.pages[slot] = (await self._record(database, slot, outcome[0])).data
-        for slot in set(view.missing_items):
-            (database, key), kind = view.names[slot], snapshot.roots[slot].outside
-            ((whole,),) = await self._read([[ReadSlot(database.base_slot(kind, key))]])
-            entries = sorted(database.names_in(whole).items())
-            snapshot.items[slot] = {name: database.value_of(kind, entry) for name, entry in entries}
-        for listing in set(view.missing_listings):
-            snapshot.listings[listing] = await all_keys(*listing)
-
-    async def load_roots(self, names: dict[bytes, Name], is_known: Callable[[bytes], bool] | None = None) -> None:
-        """Load the keys among `names` that the snapshot lacks.
-
-        If `is_known(slot)`, the key probably exists in the exact namespace. Its probes are then sent only if it does
-        not. That suits commands that only read: a write needs the probes anyway (`write_outside` in commits.py).
-        """
-        roots = self._snapshot.roots
-        wanted = [(slot, name) for slot, name in names.items() if slot not in roots]
-        known = {slot for slot, _ in wanted if is_known(slot)} if is_known else ()
-        rows = [[ReadSlot(slot), *(() if slot in known else part.probes(key))] for slot, (part, key) in wanted]
-        for (slot, name), (outcome, *probed) in zip(wanted, await self._read(rows), strict=True):
-            record = await self._record(name.database, slot, outcome)
-            if slot not in known:
-                await self.add_root(slot, name, record, probed)
-            elif record.data is not None:
-                roots[slot] = record
-        if any(slot not in roots for slot in known):
-            await self.load_roots(names)
-
-    async def add_root(self, slot: bytes, name: Name, record: Record, probed: Sequence[Outcome]) -> None:
-        """Add a key that was read. `probed` has the outcomes of its `Database.probes`, or nothing if none were sent."""
-        database, key = name
-        if database.collections:
-            probed = probed or await run_pipeline(self.space, database.probes(key))
-            (other,) = await run_steps(self.space, database.look_up_collections([key], probed))
-            self.outside[slot] = other
-            if record.data is None and other.found is not None:
-                record = Record(None, header_expires_at(other.found.header), outside=other.kind)
-        self._snapshot.roots[slot] = record
-
-    def close(self) -> None:
-        """Release the memory that the reads have reserved."""
-        self._limit.end()
-
-    def forget_roots(self) -> None:
-        """Drop all that another client may have changed. Pages never change."""
-        snapshot = self._snapshot
-        snapshot.roots, snapshot.items, snapshot.listings = {}, {}, {}
-        self._loaded_bytes = sum(len(page or b"") for page in snapshot.pages.values())
-
-    async def _record(self, database: Database, slot: bytes, outcome: Outcome) -> Record:
-        raise_if_failed(outcome)
-        return record_in(self.space, outcome) or await read_record(database, slot)
-
-    async def _read(self, rows: list[list[ReadSlot]]) -> list[list[Any]]:
-        """Run the reads in `rows`, and return their outcomes in the same shape.
-
-        The memory limit counts each row as one value. So only a row's first read may ask for a large value.
-        """
-        found: list[list[Any]] = []
-        while len(found) < len(rows):
-            some = rows[len(found) : len(found) + max(self._limit.reads_max, _READS_MIN)]
-            turn = asyncio.Event()
-            while not self._limit.may_read(len(some), turn.set):
-                await turn.wait()
-                turn.clear()
-            outcomes = await run_pipeline(self.space, [read for row in some for read in row])
-            self._limit.took(outcomes)
-            self._loaded_bytes += sum(len(outcome.salted) for outcome in outcomes if type(outcome) is Found)
-            if self._loaded_bytes > LOADED_BYTES_MAX:
-                raise Fault(f"ERR these values have more than {LOADED_BYTES_MAX} bytes together: request less at once")
-            rest = iter(outcomes)
-            found += [[next(rest) for _ in row] for row in some]
-        return found

@@ -39,6 +39,8 @@ class Hash:
         self.tree = PagedMap(value.pages, value.body)
         self.fields = Section(self.tree, b"f")
         self._deadlines = Section(self.tree, b"d")
+        #: Whether all fields are in memory, so that a scan gains nothing by returning only some.
+        self.is_loaded = value.items is not None
         self._added = 0
         for name, content in (value.items or {}).items():
             self.set(name, content)

@@ -20,9 +20,10 @@ from quorumcache.client.redis_data import whole_values
 from quorumcache.client.redis_data.database import STRING, Database, needs_exact_fields
 from quorumcache.client.redis_data.errors import WRONG_TYPE, Fault
 from quorumcache.client.redis_data.globs import Glob
+from quorumcache.client.redis_data.homes import MOVING_KINDS
 from quorumcache.client.redis_data.keyspace.pages import Pages
 from quorumcache.client.redis_data.keyspace.view import Name, NotLoaded, View
-from quorumcache.client.redis_data.records import BODY_AT, NO_RECORD, Head, Record, head_of, kind_in, pack_root
+from quorumcache.client.redis_data.records import BODY_AT, NO_RECORD, Head, Record, head_of, kind_in, pack_root, size_of
 from quorumcache.client.values import envelope
 
 
@@ -49,7 +50,7 @@ class Value:
     body: bytes
     pages: Pages
     expires_at_us: int
-    #: The content of a hash or set that is not stored as a root yet. `body` is empty then.
+    #: The items of a hash or set that are not in `body` yet.
     items: dict[bytes, bytes] | None = None
     #: When the last field of a hash expires, or 0.
     ends_at_us: int = 0
@@ -118,7 +119,22 @@ class Keys:
 
     def kind(self, key: bytes) -> str | None:
         """Return the type as TYPE names it, or None if the key does not exist."""
-        return _kind_of(self.record(key))
+        kind = _kind_of(self.record(key))
+        self.view.has_missed |= kind is None
+        return kind
+
+    def size_bytes(self, key: bytes) -> int:
+        """Return the bytes of a key's value, with its pages or fields."""
+        record = self.record(key)
+        items = self.view.items(self.slot(key)) if record.outside else {}
+        return size_of(record) + sum(len(name) + len(value) for name, value in items.items())
+
+    def need_root(self, key: bytes, what: str) -> None:
+        """Have a hash or set moved to the exact namespace. If it cannot move, refuse the command `what`."""
+        if self.record(key).outside:
+            if self.database.part_of(key).is_by_fields:
+                raise needs_exact_fields(what)
+            self.view.needs_root.add(self.slot(key))
 
     def delete(self, key: bytes) -> bool:
         """Delete a key with its pages and its expiry time. Return whether it existed."""
@@ -136,6 +152,8 @@ class Keys:
             value.expires_at_us = self._expiry_us(key, at_ms)
             self.save(value)
         else:
+            if self.database.part_of(key).adopts:
+                self.need_root(key, "EXPIRE")
             self.view.put_root(self.slot(key), self.record(key)._replace(expires_at_us=self._expiry_us(key, at_ms)))
 
     def matching(self, pattern: bytes) -> list[bytes]:
@@ -184,19 +202,17 @@ class Keys:
         head = head_of(record.data)
         found = _kind_of(record) if head is None else head.kind
         if found is None:
+            view.has_missed |= kind in MOVING_KINDS
             return None
         if found != kind:
             raise Fault(WRONG_TYPE)
         pages = Pages(view, view.names[slot].database, head or Head(kind))
         value = Value(key, kind, b"", pages, record.expires_at_us)
-        if record.data is None:
-            if slot not in view.snapshot.items:
-                view.missing_items.append(slot)
-                raise NotLoaded
-            value.items = view.snapshot.items[slot]
+        if record.outside:
+            value.items = view.items(slot)
         elif head is None:
-            value.items = whole_values.unpack(kind, record.data)
-        else:
+            value.items = whole_values.unpack(kind, record.data or b"")
+        if head is not None and record.data is not None:
             value.body = record.data[BODY_AT:]
             if head.ends_at_us:
                 value.ends_at_us, value.expires_at_us = head.ends_at_us, head.expires_at_us
@@ -214,7 +230,7 @@ class Keys:
     def save(self, value: Value) -> None:
         """Store the body and the changed pages of a value."""
         part = self.database.part_of(value.key)
-        if part.is_by_fields and value.kind in (whole_values.HASH, whole_values.SET):
+        if part.is_by_fields and value.kind in MOVING_KINDS:
             raise needs_exact_fields(f"this change of a {value.kind}")
         part.check_size(BODY_AT + len(value.body))
         slot, expires_at_us = self.slot(value.key), value.expires_at_us or part.default_expiry_us()
@@ -222,6 +238,7 @@ class Keys:
         if value.ends_at_us:
             head = head._replace(ends_at_us=value.ends_at_us, expires_at_us=expires_at_us)
             expires_at_us = min(value.ends_at_us, expires_at_us or value.ends_at_us)
+        self.view.read.add(slot)  # A sweep stops a late root by changing the version that its commit expects.
         self.view.put_root(slot, Record(pack_root(head, value.body), expires_at_us))
 
     def _put(self, key: bytes, data: bytes, expires_at_us: int) -> None:

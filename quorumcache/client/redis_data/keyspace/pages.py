@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from quorumcache.client.redis_data.database import Database
 from quorumcache.client.redis_data.errors import DAMAGED, Fault
 from quorumcache.client.redis_data.keyspace.view import NotLoaded, PageWrite, View
-from quorumcache.client.redis_data.records import NUMBER_BYTES, OWNER, VALUE_ID_BYTES, Head, page_key
+from quorumcache.client.redis_data.records import NUMBER_BYTES, OWNER, VALUE_ID_BYTES, Head
 from quorumcache.client.redis_data.structures.tree import Decoded, PagedMap
 
 
@@ -31,7 +31,7 @@ class Pages:
         return self._database.strings.own_bytes_max
 
     def get(self, number: int) -> bytes:
-        """Return the content of a page. Raises NotLoaded, and Fault if the page does not exist."""
+        """Return the content of a page. Raises NotLoaded, and Fault if the page was freed."""
         if number in self._added:
             return self._added[number]
         slot = self._slot(number)
@@ -105,7 +105,7 @@ class Pages:
         return self.head
 
     def _slot(self, number: int) -> bytes:
-        return self._database.hidden_slot(page_key(self._id, number))
+        return self._database.page_slot(self._id, number)
 
     def _add(self, number: int, content: bytes) -> None:
         self._database.check_size(len(content))

@@ -5,12 +5,14 @@ Commands may run several times. A run notes the records that it misses, and the 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple
 
 from quorumcache.client.redis_data.database import Database
 from quorumcache.client.redis_data.errors import Fault
+from quorumcache.client.redis_data.homes import Place
 from quorumcache.client.redis_data.records import NO_RECORD, Record, id_in
+from quorumcache.client.redis_data.salts import NO_LOSSES
 from quorumcache.client.redis_data.structures.tree import Decoded
 
 #: A keyspace event: the database, the key, the event's name, and the session that caused it.
@@ -31,13 +33,17 @@ class Name(NamedTuple):
 class Snapshot:
     """Loaded records by slot. `cached(slot)` returns a page that need not be loaded, or None."""
 
-    def __init__(self, cached: Callable[[bytes], bytes | None]) -> None:
+    def __init__(self, cached: Callable[[bytes], bytes | None], losses: bytes = NO_LOSSES) -> None:
         self.cached = cached
+        #: The `losses_of` the configuration before the roots were loaded (salts.py).
+        self.losses = losses
         self.roots: dict[bytes, Record] = {}
-        #: None for a page that does not exist.
-        self.pages: dict[bytes, bytes | None] = {}
-        #: The fields or members of the roots with `Record.outside`.
+        #: The records and fields under the keys of `roots`, unless only the exact slot was read.
+        self.places: dict[bytes, Place] = {}
+        self.pages: dict[bytes, bytes] = {}
+        #: For the roots with `Record.outside`: all fields or members, and single ones by slot and name.
         self.items: dict[bytes, dict[bytes, bytes]] = {}
+        self.fields: dict[tuple[bytes, bytes], bytes | None] = {}
         #: A database and a pattern -> the keys that match.
         self.listings: dict[Name, list[bytes]] = {}
 
@@ -62,8 +68,15 @@ class View:
         self.read: set[bytes] = set()
         #: Slots that commands such as OBJECT have read. Eviction does not count that as a use.
         self.inspected: tuple[bytes, ...] = ()
+        #: Slots whose fields in a namespace of type map or set were used.
+        self.read_outside: set[bytes] = set()
+        #: Slots whose keys have to move to the exact namespace before the commit.
+        self.needs_root: set[bytes] = set()
+        #: Whether a command found no key where a hash or set would have mattered.
+        self.has_missed = False
         self.missing_pages: dict[bytes, Database] = {}
-        self.missing_items: list[bytes] = []
+        #: A slot and the name of a field, or None for all its fields.
+        self.missing_fields: dict[tuple[bytes, bytes | None], None] = {}
         self.missing_listings: list[Name] = []
         self.roots: dict[bytes, Record] = {}
         self.pages: dict[bytes, PageWrite] = {}
@@ -85,7 +98,7 @@ class View:
     @property
     def is_complete(self) -> bool:
         """Whether the snapshot had all that the commands asked for. Otherwise their results mean nothing."""
-        is_missing = self.missing_pages or self.missing_items or self.missing_listings
+        is_missing = self.missing_pages or self.missing_fields or self.missing_listings
         return not is_missing and self.names.keys() <= self.snapshot.roots.keys()
 
     def root(self, slot: bytes) -> Record:
@@ -100,6 +113,22 @@ class View:
         self.roots[slot] = record
         self.ready.append(slot)
 
+    def items(self, slot: bytes) -> dict[bytes, bytes]:
+        """Return all items that a key has in a namespace of type map or set. Raises NotLoaded."""
+        self.read_outside.add(slot)
+        if slot not in self.snapshot.items:
+            self.missing_fields[slot, None] = None
+            raise NotLoaded
+        return self.snapshot.items[slot]
+
+    def fields(self, slot: bytes, names: Sequence[bytes]) -> list[bytes | None]:
+        """Do the same as `items` for some names. A name that does not exist has the value None."""
+        self.read_outside.add(slot)
+        if missing := [(slot, name) for name in names if (slot, name) not in self.snapshot.fields]:
+            self.missing_fields |= dict.fromkeys(missing)
+            raise NotLoaded
+        return [self.snapshot.fields[slot, name] for name in names]
+
     def has_page(self, slot: bytes, database: Database) -> bool:
         """Return whether a page is loaded. If not, note that it is missing."""
         if slot in self.pages or slot in self.snapshot.pages:
@@ -112,7 +141,7 @@ class View:
         return True
 
     def page(self, slot: bytes) -> bytes | None:
-        """Return a page, or None if it is not loaded or does not exist."""
+        """Return a page, or None if it is not loaded or was freed."""
         return self.pages[slot].content if slot in self.pages else self.snapshot.pages.get(slot)
 
     def new_pages(self) -> list[tuple[bytes, bytes]]:

@@ -100,7 +100,8 @@ class Seen(msgspec.Struct, frozen=True):
         """Return the content as callers get it."""
         if self.content is None:
             return Versioned(None, 0, b"")
-        return Versioned(self.content.salted[SALT_BYTES:], self.content.expires_at_us, self.version)
+        salted = self.content.salted
+        return Versioned(salted[SALT_BYTES:], self.content.expires_at_us, self.version, salted[:SALT_BYTES])
 
 
 def seen_in(header: bytes, salted: bytes, entry: Entry | None = None) -> Seen:

@@ -11,7 +11,9 @@ from quorumcache.client.redis_data.errors import (
     Fault,
 )
 from quorumcache.client.redis_data.keyspace.hashes import in_order, open_hash
+from quorumcache.client.redis_data.keyspace.items import read_items
 from quorumcache.client.redis_data.keyspace.keys import Keys
+from quorumcache.client.redis_data.whole_values import HASH
 from quorumcache.gateway.redis.commands.counters import as_float, checked_sum, float_words
 from quorumcache.gateway.redis.commands.picking import cursor_of, random_positions, scan_items, scan_options
 from quorumcache.gateway.redis.commands.strings import pairs_of
@@ -31,11 +33,11 @@ _hash: Final = partial(atomic, keys=ONE_KEY, group="hash")
 
 def field_of(keys: Keys, key: bytes, name: bytes) -> bytes | None:
     """Return the value of a field, or None."""
-    return open_hash(keys, key).get(name)
+    return read_items(keys, key, HASH).values([name])[0]
 
 
 def _all(call: Call, keys: Keys) -> dict[bytes, bytes]:
-    return in_order(open_hash(keys, call.arguments[1]).fields.items())
+    return read_items(keys, call.arguments[1], HASH).all()
 
 
 @_hash("hset", -4, "write denyoom fast", summary="Sets the values of fields.")
@@ -97,9 +99,7 @@ def hget(call: Call, keys: Keys) -> object:
 @_hash("hmget", -3, "readonly fast", summary="Returns the values of fields.")
 def hmget(call: Call, keys: Keys) -> object:
     _, key, *names = call.arguments
-    found = open_hash(keys, key, names)
-    values = {name: found.get(name) for name in set(names)}
-    return [values[name] for name in names]
+    return read_items(keys, key, HASH).values(names)
 
 
 @_hash("hexists", 3, "readonly fast", summary="Tells whether a field exists.")
@@ -114,7 +114,7 @@ def hstrlen(call: Call, keys: Keys) -> object:
 
 @_hash("hlen", 2, "readonly fast", summary="Returns the number of fields.")
 def hlen(call: Call, keys: Keys) -> object:
-    return len(open_hash(keys, call.arguments[1]).fields)
+    return len(read_items(keys, call.arguments[1], HASH))
 
 
 @_hash("hgetall", 2, "readonly", summary="Returns all fields and values.")
@@ -163,5 +163,5 @@ def hscan(call: Call, keys: Keys) -> object:
     if not found.tree:
         return [b"0", []]
     options = scan_options(call.arguments[3:], b"NOVALUES")
-    cursor, items = scan_items(call, found.fields, options)
+    cursor, items = scan_items(call, found.fields, options, at_once=found.is_loaded)
     return [cursor, [word for item in in_order(items).items() for word in item[: 1 + options.has_values]]]

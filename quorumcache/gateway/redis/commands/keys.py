@@ -5,7 +5,6 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-from quorumcache.client.redis_data.database import needs_exact_fields
 from quorumcache.client.redis_data.errors import (
     Fault,
     shown,
@@ -91,8 +90,8 @@ def ttl(call: Call, keys: Keys) -> object:
 def expire(call: Call, keys: Keys) -> object:
     _, key, word, *options = call.arguments
     conditions, at_ms = conditions_of(options), deadline_ms(call.command.name, word, keys.now_ms)
-    if conditions and call.database.is_by_fields and keys.record(key).outside:
-        raise needs_exact_fields(f"{call.command.name.upper()} of a hash or set with a condition")
+    if conditions:
+        keys.need_root(key, f"{call.command.name.upper()} of a hash or set with a condition")
     if not keys.kind(key) or not may_expire(conditions, keys.expires_at_us(key) // 1000, at_ms):
         return 0
     keys.expire(key, at_ms)

@@ -12,7 +12,7 @@ from quorumcache.client.redis_data.errors import (
     wrong_arguments,
 )
 from quorumcache.client.redis_data.keyspace.keys import Keys
-from quorumcache.client.redis_data.records import head_of, size_of
+from quorumcache.client.redis_data.records import head_of
 from quorumcache.client.redis_data.whole_values import HASH, SET
 from quorumcache.gateway.redis.commands.sets import are_integers, members_of
 from quorumcache.gateway.redis.execution.table import (
@@ -79,6 +79,4 @@ def memory(call: Call, keys: Keys) -> object:
         raise Fault(SYNTAX)
     if not _inspect(keys, key):
         return None
-    record = keys.record(key)
-    items = keys.open(key, record.outside).items if record.outside else None
-    return len(key) + size_of(record) + sum(len(name) + len(value) for name, value in (items or {}).items())
+    return len(key) + keys.size_bytes(key)

@@ -71,18 +71,20 @@ def cursor_of(word: bytes) -> int:
     return int(word)
 
 
-def scan_items(call: Call, items: PagedMap | Section, options: ScanOptions) -> tuple[bytes, list[tuple[bytes, bytes]]]:
+def scan_items(
+    call: Call, items: PagedMap | Section, options: ScanOptions, *, at_once: bool = False
+) -> tuple[bytes, list[tuple[bytes, bytes]]]:
     """Return the next cursor and the matching items, for a command of the form `HSCAN key cursor`.
 
     A cursor has the position of the next item and a checksum of its name, so any gateway can continue the scan.
     If that position has changed, the gateway that made the cursor finds the item by its remembered name.
-    Any other gateway starts the scan again, which repeats items but skips none.
+    Any other gateway starts the scan again, which repeats items but skips none. `at_once` returns all the rest.
     """
     cursors, key, cursor = call.session.gateway.cursors, call.arguments[1], cursor_of(call.arguments[2])
     start = cursor >> _CHECK_BITS
     if cursor and [_cursor_at(start, name) for name, _ in items.items(start, start + 1)] != [cursor]:
         start = items.rank(cursors.find(key, cursor))
-    count = max(options.limit, SCANNED_MIN)
+    count = len(items) if at_once else max(options.limit, SCANNED_MIN)
     found, following = items.items(start, start + count + 1), 0
     if len(found) > count:
         name, _ = found.pop()

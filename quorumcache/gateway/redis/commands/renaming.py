@@ -37,10 +37,9 @@ def _copy(source: Keys, old: bytes, target: Keys, new: bytes) -> None:
         return
     value, copy = source.open(old, kind), target.create(new, kind)
     copy.expires_at_us, copy.ends_at_us, copy.items = value.expires_at_us, value.ends_at_us, value.items
-    if value.items is None:
-        copy.body = value.body
-        copy.pages.copy_from(value.pages, value.body)
-    else:
+    copy.body = value.body
+    copy.pages.copy_from(value.pages, value.body)
+    if value.items is not None:
         copy.body = (Hash(target, copy).tree if kind == HASH else members_in(copy)).save()
     target.save(copy)
 

@@ -11,6 +11,7 @@ from quorumcache.client.redis_data.errors import (
     SYNTAX,
     Fault,
 )
+from quorumcache.client.redis_data.keyspace.items import read_items
 from quorumcache.client.redis_data.keyspace.keys import Keys, Value
 from quorumcache.client.redis_data.keyspace.trees import members_in, store, store_result
 from quorumcache.client.redis_data.structures.tree import PagedMap
@@ -35,7 +36,7 @@ _set: Final = partial(atomic, group="set")
 
 def members_of(keys: Keys, key: bytes) -> list[bytes]:
     """Return all members of a set, or none if the key does not exist."""
-    return _open(keys, key)[1].keys()
+    return list(read_items(keys, key, SET).all())
 
 
 def are_integers(words: Iterable[bytes]) -> bool:
@@ -96,19 +97,18 @@ def smembers(call: Call, keys: Keys) -> object:
 
 @_set("scard", 2, "readonly fast", ONE_KEY, summary="Returns the number of members.")
 def scard(call: Call, keys: Keys) -> object:
-    return len(_open(keys, call.arguments[1])[1])
+    return len(read_items(keys, call.arguments[1], SET))
 
 
 @_set("sismember", 3, "readonly fast", ONE_KEY, summary="Tells whether a member exists.")
 def sismember(call: Call, keys: Keys) -> object:
-    return int(call.arguments[2] in _open(keys, call.arguments[1])[1])
+    return int(read_items(keys, call.arguments[1], SET).values(call.arguments[2:]) != [None])
 
 
 @_set("smismember", -3, "readonly fast", ONE_KEY, summary="Tells which members exist.")
 def smismember(call: Call, keys: Keys) -> object:
     _, key, *members = call.arguments
-    _, tree = _open(keys, key, members)
-    return [int(member in tree) for member in members]
+    return [int(value is not None) for value in read_items(keys, key, SET).values(members)]
 
 
 def random_count(options: list[bytes]) -> int:
@@ -147,9 +147,10 @@ def _pick(keys: Keys, tree: PagedMap, count: int) -> list[bytes]:
 @_set("sscan", -3, "readonly", ONE_KEY, summary="Lists members page by page.")
 def sscan(call: Call, keys: Keys) -> object:
     cursor_of(call.arguments[2])
-    if not (tree := _open(keys, call.arguments[1])[1]):
+    value, tree = _open(keys, call.arguments[1])
+    if not tree:
         return [b"0", []]
-    cursor, items = scan_items(call, tree, scan_options(call.arguments[3:]))
+    cursor, items = scan_items(call, tree, scan_options(call.arguments[3:]), at_once=value.items is not None)
     return [cursor, [member for member, _ in items]]
 
 

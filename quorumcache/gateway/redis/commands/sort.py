@@ -5,6 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from quorumcache.client.redis_data.errors import Fault
+from quorumcache.client.redis_data.executor.batch import TOO_MANY_KEYS, USED_KEYS_MAX
+from quorumcache.client.redis_data.executor.job import TooLarge
 from quorumcache.client.redis_data.keyspace.keys import Keys
 from quorumcache.client.redis_data.keyspace.trees import store_result
 from quorumcache.client.redis_data.structures.node import ITEMS_MAX
@@ -84,6 +86,12 @@ def _look_up(keys: Keys, pattern: bytes, item: bytes) -> bytes | None:
     return field_of(keys, key, name) if name else keys.string(key)
 
 
+def _check_look_ups(items: list[bytes], patterns: list[bytes]) -> None:
+    """Refuse `patterns` that name too many keys, before any of them is loaded."""
+    if any(b"*" in pattern for pattern in patterns) and len(set(items)) > USED_KEYS_MAX:
+        raise TooLarge(TOO_MANY_KEYS)
+
+
 def _items(keys: Keys, key: bytes) -> list[bytes]:
     if keys.kind(key) == "set":
         return members_of(keys, key)
@@ -105,12 +113,14 @@ def sort(call: Call, keys: Keys) -> object:
 
     items = _items(keys, call.arguments[1])
     if options.is_sorted:
+        _check_look_ups(items, [options.by])
         items = sorted(items, key=order, reverse=options.is_descending)
     elif options.is_descending:
         items = items[::-1]
     items = items[options.offset :][: None if options.count < 0 else options.count]
     if len(items) * len(options.gets) > ITEMS_MAX:
         raise Fault(f"ERR the result has more than {ITEMS_MAX:,} items. Use LIMIT")
+    _check_look_ups(items, options.gets)
     found = [_look_up(keys, pattern, item) for item in items for pattern in options.gets or [b"#"]]
     if options.destination is None:
         return found

@@ -6,7 +6,6 @@ import random
 from contextlib import suppress
 from typing import Any, Final
 
-from quorumcache.client.redis_data.database import needs_exact_fields
 from quorumcache.client.redis_data.errors import (
     Fault,
 )
@@ -59,8 +58,8 @@ def watch(call: Call, keys: Keys) -> object:
     if len(session.watched) + len(call.arguments) - 1 > KEYS_MAX:
         raise Fault(f"ERR at most {KEYS_MAX} keys can be watched")
     records = {key: view.root(keys.slot(key)) for key in call.arguments[1:]}
-    if call.database.is_by_fields and any(record.outside for record in records.values()):
-        raise needs_exact_fields("WATCH of a hash or set")
+    for key in records:
+        keys.need_root(key, "WATCH of a hash or set")
 
     def remember() -> None:
         # Other jobs of the same commit may have written a key. If they ran before WATCH, remember the committed

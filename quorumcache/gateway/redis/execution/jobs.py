@@ -9,7 +9,7 @@ from functools import partial
 from typing import Any, Final
 
 from quorumcache.client.redis_data.errors import Fault
-from quorumcache.client.redis_data.executor.job import Job, TooLarge, Wait
+from quorumcache.client.redis_data.executor.job import Job, Wait
 from quorumcache.client.redis_data.executor.memory import ReplyMemory
 from quorumcache.client.redis_data.keyspace.keys import Blocked, Keys
 from quorumcache.client.redis_data.keyspace.view import Name, View, names_of
@@ -121,16 +121,7 @@ def _job_of(call: Call, done: Callable[[Any], None], *, may_wait: bool) -> Job:
         job.fallback = partial(_run_plain, call)
     elif command.name in ("rename", "renamenx"):
         job.is_rename = True
-    elif command.group in _WITH_FIELDS and command.kind == "steps" and not command.is_write and len(names) == 1:
-        job.run, job.fallback = partial(_unless_outside, next(iter(names)), job.run), partial(_run_plain, call)
     return job
-
-
-def _unless_outside(slot: bytes, run: Callable[[View], Any], view: View) -> Any:
-    # TooLarge makes the job use its fallback, which reads single fields from the namespace of type map or set.
-    if view.root(slot).outside:
-        raise TooLarge("ERR the plain command reads this key without loading all of it")
-    return run(view)
 
 
 def _run(call: Call, seed: int, may_wait: bool, view: View) -> Any:

@@ -390,3 +390,16 @@ async def test_databases_in_one_namespace_have_their_own_keys(client: Client) ->
     ):
         await zero.set("mine", 0)
         assert (await one.get("mine"), await one.flushdb(), await zero.get("mine")) == (None, True, b"0")
+
+
+async def test_a_step_that_looks_up_too_many_keys_is_refused_before_they_are_loaded(
+    two: Two, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await two.a.rpush("ids", *range(batch.USED_KEYS_MAX + 1))
+    probed, probes = set[bytes](), Database.probes
+    monkeypatch.setattr(Database, "probes", lambda self, key: probed.add(key) or probes(self, key))
+    for options in ({"by": "weight:*"}, {"get": "name:*"}, {"get": ["a:*", "b:*"], "start": 0, "num": 9000}):
+        with refused("one atomic step may use 4096 keys, or 16384 with those that SORT"):
+            await two.a.sort("ids", **options)
+    assert probed <= {b"ids"}
+    assert await two.a.sort("ids", get="name:*", start=0, num=2) == [None, None]
