@@ -59,7 +59,7 @@ def accept_loss(out: OutOption = None, cluster: ClusterOption = None) -> None:
 
     Such nodes cannot know whether the other nodes have the latest values, so they refuse to change these keys. With
     this change, they take the latest value that any node still has. That value may be old: a counter may fall, and a
-    lock may get a second holder. All other keys stay as they are.
+    lock may get a second holder. A key that more than f other nodes have forgotten is dropped. All other keys stay.
 
     First start all nodes that you can, and wait until quorumcache status names the loss.
 

@@ -179,8 +179,7 @@ class Director:
         node = self.forgetful
         down_us = self.draw.choice((0, 200, self.between(200, 5_000)))
         self.tell("wipe", node.number, f"for {down_us / 1000:.1f} ms")
-        node.crash()
-        node.wiped = True
+        node.forget()
         if down_us:
             yield down_us
         node.restart(wipe=True)

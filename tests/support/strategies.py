@@ -168,6 +168,7 @@ replies = st.one_of(
         m.FencesReply,
         ids,
         times,
+        group_ids,
         st.lists(times, max_size=3),
         st.lists(st.builds(m.SlotFence, hashes, times, times), max_size=3),
     ),

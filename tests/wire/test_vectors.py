@@ -168,7 +168,9 @@ def every_message() -> list[m.Request | m.Reply]:
         m.ExactReport(12, digest, 7, slots[0]),
         m.ExactReportReply(12, clock_us, START_US, [m.ExactHeld(hand.entry(ballot), locked)], True),
         m.Fences(16, digest, [0, 7], slots),
-        m.FencesReply(16, clock_us, [0, START_US], [m.SlotFence(digest, 0, 0), m.SlotFence(b"", START_US, 1)]),
+        m.FencesReply(
+            16, clock_us, digest[:16], [0, START_US], [m.SlotFence(digest, 0, 0), m.SlotFence(b"", START_US, 1)]
+        ),
         m.Changes(7, digest, b"test", b"f", False, START_US, 12),
         m.ChangesReply(7, clock_us, START_US, 14, draft.headers[:2], False, True),
         m.Follow(13, digest, True),

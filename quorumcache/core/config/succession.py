@@ -223,8 +223,9 @@ def changes(successor: Configuration, after: Configuration) -> tuple[str, ...]:
         lines.append(f"entries certified before epoch {successor.oldest_epoch} are dropped")
     if successor.loss_accepted_epoch != after.loss_accepted_epoch:
         lines.append(
-            "a loss is accepted: blocked exact keys continue with the latest value that any node still has. Later "
-            "changes of them may be lost, so a counter may fall and a lock may get a second holder"
+            "a loss is accepted: blocked exact keys continue with the latest value that any node still has, or "
+            "are dropped if more than f other nodes have forgotten it. Later changes of them may be lost, so a counter "
+            "may fall and a lock may get a second holder"
         )
     if successor.protocol_min > after.protocol_min:
         lines.append(f"all nodes and clients have to speak protocol {successor.protocol_min}: see docs/upgrade.md")

@@ -191,7 +191,8 @@ class SlotFence(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields
 
 
 class FencesReply(Reply, tag=53):
-    """The fence of each shard and of each slot, in the order of the request."""
+    """The fence of each shard and of each slot, in the order of the request. `incarnation` changes at each start."""
 
+    incarnation: Annotated[bytes, Meta(max_length=16)]
     shards: Annotated[list[TimeUs], Meta(max_length=FENCES_MAX)]
     slots: Annotated[list[SlotFence], Meta(max_length=FENCES_MAX)]

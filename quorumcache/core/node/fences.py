@@ -22,7 +22,8 @@ def answer(node: NodeState, request: m.Fences, now_us: int) -> m.Reply:
     """Answer a `Fences` request. Raises Malformed."""
     instances = instances_of(node)
     shards = _of_shards(node, instances, request.shards, now_us) if request.shards else []
-    return m.FencesReply(request.id, now_us, shards, [of_slot(node, instances, slot, now_us) for slot in request.slots])
+    slots = [_of_slot(node, instances, slot, now_us) for slot in request.slots]
+    return m.FencesReply(request.id, now_us, node.incarnation, shards, slots)
 
 
 def reached_by(count: int, times_us: Iterable[int]) -> int:
@@ -45,7 +46,7 @@ def _of_shards(node: NodeState, instances: Instances, numbers: list[int], now_us
     ]
 
 
-def of_slot(node: NodeState, instances: Instances, slot: bytes, now_us: int) -> m.SlotFence:
+def _of_slot(node: NodeState, instances: Instances, slot: bytes, now_us: int) -> m.SlotFence:
     """Return the node's knowledge of `slot`. Raises Malformed if the slot is not exact."""
     slot_parts(slot)
     if not instances.of(slot):

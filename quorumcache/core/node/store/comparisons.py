@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Final
 from zlib import crc32
 
-#: The most exceptions in all comparisons with one peer, and the fewest that the comparison of one shard may have.
+#: The most exceptions in one round's comparisons with a peer, and the fewest that the comparison of one shard may have.
 EXCEPTIONS_MAX: Final = 1 << 16
 _SHARD_EXCEPTIONS_MIN: Final = 16
 
@@ -40,40 +40,45 @@ class Comparison:
 
 
 class Comparisons:
-    """A node's latest comparison of each shard with each peer, in one epoch. Storage does not keep them."""
+    """A node's comparison of each shard with each peer, in one epoch. Storage does not keep them."""
 
-    __slots__ = ("_exceptions_max", "_finished", "_open")
+    __slots__ = ("_confirmed", "_confirmed_us", "_exceptions_max", "_open")
 
     def __init__(self, shards: int) -> None:
         self._exceptions_max = max(_SHARD_EXCEPTIONS_MIN, EXCEPTIONS_MAX // shards)
-        self._finished: dict[int, dict[int, Comparison]] = {}  # shard -> peer -> comparison
-        self._open: dict[int, Comparison] = {}  # by shard
+        # Each of these maps a shard, and then a peer.
+        self._open: dict[int, dict[int, Comparison]] = {}
+        self._confirmed: dict[int, dict[int, Comparison]] = {}
+        self._confirmed_us: dict[int, dict[int, int]] = {}
 
-    def begin(self, shard: int, fence_us: int) -> None:
-        """Begin to compare `shard` with a peer. The peer has to name `fence_us` before it shows any key."""
-        self._open[shard] = Comparison(fence_us, self._exceptions_max)
+    def begin(self, shard: int, peer: int, fence_us: int) -> None:
+        """Begin to compare `shard` with `peer`. The peer has to name `fence_us` before it shows any key."""
+        self._open.setdefault(shard, {})[peer] = Comparison(fence_us, self._exceptions_max)
 
-    def only_at_peer(self, shard: int, slot: bytes) -> None:
-        """Note that the peer has an entry in `slot`, and this node has none."""
-        self._open[shard].limit(slot, 0)
+    def only_at_peer(self, shard: int, peer: int, slot: bytes) -> None:
+        """Note that `peer` has an entry in `slot`, and this node has none."""
+        self._open[shard][peer].limit(slot, 0)
 
-    def finish(self, shard: int, peer: int) -> None:
-        """Keep the comparison of `shard`, unless the previous one with `peer` reaches further."""
-        comparison, known = self._open.pop(shard), self._finished.setdefault(shard, {})
+    def confirm(self, shard: int, peer: int, now_us: int) -> None:
+        """Let a finished comparison count, unless the previous one with `peer` reaches further.
+
+        The caller makes sure that the peer has not restarted since it named its fence.
+        """
+        comparison, known = self._open[shard].pop(peer), self._confirmed.setdefault(shard, {})
+        self._confirmed_us.setdefault(shard, {})[peer] = now_us
         if peer not in known or comparison.fence_us >= known[peer].fence_us:
             known[peer] = comparison
 
-    def abandon(self) -> None:
-        """Drop the comparisons that are not finished."""
-        self._open.clear()
-
     def forgotten(self, shard: int, slot: bytes, time_us: int) -> None:
         """Note that this node forgets its entry of `time_us`. The peers may have had a later one in that slot."""
-        for comparison in self._finished.get(shard, {}).values():
-            comparison.limit(slot, time_us)
-        if shard in self._open:
-            self._open[shard].limit(slot, time_us)
+        for comparisons in (self._open, self._confirmed):
+            for comparison in comparisons.get(shard, {}).values():
+                comparison.limit(slot, time_us)
 
     def fences_in(self, shard: int, slot: bytes) -> list[int]:
         """Return the peers' fences in `slot`, which has to be empty at this node."""
-        return [comparison.fence_in(slot) for comparison in self._finished.get(shard, {}).values()]
+        return [comparison.fence_in(slot) for comparison in self._confirmed.get(shard, {}).values()]
+
+    def count_since(self, shard: int, time_us: int) -> int:
+        """Return with how many peers the node has compared `shard` since `time_us`."""
+        return sum(confirmed_us >= time_us for confirmed_us in self._confirmed_us.get(shard, {}).values())

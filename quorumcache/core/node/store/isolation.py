@@ -10,27 +10,24 @@ from __future__ import annotations
 class Isolation:
     """A node's contact with its groups. After a lapse of more than 2 `op_time_us`, it keeps all for `keep_us`."""
 
-    __slots__ = ("_contact_us", "_full_until_us", "_keep_until_us", "_keep_us", "_op_time_us")
+    __slots__ = ("_contact_us", "_full_until_us", "_keep_us", "_op_time_us", "returned_us")
 
     def __init__(self, op_time_us: int, keep_us: int) -> None:
         self._op_time_us = op_time_us
         self._keep_us = keep_us
         self._contact_us = 0  # 0 until anti-entropy runs.
-        self._keep_until_us = 0
+        #: When the node was last back after it was down or cut off, or 0.
+        self.returned_us = 0
         self._full_until_us = 0
 
     def take_over(self, other: Isolation) -> None:
         """Continue with the times of the previous epoch."""
-        self._contact_us, self._keep_until_us = other._contact_us, other._keep_until_us
-
-    def returned(self, now_us: int) -> None:
-        """Note that the node is back after it was down or cut off."""
-        self._keep_until_us = now_us + self._keep_us
+        self._contact_us, self.returned_us = other._contact_us, other.returned_us
 
     def contact(self, at_us: int) -> None:
         """Note that 2f peers in each of the node's groups have answered at `at_us` or later."""
         if self._has_lapsed(at_us):
-            self.returned(at_us)
+            self.returned_us = at_us
         self._contact_us = max(self._contact_us, at_us)
 
     def lacks_room(self, now_us: int) -> None:
@@ -39,7 +36,7 @@ class Isolation:
 
     def keeps_all(self, now_us: int) -> bool:
         """Return whether the node should forget nothing at present."""
-        return (now_us < self._keep_until_us or self._has_lapsed(now_us)) and now_us >= self._full_until_us
+        return (now_us < self.returned_us + self._keep_us or self._has_lapsed(now_us)) and now_us >= self._full_until_us
 
     def _has_lapsed(self, now_us: int) -> bool:
         return 0 < self._contact_us < now_us - 2 * self._op_time_us

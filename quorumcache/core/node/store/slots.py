@@ -385,7 +385,7 @@ class Slots(Promises):
         for promise in self.promises:
             promise.recorded_us = now_us
         if self.instances is not None:
-            self.instances.isolation.returned(now_us)
+            self.instances.isolation.returned_us = now_us
 
     def take_over(self, old: Slots) -> None:
         """Take everything that `old` has, which is given up. Call this while `self` is still empty.

@@ -122,13 +122,13 @@ class AntiEntropy:
         if now_us >= self._overdue.due_us(self._overdue_us) and self._budget > 0:
             self._overdue_us = now_us + self._overdue_interval_us
             self._budget -= self._overdue.ask(now_us, self._budget)
+        exact = self.exact
+        if exact is not None:
+            self._budget -= exact.advance(now_us, self._budget)
         if self._peer >= 0 and now_us >= self._heard_us + self._patience_us:
             self._end_round(now_us)
         if self._peer < 0 and now_us >= self._next_round_us:
             self._begin_round(now_us)
-        exact = self.exact
-        if exact is not None:
-            self._budget -= exact.advance(now_us, self._budget)
         self._advance(now_us)
         self.deadline_us = now_us + 50_000
         if self._peer < 0 and (exact is None or not exact.disputes.is_busy):
@@ -164,13 +164,13 @@ class AntiEntropy:
             self._pauses[peer] = self._penalties[peer]
         else:
             self._penalties.pop(peer, None)
+        if self.exact is not None:
+            self.exact.end_round(self._peers[0], is_complete=not self._requests)
         self._peer = -1
         self._requests.clear()
         self._to_sum.clear()
         self._to_list.clear()
         self._to_read.clear()
-        if self.exact is not None:
-            self.exact.ask_for_fences(self._peers[0])
         if self._taken:
             self._next_round_us = now_us  # Entries were missing, and other peers may have more.
         elif self._leaves_out:

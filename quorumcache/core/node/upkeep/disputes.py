@@ -20,7 +20,8 @@ from quorumcache.core.node.node import Node
 from quorumcache.core.node.store.instances import Instances
 from quorumcache.core.node.upkeep.received_entries import ENTRY_COST, check_entry, held_of
 
-#: The most bytes of slots that wait for a question. Further slots are found again in a later round.
+#: The most bytes of slots that wait for a question. Each source has an equal share, so that a lying peer
+#: cannot crowd out the others. Further slots are found again in a later round.
 WAITING_BYTES_MAX: Final = 8 << 20
 #: The most open questions, and the most open requests for entries.
 OPEN_MAX: Final = 8
@@ -44,17 +45,24 @@ class _Fetch(NamedTuple):
 
 
 class Disputes:
-    """Sends its requests with `send`. Each one is given up after op_time."""
+    """Sends its requests with `send`. Each one is given up after op_time. Up to `sources` nodes suggest slots."""
 
     def __init__(
-        self, node: Node, instances: Instances, new_id: Callable[[], int], send: Callable[[int, m.Request], None]
+        self,
+        node: Node,
+        instances: Instances,
+        new_id: Callable[[], int],
+        send: Callable[[int, m.Request], None],
+        *,
+        sources: int,
     ) -> None:
         self._node = node
         self._instances = instances
         self._new_id = new_id
         self._send = send
-        self._waiting: dict[bytes, dict[bytes, None]] = {}  # the id of a group -> its slots, in order
-        self._waiting_bytes = 0
+        self._waiting: dict[bytes, dict[bytes, int]] = {}  # the id of a group -> its slots, in order -> source
+        self._waiting_bytes: Counter[int] = Counter()  # by source
+        self._share_bytes = WAITING_BYTES_MAX // sources
         #: The slots that wait, are being asked about, or are being fetched.
         self._known: set[bytes] = set()
         self._questions: dict[int, _Question] = {}
@@ -68,14 +76,14 @@ class Disputes:
         """Whether `advance` has work left."""
         return bool(self._known)
 
-    def add(self, slot: bytes) -> bool:
-        """Ask the group about `slot`. Return False if too many slots are waiting."""
-        if self._waiting_bytes >= WAITING_BYTES_MAX:
+    def add(self, slot: bytes, source: int) -> bool:
+        """Ask the group about `slot`. Return False if too many slots of the node `source` are waiting."""
+        if self._waiting_bytes[source] >= self._share_bytes:
             return False
         if slot not in self._known:
             self._known.add(slot)
-            self._waiting.setdefault(self._node.configuration.group_of(slot).id, {})[slot] = None
-            self._waiting_bytes += len(slot) + _SLOT_COST
+            self._waiting.setdefault(self._node.configuration.group_of(slot).id, {})[slot] = source
+            self._waiting_bytes[source] += len(slot) + _SLOT_COST
         return True
 
     def advance(self, now_us: int, budget: float) -> int:
@@ -118,18 +126,16 @@ class Disputes:
         waiting = self._waiting.pop(group_id)
         slots = list(islice(waiting, m.FENCES_MAX))
         for slot in slots:
-            del waiting[slot]
+            self._waiting_bytes[waiting.pop(slot)] -= len(slot) + _SLOT_COST
         if waiting:
             self._waiting[group_id] = waiting
-        size = sum(map(len, slots)) + len(slots) * _SLOT_COST
-        self._waiting_bytes -= size
         self._instances.untouched.update(slot for slot in slots if slot not in node.slots.current)
         peers = [peer for peer in node.configuration.group_of(slots[0]).members if peer != node.index]
         request = m.Fences(self._new_id(), node.configuration.digest, [], slots)
         self._questions[request.id] = _Question(slots, peers, {}, now_us + node.configuration.op_time_us)
         for peer in peers:
             self._send(peer, request)
-        return size * len(peers)
+        return (sum(map(len, slots)) + len(slots) * _SLOT_COST) * len(peers)
 
     def _conclude(self, question: _Question, now_us: int) -> None:
         instances, turn = self._instances, self._new_id()
@@ -164,7 +170,12 @@ class Disputes:
         slots, instances = self._node.slots, self._instances
         if slots.current[slot].time_us > self._obsolete_us(answers):
             return
-        if instances.due_us(slot) < now_us and not (slots.frozen or slots.shard(slot).recovering):
+        shard, isolation = slots.shard(slot), instances.isolation
+        # Forgetting raises the floor, so a node that was away first fetches the entries that it has missed.
+        compared_count = instances.comparisons.count_since(shard.number, isolation.returned_us)
+        if isolation.keeps_all(now_us) and compared_count < self._node.configuration.q - 1:
+            return
+        if instances.due_us(slot) < now_us and not (slots.frozen or shard.recovering):
             instances.forget(slot, now_us)
             slots.drop(slot)
             self.settled_count += 1

@@ -7,7 +7,6 @@ rules cannot repair to `Disputes`. It also pings all peers, so that the node kno
 from __future__ import annotations
 
 from collections.abc import Callable
-from itertools import takewhile
 
 from quorumcache.core import messages as m
 from quorumcache.core.node.fences import reached_by
@@ -27,7 +26,7 @@ class ExactRepair:
         new_id: Callable[[], int],
         send: Callable[[int, m.Request], None],
     ) -> None:
-        self.disputes = Disputes(node, instances, new_id, send)
+        self.disputes = Disputes(node, instances, new_id, send, sources=len(shards) + 1)
         #: When `advance` sends the next pings.
         self.ping_us = 0
         self._node = node
@@ -40,9 +39,10 @@ class ExactRepair:
         self._heard_us: dict[int, int] = {}  # by peer
         self._asked: dict[int, dict[int, list[int]]] = {peer: {} for peer in shards}  # peer -> request id -> shards
         self._fences_us: dict[int, dict[int, int]] = {peer: {} for peer in shards}  # peer -> shard -> fence
+        self._incarnations: dict[int, bytes] = {}  # by peer: the start of it that named the fences
+        #: For each peer, the shards that its last round has compared. They count once it answers in that incarnation.
+        self._compared: dict[int, list[int]] = {}
         self._peer = -1
-        #: The fences that the present round's peer had named before the round began.
-        self._round_fences_us: dict[int, int] = {}
         #: For each shard that is being listed, the exact slots in which both nodes have an entry.
         self._shared: dict[int, set[bytes]] = {}
         self._last_doubtful = b""
@@ -52,7 +52,7 @@ class ExactRepair:
         if not self.ping_us:
             self._instances.isolation.contact(now_us)
             for peer in self._shards:
-                self.ask_for_fences(peer)
+                self._ask_for_fences(peer)
         if now_us >= self.ping_us:
             self.ping_us = now_us + self._node.configuration.op_time_us // 2
             ping = m.Ping(self._new_id(), self._node.configuration.digest)
@@ -60,8 +60,7 @@ class ExactRepair:
                 self._send(peer, ping)
         return self.disputes.advance(now_us, budget)
 
-    def ask_for_fences(self, peer: int) -> None:
-        """Ask `peer` for the fences that its next round needs. The round does not wait for them."""
+    def _ask_for_fences(self, peer: int) -> None:
         numbers, asked = self._shards[peer], self._asked[peer]
         asked.clear()
         for at in range(0, len(numbers), m.FENCES_MAX):
@@ -79,33 +78,50 @@ class ExactRepair:
             times_us = [reached_by(needed, (heard_us.get(each, 0) for each in group)) for group in self._groups]
             self._instances.isolation.contact(min(times_us))
         elif isinstance(reply, m.FencesReply) and (numbers := self._asked.get(peer, {}).pop(reply.id, None)):
-            self._fences_us[peer].update(zip(numbers, reply.shards, strict=False))
+            self._take_fences(peer, numbers, reply, now_us)
         return 0
+
+    def _take_fences(self, peer: int, numbers: list[int], reply: m.FencesReply, now_us: int) -> None:
+        compared = self._compared.pop(peer, ())
+        if self._incarnations.get(peer, reply.incarnation) != reply.incarnation:
+            # The peer may have shown its keys after it lost them. Its fences did not cover those slots.
+            self._fences_us[peer], compared = {}, ()
+        for number in compared:
+            self._instances.comparisons.confirm(number, peer, now_us)
+        self._incarnations[peer] = reply.incarnation
+        self._fences_us[peer].update(zip(numbers, reply.shards, strict=False))
 
     # --- the steps of a round ---
 
     def begin_round(self, peer: int) -> None:
         """Begin to compare with `peer`, and ask the group again about doubtful slots."""
-        self._peer, self._round_fences_us = peer, self._fences_us[peer].copy()
+        self._peer, self._compared[peer] = peer, []
+        self._asked[peer].clear()  # Fences count only if they arrive before the round, or are asked for after it.
         self._shared.clear()
-        self._instances.comparisons.abandon()
-        if self._instances.doubtful and not self.disputes.is_busy:
-            # If not all slots can wait at once, the next round continues after the last one that could.
-            ordered = sorted(self._instances.doubtful, key=lambda slot: (slot <= self._last_doubtful, slot))
-            for slot in takewhile(self.disputes.add, ordered):
-                self._last_doubtful = slot
+        # If not all slots can wait at once, the next round continues after the last one that could.
+        for slot in sorted(self._instances.doubtful, key=lambda slot: (slot <= self._last_doubtful, slot)):
+            if not self.disputes.add(slot, self._node.index):
+                break
+            self._last_doubtful = slot
+
+    def end_round(self, next_peer: int, *, is_complete: bool) -> None:
+        """Ask this round's peer to confirm the comparisons, and `next_peer` for the fences of its round."""
+        if not is_complete:
+            del self._compared[self._peer]
+        for peer in dict.fromkeys((self._peer, next_peer)):
+            self._ask_for_fences(peer)
 
     def equal(self, shard: int) -> None:
         """Note that the peer has the same checksum for `shard`."""
-        self._instances.comparisons.begin(shard, self._round_fences_us.get(shard, 0))
-        self._instances.comparisons.finish(shard, self._peer)
+        self._instances.comparisons.begin(shard, self._peer, self._fences_us[self._peer].get(shard, 0))
+        self._compared[self._peer].append(shard)
 
     def listed(self, request: m.ShardList, reply: m.ShardListReply) -> None:
         """Take a well-formed page of the peer's keys."""
         instances, current, number = self._instances, self._node.slots.current, request.shard
-        shard, fence_us = self._node.slots.shards[number], self._round_fences_us.get(number, 0)
+        shard, fence_us = self._node.slots.shards[number], self._fences_us[self._peer].get(number, 0)
         if not request.after:
-            instances.comparisons.begin(number, fence_us)
+            instances.comparisons.begin(number, self._peer, fence_us)
             self._shared[number] = set()
         shared = self._shared[number]
         for item in reply.items:
@@ -114,13 +130,13 @@ class ExactRepair:
             if item.slot in current:
                 shared.add(item.slot)
                 continue
-            instances.comparisons.only_at_peer(number, item.slot)
+            instances.comparisons.only_at_peer(number, self._peer, item.slot)
             if item.time_us <= shard.floor_us and not instances.is_silent(item.slot):
-                self.disputes.add(item.slot)
+                self.disputes.add(item.slot, self._peer)
         if reply.more and reply.items:
             return
         del self._shared[number]
-        instances.comparisons.finish(number, self._peer)
+        self._compared[self._peer].append(number)
         for slot in shard.slots if fence_us else ():
             if slot not in shared and instances.of(slot) and current[slot].time_us <= fence_us:
-                self.disputes.add(slot)
+                self.disputes.add(slot, self._peer)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import itertools
+
 import pytest
 from msgspec.structs import replace
 
@@ -60,6 +62,7 @@ class Group(Cluster):
     def wipe(self, index: int) -> None:
         self.down.discard(index)
         self.recoveries[index] = restart(self, index)
+        self.nodes[index].incarnation = self.now_us.to_bytes(16, "big")
         self.machines[index] = self._machine(index)
 
     def change(self, change: Changer, key: str = "k") -> bool:
@@ -131,7 +134,7 @@ def missed_write() -> Group:
 def test_an_entry_leaves_a_node_that_missed_its_end(change: Changer) -> None:
     group = missed_deletion({A}, change)
     group.reboot(A)
-    group.live(6)
+    group.live(8)
     assert not group.holders()
     group.down = {Z}
     assert group.change(add(b"new"))
@@ -152,11 +155,11 @@ def test_the_entry_leaves_although_f_other_nodes_fail_as_its_holders_return(f: i
 def test_q_fences_suffice_if_the_peers_have_lost_their_comparisons() -> None:
     group = missed_deletion({A})
     for index in (B, C, Z):
-        group.instances(index).comparisons._finished.clear()
+        group.instances(index).comparisons._confirmed.clear()
         group.machines[index].wake = lambda now_us: None  # type: ignore[method-assign]
     assert not group.fence(B).obsolete_us
     group.reboot(A)
-    group.live(6)
+    group.live(8)
     assert not group.holders()
 
 
@@ -202,7 +205,7 @@ def test_a_replay_to_a_recovering_node_does_not_block_the_slot(what: str) -> Non
 def test_an_accepted_loss_does_not_bring_back_an_entry_that_intact_nodes_refuse() -> None:
     group = missed_deletion({A})
     for index in (B, C):
-        group.instances(index).comparisons._finished.clear()
+        group.instances(index).comparisons._confirmed.clear()
     group.wipe(Z)
     group.reboot(A)
     group.live(60)
@@ -220,9 +223,12 @@ def test_a_liar_and_a_node_that_missed_a_live_entry_cannot_remove_it() -> None:
     assert group.holders() == {A, B, Z}
 
 
-def test_they_cannot_remove_it_while_a_holder_recovers_either() -> None:
+@pytest.mark.parametrize("wait_s", range(7))
+def test_they_cannot_remove_it_while_a_holder_recovers_either(wait_s: int) -> None:
+    """The holder loses its state at any point of a cycle of rounds, also between its fence and its list of keys."""
     group = missed_write()
-    group.lies[Z] = calls_all_obsolete
+    group.lies[Z], group.starved = calls_all_obsolete, set()
+    group.live(12 + wait_s)
     group.wipe(A)
     group.live(90)
     assert B in group.holders()
@@ -233,7 +239,8 @@ def test_a_comparison_does_not_cover_the_successor_of_an_entry_that_expires_afte
     group = Group()
     assert group.change(put(b"first", ttl_us=80 * S))
     group.live(1)
-    group.down, group.starved = {C}, {C}
+    group.down = {C}
+    group.machines[C]._store = lambda entry, slot, now_us: None  # type: ignore[method-assign]
     assert group.change(put(b"live"))
     group.down = set()
     group.raise_floors()
@@ -307,6 +314,34 @@ def test_a_rebooted_node_fetches_what_it_missed_before_it_raises_its_floor() -> 
     group.live(25)
     assert group.holders() == {A, B, C, Z}
     assert not group.holders("other")
+
+
+def test_an_obsolete_entry_does_not_raise_the_floor_before_the_missed_entries_have_arrived() -> None:
+    group = Group()
+    assert group.change(put(b"old"), "gone")
+    group.live(2)
+    group.down = {A}
+    assert group.change(delete(), "gone")
+    assert group.change(put(b"live"))
+    group.live(60)
+    group.down, group.starved = {Z}, {A}
+    group.reboot(A)
+    group.live(12)
+    group.starved = set()
+    group.live(30)
+    assert not group.holders("gone")
+    assert group.change(put(b"next"))
+
+
+def test_a_peer_that_lists_invented_keys_does_not_keep_a_slot_doubtful() -> None:
+    group = missed_deletion({A})
+    group.wipe(Z)
+    group.instances(Z).doubtful.add(lock_slot())
+    disputes = group.machines[Z].exact.disputes
+    invented = (lock_slot(f"{number:01000}") for number in itertools.count())
+    assert sum(1 for _ in itertools.takewhile(lambda slot: disputes.add(slot, A), invented)) > 1000
+    group.live(15)
+    assert group.instances(Z).ruled_out[lock_slot()][0] > group.nodes[A].slots.current[lock_slot()].time_us
 
 
 def test_an_isolated_node_keeps_its_lock_and_gets_the_entry_later() -> None:
