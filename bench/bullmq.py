@@ -81,7 +81,7 @@ def main() -> None:
         for pair in range(options.pairs):
             for name in sorted(gateways, reverse=pair % 2 == 1):
                 results[name].append(measure(directory, *gateways[name], options.jobs, options.concurrency))
-                print("{:6} {:6.0f} jobs/s {:6.2f} ms/job".format(name, *results[name][-1]), flush=True)
+                print("{:6} {:6.1f} jobs/s {:6.2f} ms/job".format(name, *results[name][-1]), flush=True)
     if options.against:
         for column, what in enumerate(("jobs/s", "ms/job")):
             ratios = [this[column] / other[column] for this, other in zip(*results.values(), strict=True)]

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import lru_cache
 from hashlib import sha1
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from lupa import lua51
 
-from quorumcache.gateway.lua_worker import bit, cjson, cmsgpack, sandbox, structs, varargs
+from quorumcache.gateway.lua_worker import bit, cjson, cmsgpack, sandbox, structs, unused, varargs
 from quorumcache.gateway.lua_worker.messages import Command, Compile, Done, Failed, Run
 from quorumcache.gateway.lua_worker.values import (
     LUA_VALUE_BYTES_MAX,
@@ -24,6 +24,9 @@ from quorumcache.gateway.lua_worker.values import (
 
 LUA_MEMORY_BYTES_MAX: Final = 64 << 20
 _OUT_OF_MEMORY: Final = f"ERR the script needs more than {LUA_MEMORY_BYTES_MAX >> 20} MiB"
+#: The limits of the commands that are deferred at one time.
+_DEFERRED_MAX: Final = 100
+_DEFERRED_BYTES_MAX: Final = 1 << 20
 #: The chunk's name is an argument, so the collector cannot free it during the parse (CVE-2025-49844).
 _COMPILER: Final = b"local code, problem = loadstring(...) return code and string.dump(code), problem"
 _LIBRARIES: Final[dict[bytes, dict[bytes, Function]]] = {
@@ -35,6 +38,13 @@ _LIBRARIES: Final[dict[bytes, dict[bytes, Function]]] = {
         b"cjson": lambda: [_CJSON, cjson.DEPTH_MAX],
     },
 }
+
+
+class _Script(NamedTuple):
+    bytecode: bytes
+    #: Whether the bytecode has the form of `varargs.padded`.
+    is_padded: bool
+    unused_lines: bytes
 
 
 class Stopped(Exception):
@@ -50,8 +60,10 @@ class Interpreter:
     def __init__(self, ask: Callable[[Command], Any]) -> None:
         self._ask = ask
         self._resp3 = False
+        self._deferred: list[tuple[list[bytes], int]] = []
+        self._deferred_bytes = 0
         self._stopped_by: Exception | None = None
-        own: dict[bytes, Function] = {b"pcall": self._call, b"setresp": self._set_protocol, b"sha1hex": _sha1hex}
+        own: dict[bytes, Function] = {b"call": self._call, b"setresp": self._set_protocol, b"sha1hex": _sha1hex}
         self._libraries = {**_LIBRARIES, b"redis": own}
         self._lua = _runtime()
         self._start = self._lua.compile(_PRELUDE)(self._host)
@@ -64,17 +76,19 @@ class Interpreter:
         """Compile or run a script, and return the message for the gateway. Return None if the gateway stopped it."""
         try:
             script = _compiled(order.source)
-            return self._run(script, order) if type(order) is Run else Done(None)
+            report = self._run(script, order) if type(order) is Run else Done(None)
         except Stopped:
             return None
         except MemoryError:
-            return Failed(_OUT_OF_MEMORY)
+            report = Failed(_OUT_OF_MEMORY)
         except (lua51.LuaError, ScriptError) as error:
-            return Failed(f"ERR {error}")
+            report = Failed(f"ERR {error}")
         except Exception as bug:  # noqa: BLE001 - the worker has no log, so the error reply has to name the bug
-            return Failed(f"ERR the Lua worker has a bug: {bug!r}")
+            report = Failed(f"ERR the Lua worker has a bug: {bug!r}")
+        report.deferred = self._deferred
+        return report
 
-    def _run(self, script: tuple[bytes, bool], order: Run) -> Done | Failed:
+    def _run(self, script: _Script, order: Run) -> Done | Failed:
         lua = self._lua
         version = order.redis_version.encode(), int.from_bytes(map(int, order.redis_version.split(".")))
         keys, argv = lua.table_from(order.keys), lua.table_from(order.argv)
@@ -90,11 +104,17 @@ class Interpreter:
         text = result.decode("utf-8", "backslashreplace")
         return Failed(_OUT_OF_MEMORY if text == "ERR not enough memory" else text, line)
 
-    def _call(self, *arguments: Any) -> list[Any]:
+    def _call(self, line: int, *arguments: Any) -> list[Any]:
+        """Return the reply to a command. If `line` is not 0, the command may be deferred, and then has no reply."""
         words = [word for word in map(word_of, arguments) if word is not None]
         if len(words) < len(arguments):
             return [{b"err": b"ERR Lua redis lib command arguments must be strings or integers"}]
-        return [self._ask(Command(words, self._resp3))]
+        self._deferred_bytes += sum(map(len, words))
+        if line and len(self._deferred) < _DEFERRED_MAX and self._deferred_bytes <= _DEFERRED_BYTES_MAX:
+            self._deferred.append((words, line))
+            return []
+        deferred, self._deferred, self._deferred_bytes = self._deferred, [], 0
+        return [self._ask(Command(words, self._resp3, deferred=deferred))]
 
     def _set_protocol(self, *arguments: Any) -> list[Any]:
         if len(arguments) != 1:
@@ -151,15 +171,16 @@ def _sha1hex(text: Any = None, *_: Any) -> list[Any]:
     return [sha1(string_of(text), usedforsecurity=False).hexdigest().encode()]
 
 
-@lru_cache(maxsize=128)
-def _compiled(source: bytes) -> tuple[bytes, bool]:
-    """Return a script's bytecode, and whether it has the form of `varargs.padded`. Raises ScriptError."""
+@lru_cache(maxsize=256)
+def _compiled(source: bytes) -> _Script:
+    """Compile a script. Raises ScriptError."""
     if source[:1] == b"\x1b":
         raise ScriptError("Error compiling script: bytecode is not allowed")
     source = b"--" + source if source.startswith(b"#!") else source
     bytecode = _bytecode_of(source, b"@user_script")
-    padded = varargs.padded(source)
-    return (bytecode, False) if padded is None else (_bytecode_of(padded, b"@user_script"), True)
+    if (padded := varargs.padded(source)) is not None:
+        bytecode = _bytecode_of(padded, b"@user_script")
+    return _Script(bytecode, padded is not None, unused.lines_with_unused_results(bytecode))
 
 
 def _bytecode_of(source: bytes, name: bytes) -> bytes:

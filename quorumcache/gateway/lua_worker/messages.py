@@ -2,6 +2,8 @@
 
 The gateway sends `Compile` or `Run`. The worker sends any number of `Command`, and then `Done` or `Failed`. The gateway
 answers each `Command` with `Reply`, or with `Stop`, which ends the run without a further message.
+
+If a script ignores the reply to a command, the worker *defers* the command: it goes with the worker's next message.
 """
 
 from __future__ import annotations
@@ -35,7 +37,12 @@ class Run(_Message):
     redis_version: str
 
 
-class Command(_Message):
+class _Report(_Message, kw_only=True):
+    #: The commands that the gateway has to run first, each with its line. If one fails, the script fails in that line.
+    deferred: list[tuple[list[bytes], int]] = []
+
+
+class Command(_Report):
     """A script calls `redis.call` or `redis.pcall`, and wants the reply in RESP3 or in RESP2."""
 
     words: list[bytes]
@@ -52,13 +59,13 @@ class Stop(_Message):
     """Ends a script instead of a reply. The script cannot catch this."""
 
 
-class Done(_Message):
+class Done(_Report):
     """A script's result, in the form of `values.result_of`."""
 
     value: Any
 
 
-class Failed(_Message):
+class Failed(_Report):
     """An error reply. `line` is None if no line of the script has caused the error."""
 
     text: str

@@ -13,14 +13,15 @@ PRELUDE: Final = rb"""
 local host = ...
 local getinfo, load, setfenv, select, tonumber = debug.getinfo, loadstring, setfenv, select, tonumber
 local pcall, xpcall, error, type, tostring, rawget, unpack = pcall, xpcall, error, type, tostring, rawget, unpack
-local find, gsub = string.find, string.gsub
+local byte, find, gsub = string.byte, string.find, string.gsub
 string.dump = nil
 
 -- Stopping. Once `stopped` is set, no pcall of the script can catch the error.
 
-local stopped = false
+local stopped, open_pcalls = false, 0
 
 local function caught(ok, ...)
+    open_pcalls = open_pcalls - 1
     if stopped then error("stopped") end
     local problem = ...
     if not ok and type(problem) == "table" and type(rawget(problem, "err")) == "string" then
@@ -59,18 +60,32 @@ local function pad(count, ...)
     return unpack({...}, 1, count)
 end
 
+local ask, unused_lines = hosted("redis", "call"), ""
+
+-- Return the line of the running `redis.call` if the script can neither see its reply nor catch its error. Otherwise
+-- return 0. A function has no `namewhat` if it runs as a metamethod, or after a tail call.
+local function deferrable_line()
+    local caller = open_pcalls == 0 and getinfo(3, "Sl")
+    if not caller or caller.source ~= "@user_script" or byte(unused_lines, caller.currentline) ~= 1 then return 0 end
+    return getinfo(2, "n").namewhat ~= "" and caller.currentline or 0
+end
+
 -- The script's globals. Left out: `loadstring` and `load`, which accept bytecode and can free a chunk's name while it
 -- is in use (CVE-2025-49844), and `newproxy` and `collectgarbage`, which run code in the collector (CVE-2024-46981).
-
-local ask = hosted("redis", "pcall")
 local globals = {
     unpack = checked_unpack,
-    pcall = function(...) return caught(pcall(...)) end,
-    xpcall = function(call, handle) return caught(xpcall(call, function(e) return stopped or handle(e) end)) end,
+    pcall = function(...)
+        open_pcalls = open_pcalls + 1
+        return caught(pcall(...))
+    end,
+    xpcall = function(call, handle)
+        open_pcalls = open_pcalls + 1
+        return caught(xpcall(call, function(e) return stopped or handle(e) end))
+    end,
     redis = {
-        pcall = ask,
+        pcall = function(...) return ask(0, ...) end,
         call = function(...)
-            local reply = ask(...)
+            local reply = ask(deferrable_line(), ...)
             if type(reply) == "table" and reply.err then error(reply) end
             return reply
         end,
@@ -125,8 +140,8 @@ local function note_line(problem)
     return problem
 end
 
-return function(bytecode, is_padded, keys, argv, version, version_number)
-    globals.KEYS, globals.ARGV = keys, argv
+return function(bytecode, is_padded, lines, keys, argv, version, version_number)
+    unused_lines, globals.KEYS, globals.ARGV = lines, keys, argv
     globals.redis.REDIS_VERSION, globals.redis.REDIS_VERSION_NUM = version, version_number
     setmetatable(globals, {
         __index = library,

@@ -57,7 +57,7 @@ class LuaProcess:
                     env={name: os.environ[name] for name in _ENVIRONMENT if name in os.environ},
                     cwd=os.sep,
                     pass_fds=() if sys.platform == "win32" else (theirs.fileno(),),
-                    start_new_session=True,  # Ctrl-C is for the gateway.
+                    process_group=None if sys.platform == "win32" else 0,  # Ctrl-C is for the gateway.
                 )
             except OSError:
                 self._link.close()
@@ -101,7 +101,7 @@ class LuaProcess:
                 data = data[self._link.send(data) :]
             except TimeoutError:
                 self._silent_s += _CHECK_S
-                self._check()
+                self.check()
             except OSError:
                 raise self._ended() from None
 
@@ -115,6 +115,18 @@ class LuaProcess:
             raise WorkerLost(f"the Lua worker sent an invalid message ({problem})") from None
         return report
 
+    def check(self) -> None:
+        """Raise WorkerLost if the script has to end."""
+        if time.monotonic() < self._check_at_s:
+            return
+        if self.interruption:
+            raise WorkerLost(self.interruption)
+        if max(map(operator.sub, self._used_s(), self._began_s)) > self._seconds:
+            raise OutOfTime(f"the script ran for more than {self._seconds * 1000:.0f} ms")
+        if self._silent_s > self._seconds + PATIENCE_S:
+            raise OutOfTime(f"the Lua worker did not answer for {self._silent_s:.0f} s")
+        self._check_at_s = time.monotonic() + _CHECK_S
+
     def kill(self) -> None:
         """End the worker, and close its files."""
         self._process.kill()
@@ -125,21 +137,11 @@ class LuaProcess:
 
     def _read(self, size: int) -> bytes:
         while True:
-            if time.monotonic() > self._check_at_s:
-                self._check()
+            self.check()
             try:
                 return self._link.recv(size)
             except TimeoutError:
                 self._silent_s += _CHECK_S  # A clock would also count the time in which the gateway was paused.
-
-    def _check(self) -> None:
-        if self.interruption:
-            raise WorkerLost(self.interruption)
-        if max(map(operator.sub, self._used_s(), self._began_s)) > self._seconds:
-            raise OutOfTime(f"the script ran for more than {self._seconds * 1000:.0f} ms")
-        if self._silent_s > self._seconds + PATIENCE_S:
-            raise OutOfTime(f"the Lua worker did not answer for {self._silent_s:.0f} s")
-        self._check_at_s = time.monotonic() + _CHECK_S
 
     def _used_s(self) -> tuple[float, float]:
         """Return the processor times of this thread and of the worker. Outside Linux, the second is a clock."""

@@ -112,20 +112,41 @@ def _converse(process: LuaProcess, order: Compile | Run, ask: Ask, seconds: floa
     """Send an order, and answer the script's commands until it ends."""
     process.allow(seconds)
     process.send(order)
-    while isinstance(report := process.receive(), Command):
+    while True:
+        report = process.receive()
         try:
-            try:
-                reply = ask(report.words)
-            except Fault as fault:
-                reply = fault
-            seen = seen_by_script(reply, report.resp3)
+            outcome = _run_deferred(process, report.deferred, ask) or report
+            if not isinstance(outcome, Command):
+                break
+            seen = seen_by_script(_reply_to(outcome.words, ask), outcome.resp3)
         except Exception:
-            process.send(Stop())
-            process.is_idle = True
+            _end_run(process, report)
             raise
         process.send(Reply(seen))
+    _end_run(process, report)
+    return outcome
+
+
+def _run_deferred(process: LuaProcess, commands: list[tuple[list[bytes], int]], ask: Ask) -> Failed | None:
+    """Run commands whose replies the script ignores. Stop at the first error, and return it as the script's failure."""
+    for words, line in commands:
+        if isinstance(reply := _reply_to(words, ask), Fault):
+            return Failed(str(reply), line)
+        process.check()
+    return None
+
+
+def _reply_to(words: list[bytes], ask: Ask) -> Any:
+    try:
+        return ask(words)
+    except Fault as fault:
+        return fault
+
+
+def _end_run(process: LuaProcess, last: Command | Done | Failed) -> None:
+    if isinstance(last, Command):
+        process.send(Stop())
     process.is_idle = True
-    return report
 
 
 def _refuse(_words: list[bytes]) -> None:

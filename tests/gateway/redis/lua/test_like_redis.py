@@ -98,3 +98,22 @@ async def test_as_many_arguments_as_lua_can_unpack(server: str, gateway: RedisGa
     await compare(
         server, gateway, [*commands, ["EVAL", f"{fill} return (pcall(unpack, t))", "0", "8000"], ["LLEN", "k"]]
     )
+
+
+#: Each `%s` is a call. Some of these statements ignore its reply, and others only seem to.
+STATEMENTS = [
+    "%s", "%s %s", "log(%s)", "log(\n%s\n)", "log(select(2, pcall(function()\n%s\nend)))", "pcall(error)\n%s",
+    "xpcall(function()\n%s\nend, function() log('caught') end)", "for _ = 1, 120 do\n%s\nend",
+    "local function f()\nreturn %s\nend\nlog(f())", "local function f()\n%s\nend\nlog(f())",
+    "local x = %s log(x)", "log(redis.pcall('incr', 'list'))", "redis.pcall('incr', 'list')",
+]  # fmt: skip
+CALLS = ["redis.call('incr', 'n')", "call('incrby', 'n', 3)", "call('get', 'n')"] * 4 + ["call('incr', 'list')"]
+
+
+async def test_commands_whose_replies_are_ignored(server: str, gateway: RedisGateway) -> None:
+    chance, commands = Random(1), [["RPUSH", "list", "x"]]
+    for _ in range(40):
+        lines = [each % tuple(chance.choices(CALLS, k=each.count("%s"))) for each in chance.choices(STATEMENTS, k=5)]
+        head = "local call, seen = redis.call, {} local function log(x) seen[#seen + 1] = x end\ncall('del', 'n')"
+        commands.append(["EVAL", "\n".join([head, *lines, "return {seen, call('get', 'n')}"]), "2", "n", "list"])
+    await compare(server, gateway, commands)

@@ -7,6 +7,8 @@ from typing import Any
 import pytest
 
 from quorumcache.client.redis_data.errors import Fault
+from quorumcache.gateway.lua_worker.interpreter import _bytecode_of
+from quorumcache.gateway.lua_worker.unused import lines_with_unused_results
 from quorumcache.gateway.lua_worker.varargs import padded
 from quorumcache.gateway.redis.lua.scripting import SCRIPTS_MAX, Scripts
 from tests.support.lua import plainly, run
@@ -147,4 +149,34 @@ def test_a_script_cannot_catch_an_internal_exception_of_the_gateway(call: str) -
     with pytest.raises(ValueError, match="not loaded"):
         run(f"{call} redis.call('later')".encode(), [], [], ask)
     assert asked == [[b"get"]]
+    assert plainly("return 1") == 1
+
+
+@pytest.mark.parametrize(
+    ("source", "expected"),
+    [
+        ("redis.call('a')\nredis.call('b')\nreturn 1", 1),
+        ("for reply in redis.call, 'a', 'b' do type(1) return reply end", b"reply"),
+        ("local function f() return redis.call('a') end\nlocal x = f()\nreturn x", b"reply"),
+        ("getmetatable('').__mul = redis.call\nlocal x = 'a' * 'b' redis.call('c')\nreturn x", b"reply"),
+        ("local x\nx = ('a'):gsub('a', redis.call)\nreturn x", b"reply"),
+    ],
+)
+def test_a_reply_that_the_script_uses_is_never_deferred(source: str, expected: Any) -> None:
+    assert run(source.encode(), [], [], lambda words: b"reply") == expected
+
+
+@pytest.mark.parametrize("rest", ["return 1", "error('later')", "return redis.call('later')"])
+def test_a_deferred_command_that_fails_ends_the_script_in_its_line(rest: str) -> None:
+    source = f"redis.call('good')\nredis.call('bad')\nredis.call('later')\n{rest}".encode()
+    assert lines_with_unused_results(_bytecode_of(source, b"script")).startswith(b"\1\1\1")
+    asked = []
+
+    def ask(words: list[bytes]) -> Any:
+        asked.extend(words)
+        return Fault("MY words") if words == [b"bad"] else 1
+
+    with pytest.raises(Fault, match=r"^MY words script: .* on @user_script:2"):
+        run(source, [], [], ask)
+    assert asked == [b"good", b"bad"]
     assert plainly("return 1") == 1
