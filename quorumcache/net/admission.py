@@ -19,7 +19,7 @@ class Admission:
     Clients without a key may have half of them, and each writer a quarter. Each node of the cluster may have three
     sessions, even if no place is left.
 
-    A *spare* session only makes its client faster. It gets a free place, and ends when another session needs that.
+    An *extra* session only makes its client faster. It gets a free place, and ends when another session needs that.
     """
 
     def __init__(self, sessions_max: int, nodes: frozenset[bytes], *, openings_max: int = OPENINGS_MAX) -> None:
@@ -30,14 +30,14 @@ class Admission:
         self._openings: dict[object, Callable[[], None]] = {}
         self._counts: dict[bytes, int] = {}
         self._total = 0
-        #: For each key, its spare sessions with the functions that end them, the oldest first.
-        self._spares: dict[bytes, dict[object, Callable[[], None]]] = {}
-        self._spares_count = 0
+        #: For each key, its extra sessions with the functions that end them, the oldest first.
+        self._extras: dict[bytes, dict[object, Callable[[], None]]] = {}
+        self._extras_count = 0
         self.given_up_count = 0
 
     @property
     def clients_count(self) -> int:
-        """The number of sessions, without spare ones and those of the cluster's nodes."""
+        """The number of sessions, without extra ones and those of the cluster's nodes."""
         return self._total - sum(self._counts.get(key, 0) for key in self.nodes)
 
     def begin_handshake(self, session: object, give_up: Callable[[], None]) -> None:
@@ -52,14 +52,14 @@ class Admission:
         """Stop counting a handshake: the session is open, or it ended early."""
         self._openings.pop(session, None)
 
-    def refusal(self, key: bytes, *, is_spare: bool = False) -> str:
+    def refusal(self, key: bytes, *, is_extra: bool = False) -> str:
         """Return why the node accepts no further session of this key, or an empty string if it does.
 
         The key is empty for a client without one.
         """
         count, total = self._counts.get(key, 0), self._total
-        if is_spare:
-            count, total = count + len(self._spares.get(key, ())), total + self._spares_count
+        if is_extra:
+            count, total = count + len(self._extras.get(key, ())), total + self._extras_count
         elif key in self.nodes:
             # One session each for pings, anti-entropy and forwarding. Further sessions get no privilege.
             return "" if count < 3 or total < self._sessions_max else self._full()
@@ -72,13 +72,13 @@ class Admission:
         return ""
 
     def enter(self, key: bytes) -> None:
-        """Count a new session of this key, and end a spare session if that has its place."""
+        """Count a new session of this key, and end an extra session if that has its place."""
         self._counts[key] = self._counts.get(key, 0) + 1
         self._total += 1
-        if key in self._spares and self._counts[key] + len(self._spares[key]) > self._bound(key):
-            self._end_spare(key)
-        elif self._spares and self._total + self._spares_count > self._sessions_max:
-            self._end_spare(next(iter(self._spares)))
+        if key in self._extras and self._counts[key] + len(self._extras[key]) > self._bound(key):
+            self._end_extra(key)
+        elif self._extras and self._total + self._extras_count > self._sessions_max:
+            self._end_extra(next(iter(self._extras)))
 
     def leave(self, key: bytes) -> None:
         """Stop counting a session of this key."""
@@ -87,21 +87,21 @@ class Admission:
         if not self._counts[key]:
             del self._counts[key]
 
-    def enter_spare(self, key: bytes, session: object, give_up: Callable[[], None]) -> None:
-        """Count a new spare session of this key. `give_up()` is called if it has to end."""
-        self._spares.setdefault(key, {})[session] = give_up
-        self._spares_count += 1
+    def enter_extra(self, key: bytes, session: object, give_up: Callable[[], None]) -> None:
+        """Count a new extra session of this key. `give_up()` is called if it has to end."""
+        self._extras.setdefault(key, {})[session] = give_up
+        self._extras_count += 1
 
-    def leave_spare(self, key: bytes, session: object) -> None:
-        """Stop counting a spare session, if it still counts."""
-        if self._spares.get(key, {}).pop(session, None) is not None:
-            self._spares_count -= 1
-            if not self._spares[key]:
-                del self._spares[key]
+    def leave_extra(self, key: bytes, session: object) -> None:
+        """Stop counting an extra session, if it still counts."""
+        if self._extras.get(key, {}).pop(session, None) is not None:
+            self._extras_count -= 1
+            if not self._extras[key]:
+                del self._extras[key]
 
-    def _end_spare(self, key: bytes) -> None:
-        session, give_up = next(iter(self._spares[key].items()))
-        self.leave_spare(key, session)
+    def _end_extra(self, key: bytes) -> None:
+        session, give_up = next(iter(self._extras[key].items()))
+        self.leave_extra(key, session)
         give_up()
 
     def _bound(self, key: bytes) -> int:

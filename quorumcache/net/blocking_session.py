@@ -1,6 +1,6 @@
 """A session with one node that needs no event loop once it is open. Its user waits for the socket.
 
-It is a *spare* session: the client also has a link to the node (link.py). So it never connects again, and the node may
+It is an *extra* session: the client also has a link to the node (link.py). So it never connects again, and the node may
 end it to make room for another client. The library websockets makes and reads the WebSocket frames, without any IO.
 """
 
@@ -16,6 +16,7 @@ from typing import Any, Final
 
 from websockets.client import ClientProtocol
 from websockets.frames import Frame, Opcode
+from websockets.http11 import Response
 from websockets.protocol import State
 from websockets.uri import parse_uri
 
@@ -27,7 +28,7 @@ from quorumcache.wire.codec import Unreadable
 from quorumcache.wire.frame import FRAME_BYTES_MAX
 from quorumcache.wire.handshake import Channel, Opening, Refused, WrongKey, proof
 from quorumcache.wire.keys import SigningKey
-from quorumcache.wire.versions import OWN_PROTOCOLS, PROTOCOLS_HEADER, SPARE_HEADER
+from quorumcache.wire.versions import EXTRA_HEADER, OWN_PROTOCOLS, PROTOCOLS_HEADER
 
 #: The most that one call of `receive` reads, so that a node that sends without end cannot keep the caller.
 RECEIVE_BYTES_MAX: Final = 64 << 10
@@ -132,14 +133,16 @@ class BlockingSession:
     async def _upgrade(self) -> None:
         websocket = self._websocket
         request = websocket.connect()
-        request.headers.update({PROTOCOLS_HEADER: OWN_PROTOCOLS, SPARE_HEADER: "1"})
+        request.headers.update({PROTOCOLS_HEADER: OWN_PROTOCOLS, EXTRA_HEADER: "1"})
         websocket.send_request(request)
         self._transmit()
         while websocket.state is State.CONNECTING and websocket.handshake_exc is None:
             self._feed(await self._next_bytes())
         if websocket.state is not State.OPEN:
             raise Unreadable("the node did not open a WebSocket")
-        del websocket.events[0]  # The response.
+        response = websocket.events.pop(0)
+        if not isinstance(response, Response) or EXTRA_HEADER not in response.headers:
+            raise ConnectionRefusedError("the node knows no extra sessions, so this one could keep a client out")
 
     async def _next_bytes(self) -> bytes:
         await asyncio.sleep(0)  # `sock_recv` alone lets nothing else run while a node sends without end.

@@ -38,7 +38,7 @@ from quorumcache.wire import handshake as h
 from quorumcache.wire.codec import Unreadable
 from quorumcache.wire.frame import FRAME_BYTES_MAX
 from quorumcache.wire.keys import SigningKey
-from quorumcache.wire.versions import OWN_PROTOCOLS, PROTOCOLS_HEADER, SPARE_HEADER, mismatch, protocols_in
+from quorumcache.wire.versions import EXTRA_HEADER, OWN_PROTOCOLS, PROTOCOLS_HEADER, mismatch, protocols_in
 
 SESSIONS_MAX: Final = 1024
 CREDIT_BYTES: Final = 16 << 20
@@ -232,6 +232,8 @@ class NodeServer:
             max_msg_size=FRAME_BYTES_MAX, compress=False, writer_limit=1 << 20, autoping=False
         )
         websocket.headers[PROTOCOLS_HEADER] = OWN_PROTOCOLS
+        if is_extra := EXTRA_HEADER in request.headers:
+            websocket.headers[EXTRA_HEADER] = "1"
         try:
             await websocket.prepare(request)
         except ConnectionError:
@@ -252,23 +254,20 @@ class NodeServer:
 
         admission.begin_handshake(websocket, give_up)
         protocols = protocols_in(request.headers.get(PROTOCOLS_HEADER))
-        is_spare = SPARE_HEADER in request.headers
         try:
-            channel = await self._open(websocket, protocols)
+            channel = await self._open(websocket, protocols, is_extra)
             if channel is not None:
                 admission.end_handshake(websocket)
-                if is_spare and admission.refusal(channel.client, is_spare=True):
-                    await self._close(websocket, aiohttp.WSCloseCode.TRY_AGAIN_LATER, "no place for a spare session")
-                    return websocket
-                if refusal := admission.refusal(channel.client):
+                if refusal := admission.refusal(channel.client, is_extra=is_extra):
                     # Several clients asked for the last places at the same time.
-                    self.sessions_refused_count += 1
-                    self.last_refusal = refusal
+                    if not is_extra:
+                        self.sessions_refused_count += 1
+                        self.last_refusal = refusal
                     await self._close(websocket, aiohttp.WSCloseCode.TRY_AGAIN_LATER, refusal)
                     return websocket
                 client = connection.client = channel.client
-                if is_spare:
-                    admission.enter_spare(client, websocket, give_up)
+                if is_extra:
+                    admission.enter_extra(client, websocket, give_up)
                 else:
                     admission.enter(client)
                 self._outdated_count += PROTOCOL not in protocols
@@ -286,8 +285,8 @@ class NodeServer:
             self.sessions_count -= 1
             admission.end_handshake(websocket)
             if client is not None:
-                if is_spare:
-                    admission.leave_spare(client, websocket)
+                if is_extra:
+                    admission.leave_extra(client, websocket)
                 else:
                     admission.leave(client)
                 self._outdated_count -= PROTOCOL not in protocols
@@ -315,7 +314,7 @@ class NodeServer:
             async with asyncio.timeout(1.0):
                 await websocket.close(code=code, message=reason.encode()[:120])
 
-    async def _open(self, websocket: web.WebSocketResponse, protocols: range) -> h.Channel | None:
+    async def _open(self, websocket: web.WebSocketResponse, protocols: range, is_extra: bool) -> h.Channel | None:
         opening = await self._first(websocket)
         if opening is None:
             return None
@@ -323,6 +322,9 @@ class NodeServer:
             await self._refuse(websocket, h.OTHER_VERSION, why)
             return None
         hello = h.read_hello(opening)
+        if is_extra and (why := self._admission.refusal(hello.client, is_extra=True)):
+            await websocket.send_bytes(h.refusal(h.TOO_MANY, why))  # It is not counted, because no client is kept out.
+            return None
         if refusal := self._refusal(hello):
             await self._refuse(websocket, *refusal)
             return None

@@ -13,8 +13,8 @@ from quorumcache.core.config import Configuration
 from quorumcache.version import PROTOCOL, PROTOCOL_MIN
 
 PROTOCOLS_HEADER: Final = "Quorumcache-Protocols"
-#: Marks a session without which its client can work. Nodes that do not know the header ignore it.
-SPARE_HEADER: Final = "Quorumcache-Spare"
+#: Marks a session without which its client can work. A node that knows the header sends it back.
+EXTRA_HEADER: Final = "Quorumcache-Extra"
 OWN_PROTOCOLS: Final = f"{PROTOCOL_MIN}-{PROTOCOL}"
 
 

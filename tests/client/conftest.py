@@ -50,11 +50,11 @@ def distant_cluster() -> Iterator[LocalCluster]:
     async def start() -> LocalCluster:
         return await LocalCluster(max_skew=0.02, grace=0.05).__aenter__()
 
-    cluster = run(start())
     try:
+        cluster = run(start())
         yield cluster
-    finally:
         run(cluster.__aexit__(None, None, None))
+    finally:  # If the thread stayed after a failed start, the tests would never end.
         loop.call_soon_threadsafe(loop.stop)
         thread.join()
         loop.close()

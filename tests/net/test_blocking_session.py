@@ -1,4 +1,4 @@
-"""A spare session checks the node's key, ends at a node's first fault, and gives its place to other sessions."""
+"""An extra session checks the node's key, ends at a node's first fault, and gives its place to other sessions."""
 
 from __future__ import annotations
 
@@ -60,30 +60,37 @@ async def test_frames_that_no_correct_node_sends_end_the_session(data: bytes) ->
                 session.receive()
 
 
-async def test_a_spare_session_gives_its_place_to_a_client() -> None:
+async def test_an_extra_session_gives_its_place_to_a_client() -> None:
     async with LocalCluster(f=0) as cluster:
-        cluster._nodes[0].node.server._admission._sessions_max = 2  # One place for clients without a key.
-        async with _session(cluster) as spare:
-            spare.send(codec.encode(m.Read(7, cluster.configuration.digest, [b"\x07default\0\x01k\0\0"])))
-            assert codec.decode_replies((await _next_payloads(spare))[0])[0].id == 7
+        cluster.node(0).server._admission._sessions_max = 2  # One place for clients without a key.
+        async with _session(cluster) as extra:
+            extra.send(codec.encode(m.Read(7, cluster.configuration.digest, [b"\x07default\0\x01k\0\0"])))
+            assert codec.decode_replies((await _next_payloads(extra))[0])[0].id == 7
             assert await (await cluster.client(None)).get("k") is None
             with pytest.raises(SESSION_FAULTS):
-                await _next_payloads(spare)
+                await _next_payloads(extra)
         with pytest.raises(SESSION_FAULTS):
-            async with _session(cluster) as refused:
-                await _next_payloads(refused)
+            await _session(cluster).__aenter__()
+        assert cluster.node(0).server.sessions_refused_count == 0
 
 
-def test_spare_sessions_of_other_keys_end_when_the_node_is_full() -> None:
+async def test_an_earlier_version_of_the_node_gets_no_extra_session(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("quorumcache.net.server.EXTRA_HEADER", "Unknown")
+    async with LocalCluster(f=0, tls=False) as cluster:
+        with pytest.raises(ConnectionRefusedError, match="knows no extra sessions"):
+            await _session(cluster).__aenter__()
+
+
+def test_extra_sessions_of_other_keys_end_when_the_node_is_full() -> None:
     admission, ended = Admission(4, frozenset()), []
     for key in (b"a", b"b", b"c", b"d"):
-        assert not admission.refusal(key, is_spare=True)
-        admission.enter_spare(key, key, lambda key=key: ended.append(key))
-    assert admission.refusal(b"e", is_spare=True)
+        assert not admission.refusal(key, is_extra=True)
+        admission.enter_extra(key, key, lambda key=key: ended.append(key))
+    assert admission.refusal(b"e", is_extra=True)
     assert not admission.refusal(b"e")
     admission.enter(b"e")
     assert (ended, admission.clients_count) == ([b"a"], 1)
-    admission.leave_spare(b"a", b"a")
-    assert admission.refusal(b"f", is_spare=True)
-    admission.leave_spare(b"b", b"b")
-    assert not admission.refusal(b"f", is_spare=True)
+    admission.leave_extra(b"a", b"a")
+    assert admission.refusal(b"f", is_extra=True)
+    admission.leave_extra(b"b", b"b")
+    assert not admission.refusal(b"f", is_extra=True)

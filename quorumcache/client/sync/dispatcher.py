@@ -80,7 +80,7 @@ class Dispatcher:
                 elif asyncio._get_running_loop() is not main.loop:
                     try:
                         driver.is_in_use = True
-                        if driver.is_current:
+                        if driver.is_ready():
                             keeper.calls_count += 1
                             return self._run_on(driver, call)
                     finally:
@@ -138,7 +138,8 @@ class Keeper:
 
     def _begin(self, main: Engine) -> None:
         away = {node for node, link in main.links.items() if not link.up}
-        if self._task is None and main.is_open and quorum_margin(main.configuration, away) >= 0:
+        has_addresses = all(link.peer for link in main.links.values() if link.up)
+        if self._task is None and main.is_open and has_addresses and quorum_margin(main.configuration, away) >= 0:
             self._task = main.loop.create_task(self._keep(main), name="keeping the blocking driver")
 
     async def _keep(self, main: Engine) -> None:

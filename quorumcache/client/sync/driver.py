@@ -30,6 +30,8 @@ from quorumcache.wire import codec
 
 #: An operation that takes longer than this is handed over.
 HAND_OVER_US: Final = 500_000
+#: Calls that follow each other faster than this do not check the sessions first.
+PAUSE_US_MIN: Final = 10_000
 #: A node that falls further behind in reading its requests loses the session.
 UNSENT_BYTES_MAX: Final = 4 << 20
 #: After a call that has moved to the next epoch, how long its caller waits until the client's main engine has followed.
@@ -75,6 +77,7 @@ class BlockingDriver:
         #: The requests of the current operation without an answer, by node and id.
         self._unanswered: dict[tuple[int, int], Request] = {}
         self._has_quorum = True
+        self._heard_us = 0
 
     @property
     def is_current(self) -> bool:
@@ -108,6 +111,18 @@ class BlockingDriver:
         """End the sessions. No thread may be in a call."""
         while self._sessions:
             self._sessions.popitem()[1].close(is_orderly=self.is_orderly)
+
+    def is_ready(self) -> bool:
+        """Return whether a call may begin. After a pause, first look whether a node has ended its session."""
+        if not self.is_current:
+            return False
+        if now_us() - self._heard_us > PAUSE_US_MIN:
+            self.is_orderly = False
+            self._unanswered.clear()
+            for descriptor, events in self._poll.poll(0):
+                self._serve(self._by_descriptor[descriptor], events)
+            self.is_orderly = True
+        return not self.is_retired
 
     def run(self, begin: Begin, indexes: Sequence[int], outcomes: list[Any], in_loop: Run) -> None:
         """Do the same as `run_many`, in this thread. Raises TimeoutError at `limit_us`."""
@@ -162,7 +177,7 @@ class BlockingDriver:
             until_us = end_us if due_us is None or due_us > end_us else due_us
             for descriptor, events in self._poll.poll((until_us - at_us) / 1000 if until_us > at_us else 0):
                 self._serve(self._by_descriptor[descriptor], events)
-            at_us = now_us()
+            at_us = self._heard_us = now_us()
             if due_us is not None and at_us >= due_us:
                 core.wake(at_us)
 

@@ -6,6 +6,7 @@ Many tests of `Client` and the attacks run on this driver too (tests/support/dri
 from __future__ import annotations
 
 import asyncio
+import gc
 import random
 import sys
 import threading
@@ -266,3 +267,24 @@ async def test_the_lies_that_the_driver_catches_reach_the_clients_testimony(pati
 
         await asyncio.to_thread(_until, is_accused)
         assert cache.counts["lies_rejected"]
+
+
+async def test_a_client_goes_on_when_a_full_node_ends_its_extra_session() -> None:
+    async with LocalCluster(f=0, tls=False) as cluster:
+        cluster.node(0).server._admission._sessions_max = 4  # Two places for clients without a key.
+        async with _opened(cluster.signed) as cache:
+            used = await asyncio.to_thread(open_driver, cache)
+            await (await cluster.client(None)).get("k")
+            await asyncio.sleep(2 * driver.PAUSE_US_MIN / 1e6)
+            assert await asyncio.to_thread(cache.get, "k") is None
+            assert used.is_retired
+            assert not used.engine.has_begun
+
+
+def test_a_dropped_client_closes_its_drivers_sessions(distant_cluster: LocalCluster) -> None:
+    clients = [SyncClient(distant_cluster.signed)]
+    sessions = list(open_driver(clients[0])._sessions.values())
+    clients[0].get("k")
+    with pytest.warns(ResourceWarning, match="dropped while it was connected"):  # noqa: PT031
+        clients.clear()
+        _until(lambda: gc.collect() >= 0 and all(session.socket.fileno() < 0 for session in sessions))
