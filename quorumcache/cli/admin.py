@@ -253,10 +253,11 @@ def revoke_writer(
     earlier = amend.earlier_keys(config, writer)
     if earlier and not new_key and amend.writer_named(config, writer).status == "active":
         old = earlier[-1]
-        advice = "is revoked already" if old.status == "revoked" else f"can be revoked: admin revoke-writer {old.name}"
+        steps = f"Next: admin keep-data {old.name}, then admin revoke-writer {old.name}"
+        advice = "It is revoked already" if old.status == "revoked" else steps
         raise Misuse(
-            f"{writer} names the NEW key since its rotation, and revoking it would drop all that it has written or "
-            f"kept. The old key is called {old.name}, and {advice}. If you do mean the new key, add --new-key"
+            f"the writer {writer} was rotated, so this name stands for the NEW key. Revoking it would drop all that it "
+            f"has written or kept. The old key is called {old.name}. {advice}. If you mean the new key, add --new-key"
         )
     draft_change(file, config, after, out, key)
 

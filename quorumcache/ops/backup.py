@@ -11,17 +11,24 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final
 
-from quorumcache.client.redis_data.records import head_of
-from quorumcache.core.client.transaction.marks import Mark, seen_in
-from quorumcache.core.config import Configuration, SignedConfiguration
-from quorumcache.core.config.model import EXACT
+from quorumcache.client.redis_data.salts import MERGED, SETTLED, stage_of
+from quorumcache.core.client.transaction.marks import Content, Mark, seen_in
+from quorumcache.core.config import SignedConfiguration
 from quorumcache.core.model import SALT_BYTES, Entry, header_is_mark, header_slot, slot_of, slot_parts
 from quorumcache.ops.backup_file import BackupWriter, Contents
 from quorumcache.ops.cut import Copy, CutSearch, content_of, decision_in
 from quorumcache.ops.feeds import FeedsLost, Follower, follow
-from quorumcache.ops.paged_values import PagesMissing, has_pages, is_key, is_tree_page, page_number, page_slots
+from quorumcache.ops.paged_values import (
+    PagesMissing,
+    fields_slot,
+    has_pages,
+    is_key,
+    is_tree_page,
+    page_number,
+    page_slots,
+)
 from quorumcache.ops.spool import Spool, open_spool
-from quorumcache.ops.stored_keys import KeyReader, Source, Stored, open_source
+from quorumcache.ops.stored_keys import KeyReader, Stored, open_source
 from quorumcache.wire.keys import SigningKey
 
 #: The default for how long a backup searches for the cut of one namespace.
@@ -63,9 +70,10 @@ async def back_up(
             for name, reader in sorted(readers.items(), key=lambda pair: pair[1].operations.is_exact):
                 if not reader.operations.is_exact:
                     await _copy_plain(reader, spool, show)
-                elif not await _ExactCopy(reader, spool, show).run(key, timeout_s, wait_s):
+                    continue
+                if not await _ExactCopy(reader, spool, show).run(key, timeout_s, wait_s):
                     contents.uncut.append(name)
-            await _drop_moved(source, readers, spool)
+                await _drop_moved(readers, name, spool)
         for name, reader in readers.items():
             _write(spool, name, writer, contents, show, is_exact=reader.operations.is_exact)
     writer.end(contents.uncut)
@@ -197,7 +205,12 @@ class _ExactCopy:
 
 
 def _value_in(spool: Spool, entries: list[Entry]) -> bytes | None:
-    """Return the value that the copy of an exact key stands for, or None."""
+    content = _content_in(spool, entries)
+    return None if content is None else content.salted[SALT_BYTES:]
+
+
+def _content_in(spool: Spool, entries: list[Entry]) -> Content | None:
+    """Return the content that the copy of an exact key stands for, or None."""
     if not entries:
         return None
     header = entries[0].header
@@ -206,29 +219,28 @@ def _value_in(spool: Spool, entries: list[Entry]) -> bytes | None:
         anchor = spool.get(slot_of(slot_parts(header_slot(header))[0], mark.identity.anchor))
         return any(decision_in(seen_in(entry.header, entry.salted)) == mark.identity for entry in anchor)
 
-    content = content_of(seen_in(header, entries[0].salted), is_committed)
-    return None if content is None else content.salted[SALT_BYTES:]
+    return content_of(seen_in(header, entries[0].salted), is_committed)
 
 
 def _page_reader(spool: Spool) -> Callable[[bytes], bytes | None]:
     return lambda slot: next((entry.value for entry in spool.get(slot)), None)
 
 
-async def _drop_moved(source: Source, readers: dict[str, KeyReader], spool: Spool) -> None:
-    """Drop the copies of maps and sets that a gateway has moved to the exact namespace since they were read."""
-    first = _first_of_types(source.sessions.configuration)
-    if first.get(EXACT) not in readers:
-        return
-    for name in readers.keys() & {first.get("map"), first.get("set")}:
-        for slot in spool.slots(name):
-            root = spool.get(slot_of(first[EXACT].encode(), slot_parts(slot)[1]))
-            value = _value_in(spool, root)
-            if value and head_of(value) and is_key(header_slot(root[0].header), value):
-                spool.put(slot, (await readers[name].read_one(slot)).entries)
-
-
-def _first_of_types(configuration: Configuration) -> dict[str, str]:
-    return {info.type: info.name for info in reversed(configuration.namespaces)}
+async def _drop_moved(readers: dict[str, KeyReader], name: str, spool: Spool) -> None:
+    """Drop the copies of maps and sets that roots in the exact namespace `name` have replaced since they were read."""
+    exact = readers[name]
+    for slot in spool.slots(name):
+        if page_number(slot) is not None or (content := _content_in(spool, entries := spool.get(slot))) is None:
+            continue
+        fields = fields_slot(exact.operations.configuration, slot, content.salted[SALT_BYTES:])
+        if fields is None or not spool.has(fields):
+            continue
+        now, stage = await readers[slot_parts(fields)[0].decode()].read_one(fields), stage_of(content.salted)
+        if stage == MERGED:
+            spool.put(fields, [])
+        # The fields beside a new root are part of its value, and may have moved after the cut.
+        elif stage == SETTLED or now.entries or (await exact.read_one(slot)).header == entries[0].header:
+            spool.put(fields, now.entries)
 
 
 def _write(

@@ -1,4 +1,4 @@
-"""Finds the pages that belong to the root of a Redis collection (client/redis_data/records.py). It does no IO."""
+"""Finds the other parts of a Redis collection from its root (docs/redis-storage.md). It does no IO."""
 
 from __future__ import annotations
 
@@ -10,15 +10,17 @@ from quorumcache.client.redis_data.records import (
     BODY_AT,
     NUMBER_BYTES,
     OWNER,
-    PAGE_PREFIX,
-    VALUE_ID_BYTES,
     head_of,
+    id_of_page,
     page_key,
 )
 from quorumcache.client.redis_data.structures.tree import Decoded, PagedMap
+from quorumcache.client.redis_data.whole_values import HASH, SET
+from quorumcache.core.config import Configuration
+from quorumcache.core.config.model import EXACT
 from quorumcache.core.model import VALUE_BYTES_MAX, slot_of, slot_parts
 
-_PAGE_KEY_BYTES: Final = len(page_key(bytes(VALUE_ID_BYTES), OWNER))
+_FIELDS_TYPES: Final = {HASH: "map", SET: "set"}
 
 
 class PagesMissing(Exception):
@@ -31,7 +33,7 @@ class PagesMissing(Exception):
 def page_number(slot: bytes) -> int | None:
     """Return the number of the page in an exact slot, or None if the slot has a key of its own."""
     key = slot_parts(slot)[1]
-    return int.from_bytes(key[-NUMBER_BYTES:]) if len(key) == _PAGE_KEY_BYTES and key.startswith(PAGE_PREFIX) else None
+    return int.from_bytes(key[-NUMBER_BYTES:]) if id_of_page(key) else None
 
 
 def is_tree_page(slot: bytes) -> bool:
@@ -42,7 +44,7 @@ def is_tree_page(slot: bytes) -> bool:
 def is_key(slot: bytes, value: bytes) -> bool:
     """Return whether an exact value is worth a backup by itself.
 
-    A page is not. Neither is a root without a body, with which a gateway announces that it will move a map or set.
+    A page is not. Neither is a root without a body, which only the move of a map or set stores.
     """
     return page_number(slot) is None and not (len(value) == BODY_AT and head_of(value))
 
@@ -51,6 +53,16 @@ def has_pages(value: bytes) -> bool:
     """Return whether an exact value is a root that may name pages."""
     head = head_of(value)
     return head is not None and bool(head.id)
+
+
+def fields_slot(configuration: Configuration, slot: bytes, value: bytes) -> bytes | None:
+    """Return the slot of the map or set that gateways move to the root `value` in `slot`, or None if there is none."""
+    head, (namespace, key, _) = head_of(value), slot_parts(slot)
+    if head is None or head.kind not in _FIELDS_TYPES or not key[0]:
+        return None
+    first = {info.type: info.name.encode() for info in reversed(configuration.namespaces)}
+    fields = first.get(_FIELDS_TYPES[head.kind])
+    return slot_of(fields, key) if fields and namespace == first.get(EXACT) else None
 
 
 def page_slots(slot: bytes, value: bytes, content_of: Callable[[bytes], bytes | None]) -> list[bytes]:

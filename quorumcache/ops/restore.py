@@ -21,7 +21,7 @@ from quorumcache.core.types.siblings import SIBLINGS_OF_WRITER_MAX
 from quorumcache.errors import Misuse, OutcomeUnknown, QuorumCacheError, Unavailable
 from quorumcache.ops import rewrite
 from quorumcache.ops.backup_file import Backup, Key, Page, name_of
-from quorumcache.ops.paged_values import PagesMissing, has_pages, page_number
+from quorumcache.ops.paged_values import PagesMissing, fields_slot, has_pages, page_number
 from quorumcache.wire.sealing import DataKeys
 
 _log = logging.getLogger("quorumcache.restore")
@@ -145,6 +145,11 @@ class Restorer:
     async def _restore(self, key: Key, pages: list[Page] | None) -> Result:
         client = self._client_of(key.namespace)
         operations = client._operations
+        fields = fields_slot(self._backup.configuration, key.slot, key.value) if operations.is_exact else None
+        if fields is not None:
+            if (settled := rewrite.after_move(key, has_fields=bool(self._backup.headers_in(fields)))) is None:
+                return "empty"
+            key = settled
         if operations.left_s(key.content.expires_at_us) is None:
             return "expired"
         if pages is None:
@@ -157,11 +162,23 @@ class Restorer:
             return await self._restore_fields(client, key)
         if not operations.is_exact:
             return await self._restore_register(operations, key)
+        if not self._overwrite and await self._has_other_fields(key):
+            return "exists"
         if has_pages(key.value):
             is_written = await rewrite.write_collection(operations, key, self._read(pages), overwrite=self._overwrite)
         else:
             is_written = await rewrite.write_exact(operations, key, overwrite=self._overwrite)
         return "restored" if is_written else "exists"
+
+    async def _has_other_fields(self, key: Key) -> bool:
+        """Return whether the cluster has a map or set that a root would hide, and that is not from the backup."""
+        configuration = self._client.configuration
+        fields = fields_slot(configuration, key.slot, key.value)
+        if fields is None or self._backup.headers_in(fields):
+            return False
+        name = slot_parts(fields)[0].decode()
+        may_read = configuration.rights_table.may_read(self._client._operations.writer or b"", fields)
+        return may_read and await rewrite.exists(self._client_of(name)._operations, fields)
 
     def _read(self, pages: list[Page]) -> Iterator[tuple[int, bytes]]:
         for page in pages:

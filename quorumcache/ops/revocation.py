@@ -19,7 +19,7 @@ from quorumcache.client.namespace.operations import Operations
 from quorumcache.client.redis_data.records import HIDDEN
 from quorumcache.client.runtime.outcomes import check_written, error_of
 from quorumcache.core.client.exact.draft import Change, Swap
-from quorumcache.core.client.outcome import Failed, Found
+from quorumcache.core.client.outcome import Decided, Failed, Found
 from quorumcache.core.client.transaction.marks import Content, seen_in
 from quorumcache.core.config import SignedConfiguration
 from quorumcache.core.model import (
@@ -42,14 +42,14 @@ from quorumcache.errors import InvalidProof, Unavailable
 from quorumcache.ops import rewrite
 from quorumcache.ops.backup_file import NAMED_MAX, Backup, Key, create_backup, name_of, open_backup
 from quorumcache.ops.feeds import follow
-from quorumcache.ops.paged_values import PagesMissing, has_pages, is_tree_page
+from quorumcache.ops.paged_values import PagesMissing, is_tree_page
 from quorumcache.ops.restore import Restorer, is_crowded, revoked_in
 from quorumcache.ops.stored_keys import KEYS_AT_ONCE, KeyReader, Source, Stored
 from quorumcache.wire.keys import SigningKey
 from quorumcache.wire.sealing import DataKeys
 
-#: How often the pages of a collection are read, if it keeps changing.
-COLLECTION_READS_MAX: Final = 8
+#: How often an exact key is read, if it keeps changing.
+LOOKS_MAX: Final = 8
 #: The types whose fields only their own writer may replace. Such a key has to be deleted, and written again.
 _OWNED_FIELDS: Final = ("counter", "siblings")
 
@@ -165,6 +165,8 @@ class Keeper:
         self._data_keys = data_keys
         self._spare = spare
         self._timeout_s = timeout_s
+        infos = ((each.epoch, each.writer_by_key(writer)) for each in source.earlier())
+        self._last_active_epoch = max((epoch for epoch, info in infos if info and info.status == "active"), default=0)
         self._report = Report()
         self._show: Callable[[str], None] = lambda text: None
         self._pages_count = 0
@@ -185,10 +187,13 @@ class Keeper:
         self._show(f"{name}: found {results.total():,} keys and {self._pages_count:,} pages of the writer")
 
     def _epoch_of(self, entry: Entry) -> int:
-        """Return the epoch in which nodes certified an entry, or 0. In mode primary, only the writer has signed."""
+        """Return the last epoch in which the writer can have made an entry, or 0 if no node has signed it."""
         certificate = entry.certificate
         configuration = self._source.verifier.chain.get(certificate.configuration)
-        return configuration.epoch if configuration is not None and certificate.grants else 0
+        if configuration is None or not certificate.grants:
+            return 0
+        # A compare-and-set may be finished in a later epoch, but only with votes from when its writer was active.
+        return min(configuration.epoch, self._last_active_epoch or configuration.epoch)
 
     def _doubts(self, entries: Sequence[Entry]) -> list[int]:
         """Return the epochs of the writer's untrusted entries among those of one key or page."""
@@ -224,41 +229,42 @@ class Keeper:
     # --- exact namespaces ---
 
     async def _keep_exact(self, reader: KeyReader) -> None:
-        operations = reader.operations
         async for slots in _key_slots(reader):
-            trusted = []
-            async for stored in reader.read(slots):
-                if not stored.entries:
-                    continue
-                if doubts := self._doubts(stored.entries):
-                    await self._give_up(operations, stored.slot, doubts + await self._keep_pages(reader, stored))
-                elif header_is_mark(stored.header) or has_pages(stored.entries[0].value):
-                    await self._keep_collection(reader, stored)
-                else:
-                    trusted += self._theirs(stored.entries)
-            await _sign_again(operations, trusted)
-            for entry in trusted:
-                self._note(operations, header_slot(entry.header), "kept")
+            # A compare-and-set first finishes a write that the rotation has interrupted. So look again after each.
+            kept: set[bytes] = set()
+            for _ in range(LOOKS_MAX):
+                if not (slots := await self._look_at(reader, slots, kept)):
+                    break
+            else:
+                raise Unavailable(f"the key {name_of(slots[0])} still has an entry of the old key")
+            for slot in kept:
+                self._note(reader.operations, slot, "kept")
             self._show_counts()
 
-    async def _keep_collection(self, reader: KeyReader, stored: Stored) -> None:
-        """Keep a root or a mark that is trusted, with its pages."""
-        pages_count, theirs = self._pages_count, self._theirs(stored.entries)
-        if theirs and header_is_mark(stored.header):
-            # The retired key cannot end its transaction. This read does, and signs the result.
-            await read_versions(reader.operations, [stored.slot])
-            stored = await reader.read_one(stored.slot)
-        if doubts := await self._keep_pages(reader, stored):
-            await self._give_up(reader.operations, stored.slot, doubts)
-        elif theirs or self._pages_count > pages_count:
-            await _sign_again(reader.operations, self._theirs(stored.entries))
-            self._note(reader.operations, stored.slot, "kept")
+    async def _look_at(self, reader: KeyReader, slots: list[bytes], kept: set[bytes]) -> list[bytes]:
+        """Sign the trusted keys in `slots` again, and add them to `kept`. Return the slots to look at again."""
+        operations, plain, marked = reader.operations, list[Entry](), []
+        async for stored in reader.read(slots):
+            pages_count, theirs = self._pages_count, self._theirs(stored.entries)
+            if doubts := self._doubts(stored.entries) + await self._keep_pages(reader, stored):
+                kept.discard(stored.slot)
+                await self._give_up(operations, stored.slot, doubts)
+                continue
+            if theirs or self._pages_count > pages_count:
+                kept.add(stored.slot)
+            if theirs and header_is_mark(stored.header):
+                marked.append(stored.slot)
+            else:
+                plain += theirs
+        if marked:  # The retired key cannot end its transactions. This read does, and signs the results.
+            await read_versions(operations, marked)
+        return marked + await _sign_again(operations, plain)
 
     async def _keep_pages(self, reader: KeyReader, stored: Stored) -> list[int]:
         """Sign the trusted pages of a key again, and return the `_doubts` about the others."""
         done: set[bytes] = set()
         doubts: list[int] = []
-        for _ in range(COLLECTION_READS_MAX):
+        for _ in range(LOOKS_MAX):
             seen = stored.seen()
             contents = (seen.content,) if seen.mark is None else (seen.mark.old, seen.mark.new)
             try:
@@ -359,15 +365,21 @@ class Keeper:
         self._spare.unlink()
 
 
-async def _sign_again(operations: Operations, entries: Sequence[Entry]) -> None:
-    """Replace exact entries by equal ones, unless they have changed. Versions stay, so no transaction fails."""
+async def _sign_again(operations: Operations, entries: Sequence[Entry]) -> list[bytes]:
+    """Replace exact entries by equal ones, and return the slots whose entries have changed first.
+
+    Versions stay, so no transaction fails.
+    """
 
     def swap(entry: Entry) -> Swap:
         return Swap(entry.header, Change(PUT, entry.value, header_expires_at(entry.header), entry.salted[:SALT_BYTES]))
 
-    for outcome in await asyncio.gather(*(operations.compare_and_set(header_slot(x.header), swap(x)) for x in entries)):
+    slots = [header_slot(entry.header) for entry in entries]
+    outcomes = await asyncio.gather(*map(operations.compare_and_set, slots, map(swap, entries)))
+    for outcome in outcomes:
         if isinstance(outcome, Failed):
             raise error_of(outcome)
+    return [slot for slot, outcome in zip(slots, outcomes, strict=True) if not isinstance(outcome, Decided)]
 
 
 def _was_raced(stored: Stored, heard: list[bytes], own: Collection[bytes], *, is_whole: bool) -> bool:

@@ -14,19 +14,30 @@ from typing import Final
 from quorumcache.client.collections.handle import FieldChange
 from quorumcache.client.exact.transaction import commit, read_versions
 from quorumcache.client.namespace.operations import Operations
+from quorumcache.client.redis_data.homes import Place
 from quorumcache.client.redis_data.records import (
     BODY_AT,
     OWNER,
     VALUE_ID_BYTES,
+    Record,
     head_of,
     pack_root,
     page_key,
+)
+from quorumcache.client.redis_data.salts import (
+    NEW,
+    NO_LOSSES,
+    SETTLED,
+    evictable_salt,
+    is_evictable,
+    root_salt,
+    stage_of,
 )
 from quorumcache.client.runtime.engine import Token
 from quorumcache.client.runtime.outcomes import check_written, error_of
 from quorumcache.core.client.exact.draft import Change
 from quorumcache.core.client.outcome import Committed, Decided, Failed, Found, Missed
-from quorumcache.core.client.transaction.marks import version_of
+from quorumcache.core.client.transaction.marks import Content, version_of
 from quorumcache.core.model import PUT, SALT_BYTES, header_expires_at, slot_of, slot_parts
 from quorumcache.core.types import FIELD_TYPES
 from quorumcache.core.types.base import FieldEntry, field_slot, highest, name_field
@@ -42,6 +53,8 @@ PAGES_BYTES: Final = 4 << 20
 COMMITS_MAX: Final = 16
 #: The expiry time of an unfinished key that will never expire. It is in the year 9999.
 _UNFINISHED_US: Final = 253_402_300_799_999_983
+#: No key has this field, so a read of it returns only the base.
+_NO_FIELD: Final = b"\0"
 
 
 def opened(operations: Operations, key: Key, cluster_id: str, data_keys: DataKeys | None) -> bytes:
@@ -54,11 +67,28 @@ def opened(operations: Operations, key: Key, cluster_id: str, data_keys: DataKey
     return data_keys.open(place_of(cluster_id, key.slot), key.entries[0].stamp, key.value)
 
 
+def after_move(key: Key, *, has_fields: bool) -> Key | None:
+    """Return the root of a hash or set as the end of its move would leave it, or None if it would go.
+
+    `has_fields` says whether the backup has a map or set of the same name. That is part of a new root's value.
+    """
+    salt = key.content.salted[:SALT_BYTES]
+    record = Place(Record(key.value, key.content.expires_at_us, salt=salt), {}).record(0)
+    salt = root_salt(NO_LOSSES, NEW if has_fields and stage_of(salt) == NEW else SETTLED)
+    return None if record.data is None else key._replace(content=Content(salt + record.data, record.expires_at_us))
+
+
+def _fresh_salt(key: Key) -> bytes:
+    """Return a salt that tells gateways the same as the old one, except that they have to check a root's pages."""
+    salted = key.content.salted
+    if head_of(key.value) is not None:
+        return root_salt(os.urandom(len(NO_LOSSES)), stage_of(salted))
+    return evictable_salt() if is_evictable(salted) else b""
+
+
 async def write_exact(operations: Operations, key: Key, *, overwrite: bool) -> bool:
     """Write an exact key without pages. Return False if it exists and stays."""
-    # The beginning of a string's salt says whether gateways may evict it.
-    salt = b"" if head_of(key.value) else key.content.salted[:6] + os.urandom(SALT_BYTES - 6)
-    change = Change(PUT, key.value, key.content.expires_at_us, salt)
+    change = Change(PUT, key.value, key.content.expires_at_us, _fresh_salt(key))
     outcome = await operations.compare_and_set(
         key.slot, lambda header, _value, _now: None if header and not overwrite else change
     )
@@ -86,7 +116,7 @@ async def write_collection(
     if not isinstance(owned, Decided):
         raise error_of(owned)
     await _write_pages(operations, ((slot_of(namespace, page_key(head.id, number)), page) for number, page in pages))
-    root = {key.slot: Change(PUT, pack_root(head, key.value[BODY_AT:]), key.content.expires_at_us)}
+    root = {key.slot: Change(PUT, pack_root(head, key.value[BODY_AT:]), key.content.expires_at_us, _fresh_salt(key))}
     for _ in range(COMMITS_MAX):
         # A gateway changes the owner's page before it frees any other page.
         result = await commit(operations, {key.slot: version, owner: version_of(owned.header)}, root)
@@ -131,9 +161,17 @@ def value_of_fields(operations: Operations, key: Key) -> object:
     return FIELD_TYPES[operations.type].value_of(_fields_of(key))
 
 
+async def exists(operations: Operations, slot: bytes) -> bool:
+    """Return whether a key with fields exists in its own namespace. Raises Unavailable if that is not certain."""
+    outcome = await operations.read(field_slot(slot, _NO_FIELD))
+    if not isinstance(outcome, Found):
+        operations.check_miss(outcome, strict=True)
+    return isinstance(outcome, Found)
+
+
 async def unfinished_fields(operations: Operations, key: Key) -> list[FieldEntry] | None:
     """Return the present fields of `key` if `write_fields` began to write it and did not finish. Otherwise None."""
-    for slot in (field_slot(key.slot, b"\0"), key.slot):  # No key has this field, so the first read is small.
+    for slot in (field_slot(key.slot, _NO_FIELD), key.slot):
         outcome = await operations.read(slot)
         if not isinstance(outcome, Found):
             operations.check_miss(outcome, strict=True)

@@ -9,8 +9,12 @@ import pytest
 
 from quorumcache.cli.exit_codes import EXIT_DENIED, EXIT_MISUSE, EXIT_OTHER
 from quorumcache.client import Client
+from quorumcache.client.exact.transaction import Transaction
 from quorumcache.client.redis_data.records import PAGE_PREFIX
+from quorumcache.core import messages as m
+from quorumcache.core.client.context import Context
 from quorumcache.core.config import NamespaceInfo, amend, to_toml
+from quorumcache.core.messages.exact import CommitAll
 from quorumcache.core.model import PUT, slot_of
 from quorumcache.errors import Unavailable
 from quorumcache.ops import rewrite
@@ -137,6 +141,42 @@ async def test_a_crash_loses_no_counter_and_an_undone_write_is_reported(
         assert "'key' in default\n" in await leak.keep("--until-epoch", 1, code=EXIT_OTHER)
         assert await bob.counter("key").value() == 5
     assert not list(leak.place.glob("keep-data*"))
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("commits", range(4))
+async def test_a_transaction_that_the_rotation_interrupts_is_kept_whole(
+    leak: Leak, monkeypatch: pytest.MonkeyPatch, commits: int
+) -> None:
+    """The nodes have locked the transaction's next write, so whoever touches the key finishes it for the old key."""
+    send, is_stalled, sent = Context.send, asyncio.Event(), set[int]()
+
+    def send_until_stalled(context: Context, nodes: tuple[int, ...], request: m.Request) -> None:
+        if isinstance(request, m.Commit | CommitAll):
+            sent.add(request.id)
+        if len(sent) > commits:
+            is_stalled.set()
+        else:
+            send(context, nodes, request)
+
+    async def transfer(transaction: Transaction) -> None:
+        transaction.set("a", b"0")
+        transaction.set("b", b"2")
+
+    await leak.change(amend.set_limits, "bob", {"keys_max": 1000})
+    async with leak.client("alice") as alice:
+        await alice.within("exact").set_many({"a": b"1", "b": b"1"})
+        with monkeypatch.context() as patch:
+            patch.setattr(Context, "send", send_until_stalled)
+            task = asyncio.ensure_future(alice.within("exact").transact(transfer))
+            await is_stalled.wait()
+            task.cancel()
+            await alice.close()
+    await leak.change(amend.rotate_key, "alice", leak.new.public)
+    assert "not trusted" not in await leak.keep("--until-epoch", 2, "-n", "exact")
+    await leak.change(amend.revoke_writer, "alice.2")
+    async with leak.client("new") as new:
+        assert sorted((await new.within("exact").get_many(["a", "b"])).values()) in ([b"1", b"1"], [b"0", b"2"])
 
 
 async def test_a_revoking_draft_says_what_it_could_not_count(leak: Leak) -> None:

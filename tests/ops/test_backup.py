@@ -1,20 +1,24 @@
 """A backup under load restores whole, and a restore that has stopped at any write can be repeated."""
 
 import asyncio
+import contextlib
 import random
 from pathlib import Path
 from typing import Any
 
 import pytest
+from redis import RedisError
 
 from quorumcache.cli.exit_codes import EXIT_OTHER
 from quorumcache.client import Client
 from quorumcache.client.namespace.operations import Operations
+from quorumcache.client.redis_data.executor.moves import Moves
 from quorumcache.client.redis_data.records import PAGE_PREFIX
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.core.model import DELETE, slot_of
 from quorumcache.errors import Unavailable
 from quorumcache.ops import rewrite
+from quorumcache.ops.backup import _ExactCopy
 from quorumcache.ops.cut import CutSearch
 from quorumcache.ops.feeds import FeedsLost, follow
 from quorumcache.ops.stored_keys import KeyReader
@@ -80,6 +84,51 @@ async def test_a_backup_without_a_cut_or_with_a_damaged_collection_says_so(
         page = max((await client.scan(PAGE_PREFIX)).keys)
         await client._operations.write(slot_of(b"exact", page), DELETE, b"", 0)
         assert "lack pages: 'list'" in await run_beside("backup", tmp_path / "damaged", *options, code=EXIT_OTHER)
+
+
+@pytest.mark.parametrize("steps", [1, *(pytest.param(x, marks=pytest.mark.thorough) for x in (2, 3, 4)), 100])
+async def test_a_map_whose_move_stops_during_a_backup_restores_whole(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, steps: int
+) -> None:
+    """The backup reads the map, then a gateway takes `steps` steps of the move, then the backup reads the root."""
+    loop, step, read_all, taken = asyncio.get_running_loop(), Moves._step, _ExactCopy._read_all, list[None]()
+
+    async def step_or_stop(*arguments: Any, **options: Any) -> bool:
+        taken.append(None)
+        if len(taken) > steps:
+            raise Unavailable("the gateway has died")
+        return await step(*arguments, **options)
+
+    async with (
+        LocalCluster(namespaces=WITH_EXACT, tls=False) as source,
+        redis_over(client := await source.client()) as redis,
+    ):
+        await client.map_("map", ttl=1000).set_many({"a": b"1", "b": b"2"})
+        await redis.hset("hash", "a", "old")
+        deleted: list[object] = []
+
+        async def delete_a_field() -> None:
+            with contextlib.suppress(RedisError):
+                deleted.append(await redis.hdel("map", "b"))
+
+        async def read_all_after_the_move(*arguments: Any) -> None:
+            await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(delete_a_field(), loop))
+            await read_all(*arguments)
+
+        with monkeypatch.context() as patch:
+            patch.setattr(Moves, "_step", step_or_stop)
+            patch.setattr(_ExactCopy, "_read_all", read_all_after_the_move)
+            await run_beside("backup", tmp_path / "backup", *options_for(source, tmp_path / "source"))
+    assert bool(deleted) == (steps == 100)
+    async with LocalCluster(namespaces=WITH_EXACT, tls=False) as target:
+        client, options = await target.client(), options_for(target, tmp_path / "target")
+        await client.map_("hash").set("a", b"new")
+        await run_beside("restore", tmp_path / "backup", *options, "--from", tmp_path / "source")
+        assert await client.map_("map").items() == ({"a": b"1"} if deleted else {"a": b"1", "b": b"2"})
+        async with redis_over(client) as redis:
+            assert await redis.hlen("map") == 2 - len(deleted)
+            assert 0 < await redis.ttl("map") <= 1000
+            assert await redis.hgetall("hash") == {b"a": b"new"}
 
 
 async def test_a_follower_notices_when_too_many_feeds_have_a_gap() -> None:
