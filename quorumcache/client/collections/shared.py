@@ -36,6 +36,8 @@ from quorumcache.errors import OutcomeUnknown, QuorumCacheError, Unavailable
 _MOVED_CURSOR: Final = re.compile("r(?:[0-9a-f]{2})*")
 #: How often a write follows a key that is moved and deleted again and again.
 _ATTEMPTS_MAX: Final = 16
+#: How often a write reads the exact slot if too few nodes vouch for a miss.
+_READS_MAX: Final = 4
 
 
 class _Moved(Exception):
@@ -180,7 +182,7 @@ class SharedHandle(Handle):
     async def _read_root(self, slot: bytes, *, fences: bool = False) -> Found | Missed:
         """Read the exact slot. With `fences`, make sure that an expired root does not return."""
         operations = self._operations
-        for _ in range(_ATTEMPTS_MAX):
+        for _ in range(_READS_MAX):
             outcome = await operations.read(slot)
             if isinstance(outcome, Found):
                 return outcome
@@ -209,7 +211,7 @@ class SharedHandle(Handle):
     def _is_root(self, outcome: Outcome) -> bool:
         """Return whether the read of the exact slot found a root of this key's type. Raises the error of the read."""
         if not isinstance(outcome, Found):
-            self._operations.check_miss(outcome)
+            self._operations.check_miss(outcome, strict=True)
             return False
         return outcome.salted.startswith(ROOT_MARK + bytes([ROOT_KINDS.index(self._kind)]), SALT_BYTES)
 

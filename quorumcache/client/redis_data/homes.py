@@ -33,6 +33,8 @@ class FieldsKey(NamedTuple):
     expires_at_us: int
     #: The number of its fields. They are counted only if they may be part of the value (`needs_count`).
     size: int = 0
+    #: Whether the writer that created the key may read its exact slot. Otherwise it could not follow a move.
+    may_move: bool = True
 
 
 class Place(NamedTuple):
@@ -45,9 +47,10 @@ class Place(NamedTuple):
 
     @property
     def beside(self) -> FieldsKey | None:
-        """The fields that have the type of the stored root, if there are any."""
+        """The fields that have the type of the stored root, if there are any that a move may end."""
         head = head_of(self.stored.data)
-        return None if head is None else self.fields.get(head.kind)
+        key = None if head is None else self.fields.get(head.kind)
+        return key if key is None or key.may_move or is_in_move(self.stored) else None
 
     @property
     def is_moving(self) -> bool:

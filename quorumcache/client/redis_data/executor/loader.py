@@ -20,7 +20,7 @@ from quorumcache.client.redis_data.listings import all_keys
 from quorumcache.client.redis_data.records import Record, id_in, id_of_page
 from quorumcache.client.redis_data.salts import NEW
 from quorumcache.core.client.outcome import Found, Outcome
-from quorumcache.core.model import header_expires_at, slot_parts
+from quorumcache.core.model import header_expires_at, slot_parts, stamp_parts
 from quorumcache.core.types.base import NAME_BYTES_MAX, generation_of
 
 #: The limit for all records that one batch loads.
@@ -104,7 +104,7 @@ class Loader:
         """Return all that is stored under a key, given its record and the outcomes of its `Database.probes`."""
         database, key = name
         fields = {
-            kind: FieldsKey(generation_of(probe.header), header_expires_at(probe.header))
+            kind: self._fields_key(name, probe)
             for kind, probe in zip(database.collections, probed, strict=True)
             if database.is_there(probe)
         }
@@ -123,6 +123,11 @@ class Loader:
         snapshot.roots, snapshot.places, snapshot.items, snapshot.fields, snapshot.listings = {}, {}, {}, {}, {}
         snapshot.losses = self._checks.losses(self.space)
         self._loaded_bytes = sum(map(len, snapshot.pages.values()))
+
+    def _fields_key(self, name: Name, base: Found) -> FieldsKey:
+        generation, rights = generation_of(base.header), self.space.configuration.rights_table
+        may_move = rights.may_read(stamp_parts(generation)[1], name.database.string_slot(name.key))
+        return FieldsKey(generation, header_expires_at(base.header), may_move=may_move)
 
     def _is_ready(self, name: Name, record: Record) -> bool:
         return record.version not in self._incomplete and self._checks.is_ready(name.database, record)

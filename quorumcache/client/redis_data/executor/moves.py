@@ -164,6 +164,11 @@ class Moves:
     async def _merge(self, loader: Loader, snapshot: Snapshot, slot: bytes, name: Name) -> None:
         stored, kind = snapshot.places[slot].stored, snapshot.roots[slot].outside
         try:
+            if not snapshot.places[slot].fields[kind].may_move:
+                raise Fault(
+                    f"NOPERM this change would move the key to the namespace {name.database.strings.namespace!r}, "
+                    "which the writer that created the key may not read. Give it that right, or use a mixed database"
+                )
             while slot in snapshot.roots:
                 view = View(snapshot, self._space.cluster_us())
                 try:

@@ -19,6 +19,7 @@ from quorumcache.client.redis_data.errors import Fault
 from quorumcache.client.redis_data.executor import moves
 from quorumcache.client.redis_data.executor.store import end_generation
 from quorumcache.core.client.outcome import Found
+from quorumcache.core.config import NamespaceInfo
 from quorumcache.core.model import DELETE
 from quorumcache.core.types.base import generation_of
 from quorumcache.errors import QuorumCacheError
@@ -185,6 +186,20 @@ async def test_a_deletion_that_sleeps_does_not_count_a_key_that_a_rival_deleted(
     await rival.client.set_(key).add("m")
     before(monkeypatch, moves, "commit", lambda: rival.run("del", key))
     assert (await sleeper.run("del", key), await rival.client.namespace("exact").get(key)) == (0, None)
+
+
+async def test_the_map_of_a_writer_that_could_not_follow_it_stays_in_its_fields() -> None:
+    spaces = [NamespaceInfo("maps", "map"), NamespaceInfo("exact", "exact", writers=("default",), readers=("default",))]
+    async with LocalCluster(writers=("default", "app"), namespaces=spaces, tls=False) as cluster:
+        gateway, app = Party(await cluster.client()), await cluster.client("app")
+        await gateway.run("hset", "both", "a", 1)
+        for key in ("map", "both"):
+            await app.map_(key).set("b", b"2")
+        with pytest.raises(Fault, match="NOPERM this change would move the key"):
+            await gateway.run("hset", "map", "a", 1)
+        assert await Party(gateway.client).run("hset", "both", "c", 3) == 1
+        assert await app.map_("map").items() == await app.map_("both").items() == {"b": b"2"}
+        assert (await gateway.run("del", "map"), await app.map_("map").items()) == (1, {})
 
 
 # --- random histories ---
