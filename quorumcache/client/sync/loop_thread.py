@@ -13,6 +13,7 @@ from typing import Any, Final, Generic, ParamSpec, TypeVar
 
 from quorumcache.client.runtime.process import leave_to_parent, this_process
 from quorumcache.client.sync.greenlets import are_threads_green, new_green_loop, own_running_loop
+from quorumcache.client.sync.uwsgi import SleepingSelector, is_uwsgi_master
 from quorumcache.errors import Misuse
 
 P = ParamSpec("P")
@@ -30,18 +31,34 @@ class _Own:
         self.gate = threading.RLock()
         self.loop: asyncio.AbstractEventLoop | None = None
         self.thread: threading.Thread | None = None
+        self._sleeping: SleepingSelector | None = None
+
+    def waking(self, schedule: Callable[[], T]) -> T:
+        """Call `schedule`, which gives the loop a call, and make sure that the loop runs."""
+        return schedule() if self._sleeping is None else self._sleeping.waking(schedule)
+
+    def stop(self, loop: asyncio.AbstractEventLoop) -> None:
+        if self._sleeping is not None:
+            self._sleeping.may_sleep = False
+        self.waking(lambda: loop.call_soon_threadsafe(loop.stop))
 
     def running_loop(self) -> asyncio.AbstractEventLoop:
         if self.loop is None:
             is_green = are_threads_green()
-            loop = new_green_loop() if is_green else asyncio.new_event_loop()
+            if is_green:
+                loop = new_green_loop()
+            elif is_uwsgi_master():
+                self._sleeping = SleepingSelector()
+                loop = self._sleeping.loop
+            else:
+                loop = asyncio.new_event_loop()
             loop.set_default_executor(_Executor(thread_name_prefix="quorumcache"))
             self.thread = threading.Thread(target=_serve, args=(loop, is_green), name="quorumcache client", daemon=True)
             try:
                 self.thread.start()
             except BaseException as fault:
                 # The thread may have begun or not. The next call begins another one.
-                loop.call_soon_threadsafe(loop.stop)
+                self.stop(loop)
                 if isinstance(fault, RuntimeError):
                     raise Misuse(
                         f"the client cannot start its thread ({fault}): if the program is ending, call the client once "
@@ -71,14 +88,15 @@ class LoopThread:
         own = self._own
         with own.gate:
             loop = self._loop_for(own, coroutine)
-            return asyncio.run_coroutine_threadsafe(self._explaining_close(coroutine), loop)
+            return own.waking(lambda: asyncio.run_coroutine_threadsafe(self._explaining_close(coroutine), loop))
 
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run `coroutine` in the loop, and return its result. An interrupt of the caller cancels it."""
         own, call = self._own, _Call(coroutine)
         try:
             with own.gate:
-                self._loop_for(own, coroutine).call_soon_threadsafe(call.begin)
+                loop = self._loop_for(own, coroutine)
+                own.waking(lambda: loop.call_soon_threadsafe(call.begin))
             call.ended.acquire()
         except BaseException:
             if own.loop is not None:
@@ -105,7 +123,7 @@ class LoopThread:
                 closing.result()
         finally:
             if is_first:
-                loop.call_soon_threadsafe(loop.stop)
+                own.stop(loop)
             thread.join(END_S_MAX)
 
     def __del__(self) -> None:
@@ -115,7 +133,7 @@ class LoopThread:
             if process != this_process():
                 leave_to_parent(own)
             elif own.loop is not None and not self._is_ending:
-                own.loop.call_soon_threadsafe(own.loop.stop)
+                own.stop(own.loop)
 
     # --- internals ---
 

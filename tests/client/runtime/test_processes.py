@@ -6,9 +6,11 @@ import asyncio
 import gc
 import os
 import sys
+import threading
 import time
 from collections.abc import Callable, Coroutine
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -93,6 +95,30 @@ def test_system_exit_in_the_clients_thread_reaches_the_caller_alone(sync_client:
     with pytest.raises(SystemExit):
         sync_client._run(leave())
     assert sync_client.get("after exit") is None
+
+
+def test_the_thread_sleeps_in_a_master_of_uwsgi_unless_a_call_has_left_a_task(
+    distant_cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setitem(sys.modules, "uwsgi", SimpleNamespace(worker_id=lambda: 0, mule_id=lambda: 0))
+    ticked, tasks = threading.Event(), []
+
+    async def set_timer() -> None:
+        asyncio.get_running_loop().call_later(0.01, ticked.set)
+
+    async def leave_task() -> None:
+        tasks.append(asyncio.create_task(asyncio.sleep(3600)))
+
+    with SyncClient(distant_cluster.signed, key=distant_cluster.writers["default"]) as client:
+        assert client.get_or_set("in the master", lambda: b"v") == client.get("in the master") == b"v"
+        while True:  # The last call may have left a task for a moment.
+            ticked.clear()
+            client._run(set_timer())
+            if not ticked.wait(0.1):
+                break
+        client._run(leave_task())
+        assert ticked.wait(30)
+    assert not client._thread._own.thread.is_alive()
 
 
 def test_glance_is_a_deprecated_name_of_peek(sync_client: SyncClient) -> None:
