@@ -90,7 +90,10 @@ def cut(websocket: Any) -> None:
 
     The system drops the bytes that it has not delivered. Otherwise old requests could arrive minutes later.
     """
-    connection = websocket.get_extra_info("socket")
+    try:
+        connection = websocket.get_extra_info("socket")
+    except AttributeError:  # asyncio raises this for a TLS transport that was closed twice.
+        return
     if connection is None:
         return
     # uvloop's socket object has no `shutdown`, so call it on a copy. An OSError means that the peer has left.

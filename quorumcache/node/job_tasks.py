@@ -12,8 +12,9 @@ from quorumcache.core.node.lifecycle import Lifecycle
 from quorumcache.net.peers import Peers
 from quorumcache.wire.keys import SigningKey
 
-#: A recovery waits at most this long for sessions with all its peers. Then it asks those that it has.
+#: A recovery waits at most this long for sessions with all but f of its peers, and then a little for the others.
 _SESSIONS_WAIT_S_MAX: Final = 5.0
+_LAST_SESSIONS_WAIT_S: Final = 0.25
 
 
 class JobTasks:
@@ -71,7 +72,8 @@ class JobTasks:
             work = asyncio.Event()
             job.on_work, peers.on_reply = work.set, receive
             if job.waits_for_sessions:
-                await peers.up(len(peers.links), wait_s_max=_SESSIONS_WAIT_S_MAX)
+                await peers.up(len(peers.links) - job.configuration.f, wait_s_max=_SESSIONS_WAIT_S_MAX)
+                await peers.up(len(peers.links), wait_s_max=_LAST_SESSIONS_WAIT_S)
             while True:
                 send(lifecycle.wake(job, clock_us()))
                 pause_us = job.pause_us(clock_us())

@@ -74,6 +74,9 @@ class ReportCollector(ABC, Generic[R, P]):
         self._round_us = 2 * node.configuration.op_time_us
         #: Peer -> when its latest page arrived, of any shard.
         self._heard_us: dict[int, int] = {}
+        #: Peers that sent no page during a whole round, and none since. A round with enough reports does not wait for
+        #: them. Otherwise a dead node would cost the grace time in every shard.
+        self._missing: set[int] = set()
         #: A peer with more unconfirmed bytes gets no further request until other peers catch up. Reports wait in
         #: memory, and a lying peer may have collected certificates for values that no node ever stored.
         self._unconfirmed_bytes_max = node.slots.memory.bytes_max // shards_at_once_max
@@ -96,6 +99,7 @@ class ReportCollector(ABC, Generic[R, P]):
         """Take a page of a peer's report."""
         if not isinstance(reply, self._page_type):
             return
+        self._missing.discard(peer)  # Even a page that is too late for its round shows that the peer runs.
         shard = self._requests.end(reply.id, peer, now_us)
         if shard < 0:
             return
@@ -114,7 +118,8 @@ class ReportCollector(ABC, Generic[R, P]):
                 self._ask(other, active, now_us)
         complete = sum(each.complete for each in active.peers.values())
         has_quorum = complete >= self._needed(active.shard)
-        if (has_quorum and not active.requests) or (complete == len(active.peers) and not self._waits_for_quorum):
+        is_all = has_quorum and self._missing.issuperset(active.requests)
+        if is_all or (complete == len(active.peers) and not self._waits_for_quorum):
             self._end_round(active, now_us)
             self._advance(now_us)
         elif has_quorum:
@@ -161,6 +166,7 @@ class ReportCollector(ABC, Generic[R, P]):
             self._ask(peer, active, now_us)
 
     def _end_round(self, active: Round[R], now_us: int) -> None:
+        self._missing.update(peer for peer in active.requests if self._heard_us.get(peer, -1) < active.began_us)
         self._requests.drop(active.requests.values())
         del self._rounds[active.shard.number]
         self._conclude(active, [report for report in active.peers.values() if report.complete], now_us)
