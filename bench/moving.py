@@ -2,7 +2,8 @@
 
 One of ten nodes has many entries, written in batches of 64, with its values in memory or in SQLite. The next epoch
 changes nothing, revokes the writer of one entry in a hundred, or adds two nodes, so that this node leaves some shards.
-The result is the median of several runs, in milliseconds. Each run starts with new storage.
+A last epoch removes these two nodes again. The result is the median of several runs, in milliseconds of processor
+time. Each run starts with new storage.
 
     python bench/moving.py [--entries N] [--rounds N] [--json PATH]
 """
@@ -25,9 +26,10 @@ from quorumcache.core.node.node import Node
 from quorumcache.core.node.state import NodeLimits
 from quorumcache.core.node.store.held import Held
 from quorumcache.core.node.store.journal import Journal
-from quorumcache.core.node.stored_state import carry_with
+from quorumcache.core.node.stored_state import carry_with, write_changes
 from quorumcache.core.node.upkeep.epoch_state import Carried
 from quorumcache.core.proofs.certificate import Batch, Verifier
+from quorumcache.node.garbage_collection import collect_seldom
 from quorumcache.node.stored_state import StateInStorage
 from quorumcache.storage import Identity, MemoryStorage, SqliteStorage, Storage
 from quorumcache.wire.keys import SigningKey, verify
@@ -64,10 +66,13 @@ def _nodes(count: int) -> tuple[NodeInfo, ...]:
 
 
 FIRST = configuration_of(10)
+LARGER = amend.successor_of(FIRST, nodes=_nodes(12))
+#: The epochs after the first. The move to the last one is measured.
 CHANGES = {
-    "nothing": amend.successor_of(FIRST, grace_us=1),
-    "a writer is revoked": amend.revoke_writer(FIRST, "w1"),
-    "two more nodes": amend.successor_of(FIRST, nodes=_nodes(12)),
+    "nothing": [amend.successor_of(FIRST, grace_us=1)],
+    "a writer is revoked": [amend.revoke_writer(FIRST, "w1")],
+    "two more nodes": [LARGER],
+    "and two fewer": [LARGER, amend.successor_of(LARGER, nodes=_nodes(10))],
 }
 
 
@@ -109,16 +114,20 @@ def fill(node: Node, storage: Storage, count: int) -> None:
             journal.clear()
 
 
-def once(storage: Storage, after: Configuration, count: int) -> tuple[float, Carried]:
+def once(storage: Storage, chain: list[Configuration], count: int) -> tuple[float, Carried]:
     """Return how many seconds the node needs to move, and what it kept."""
     old = make_node(FIRST, storage)
     assert not storage.open(Identity("bench", FIRST.digest, old.key), old.slots)
     fill(old, storage, count)
-    gc.collect()
-    begin = time.perf_counter()
-    new = make_node(after, storage)
-    carried = carry_with(StateInStorage(storage))(old, new, START_US)
-    took = time.perf_counter() - begin
+    for after in chain:
+        old.slots.hand_over()
+        write_changes(StateInStorage(storage), old)
+        gc.collect()
+        begin = time.thread_time()
+        new = make_node(after, storage)
+        carried = carry_with(StateInStorage(storage))(old, new, START_US)
+        took = time.thread_time() - begin
+        old = new
     storage.close()
     return took, carried
 
@@ -128,15 +137,16 @@ def main() -> None:
     parse.add_argument("--entries", type=int, default=100_000)
     parse.add_argument("--rounds", type=int, default=5)
     options = parse.parse_args()
+    collect_seldom()  # `quorumcache node` does the same.
     found = {}
     print(f"{options.entries:,} entries")
     for kind in ("memory", "sqlite"):
-        for name, after in CHANGES.items():
+        for name, chain in CHANGES.items():
             runs = []
             for _ in range(options.rounds):
                 with tempfile.TemporaryDirectory() as path:
                     runs.append(
-                        once(MemoryStorage() if kind == "memory" else SqliteStorage(Path(path)), after, options.entries)
+                        once(MemoryStorage() if kind == "memory" else SqliteStorage(Path(path)), chain, options.entries)
                     )
             carried = runs[-1][1]
             took_ms = statistics.median(took for took, _ in runs) * 1e3

@@ -301,10 +301,10 @@ class RunningNode:
                 self._tasks.update()
                 self._tasks.check()
                 self._convictions.keep(self.node)
-                self._forget_left()
                 if self._waiting:
                     self._tell_of_changes()
                 waiting = self.stored()
+                self._forget_left()
                 if not isinstance(waiting, bool):
                     await waiting
                 if waiting is not False:
@@ -402,7 +402,8 @@ class RunningNode:
     def _forget_left(self) -> None:
         """Delete some stored entries of shards that the node left.
 
-        Shards that it left in the latest change of epoch keep their entries while other nodes may ask for them.
+        Shards that it left in the latest change of epoch keep their entries while other nodes may ask for them. The
+        journal has to be written first: storage must know all entries that still use a batch.
         """
         ended = self.membership.ended
         keeps = ended is not None and ended.keeps_left(self.clock_us())

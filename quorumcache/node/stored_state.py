@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-
 from quorumcache.core.node.node import Node
-from quorumcache.core.node.store.held import Held
 from quorumcache.core.node.store.journal import Journal
 from quorumcache.errors import DiskFailed
 from quorumcache.storage import Identity, NotStored, Storage
@@ -32,9 +29,9 @@ class StateInStorage:
         except NotStored as fault:
             raise _no_room(fault) from None
 
-    def move(self, node: Node, journal: Journal, left: Sequence[Held]) -> None:
+    def move(self, node: Node, journal: Journal) -> None:
         try:
-            self._storage.move(_identity_of(node), journal, node.slots, left)
+            self._storage.move(_identity_of(node), journal, node.slots)
         except NotStored as fault:
             raise _no_room(fault) from None
 

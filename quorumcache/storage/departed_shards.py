@@ -1,17 +1,15 @@
 """Tracks the entries of shards that a node has left. Their rows stay while joining nodes may ask for them.
 
 The rows stay in the usual tables and totals, so nothing is copied. At its next start, the node drops the entries that
-it does not serve.
+it does not serve. If it serves a shard again while such rows are left, a *limit* tells them from the shard's new rows.
 """
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable
-from itertools import islice
 
 from quorumcache.core.config import Configuration
-from quorumcache.core.model import header_slot
 from quorumcache.core.node.store.held import Held
 from quorumcache.core.node.store.journal import Journal
 from quorumcache.core.proofs.certificate import Batch
@@ -20,54 +18,58 @@ from quorumcache.core.proofs.certificate import Batch
 class DepartedEntries:
     """The entries of shards that the node left in a *move*, which is a change of epoch.
 
-    `latest` has the entries of the last move, and `before` those of earlier moves. `batches` counts them by batch.
+    `batches` counts them by batch. `limits` has the stored limit of each shard: its rows with lower numbers are void.
     """
 
     def __init__(self) -> None:
-        self.latest: dict[Held, None] = {}
-        self.before: dict[Held, None] = {}
         self.batches: dict[Batch, int] = {}
+        self.limits: dict[int, int] = {}
+        # The entries of the last move, and those of earlier moves. A key's fields come after its base, and entries are
+        # deleted from the end. So a stored field always has its base.
+        self._latest: list[Held] = []
+        self._before: list[Held] = []
+        self._shards: set[int] = set()
 
-    def move(self, journal: Journal, left: Iterable[Held]) -> None:
-        """Keep the rows of the entries in `left`, by removing their deletions from `journal`."""
-        self.before.update(self.latest)
-        self.latest = {}
-        for held in left:
-            slot = header_slot(held.header)
-            if held.row and journal.entries.get(slot) is held:
-                del journal.entries[slot]
-                self.latest[held] = None
-                self.batches[held.batch] = self.batches.get(held.batch, 0) + 1
+    def take(self, journal: Journal) -> None:
+        """Take the entries in `journal.left`."""
+        batches = self.batches
+        for number, entries in journal.left.items():
+            self._shards.add(number)
+            self._latest += entries
+            for held in entries:
+                batches[held.batch] = batches.get(held.batch, 0) + 1
+        journal.left.clear()
 
-    def served_again(self, configuration: Configuration, key: bytes) -> list[Held]:
-        """Return the entries of earlier moves whose shards the node serves again.
-
-        Their rows have to be deleted, because the node may store newer entries in the same slots.
-        """
+    def move(self, configuration: Configuration, key: bytes, next_row: int) -> dict[int, int]:
+        """Begin the move of the node with `key` to `configuration`, and return the limits that have to be stored."""
+        self._before += self._latest
+        self._latest = []
         info = configuration.node_by_key(key)
-        return [
-            held
-            for held in self.before
-            if info is not None and info.index in configuration.group_of(header_slot(held.header)).members
-        ]
+        groups = configuration.shard_groups
+        again = {number for number in self._shards if info is not None and info.index in groups[number].members}
+        self._shards -= again
+        return self.limits | dict.fromkeys(sorted(again), next_row)
 
-    def first(self, count: int, *, latest: bool) -> list[Held]:
-        """Return at most `count` entries, the oldest first. Include those of the last move only with `latest`."""
-        found = list(islice(self.before, count))
-        if latest:
-            found += islice(self.latest, count - len(found))
-        return found
+    def next(self, count: int, *, latest: bool) -> list[Held]:
+        """Return at most `count` entries to delete. The last move's come last, and only with `latest`."""
+        entries = self._before or (self._latest if latest else [])
+        return entries[max(0, len(entries) - count) :]
+
+    def limits_after(self, gone: list[Held]) -> dict[int, int]:
+        """Return the limits that are still needed once the result of `next` is deleted."""
+        return self.limits if len(gone) < len(self._before) else {}
 
     def free_after(self, gone: Iterable[Held]) -> list[Batch]:
         """Return the batches that no entry uses once the entries in `gone` are deleted."""
         counts = Counter(held.batch for held in gone)
         return [b for b, count in counts.items() if count == self.batches[b] and not b.held_count]
 
-    def forget(self, gone: Iterable[Held]) -> None:
-        """Forget entries whose rows were deleted."""
+    def forget(self, gone: list[Held]) -> None:
+        """Forget the result of `next`, whose rows were deleted."""
+        del (self._before or self._latest)[-len(gone) :]
+        if not self._before and not self._latest:
+            self._shards.clear()
         for held in gone:
-            self.before.pop(held, None)
-            self.latest.pop(held, None)
             batch = held.batch
             self.batches[batch] -= 1
             if not self.batches[batch]:

@@ -61,13 +61,15 @@ class Storage(Protocol):
         """
 
     def write(self, journal: Journal, slots: Slots) -> None:
-        """Write the changes in `journal` with their content from `slots`, all or nothing. Raises NotStored."""
+        """Write the changes in `journal` with their content from `slots`, all or nothing. Raises NotStored.
 
-    def move(self, identity: Identity, journal: Journal, slots: Slots, left: Sequence[Held] = ()) -> None:
+        `fetch` can still return the values of the entries in `journal.left`, until `forget_left` or the next start.
+        """
+
+    def move(self, identity: Identity, journal: Journal, slots: Slots) -> None:
         """Write as `write` does, and make the stored state that of `identity`, the node in its next epoch.
 
-        `carry` (core/node/upkeep/epoch_state.py) has filled the slots and the journal. `left` has the entries of
-        shards that the node leaves. `fetch` can still return their values, until `forget_left` or the next start.
+        `carry` (core/node/upkeep/epoch_state.py) has filled the slots and the journal.
 
         Raises NotStored. The node has to stop then, because its stored state still belongs to the previous epoch. The
         next start repeats the move.

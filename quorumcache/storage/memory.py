@@ -23,7 +23,7 @@ class MemoryStorage:
     def write(self, journal: Journal, slots: Slots) -> None:
         """Do nothing."""
 
-    def move(self, identity: Identity, journal: Journal, slots: Slots, left: Sequence[Held] = ()) -> None:
+    def move(self, identity: Identity, journal: Journal, slots: Slots) -> None:
         """Do nothing."""
 
     def forget_left(self, count: int, *, latest: bool) -> int:

@@ -29,6 +29,8 @@ _VALUES_COUNTS: Final = (1, 8, 64, 512)
 _SUM_MASK: Final = (1 << 63) - 1
 #: An *instance* is the votes and locks of compare-and-set in one slot. Some databases of format 1 lack the table.
 _INSTANCES: Final = "CREATE TABLE IF NOT EXISTS instances (slot BLOB PRIMARY KEY, instance BLOB, crc INTEGER)"
+#: The limits of departed_shards.py. The table is made when it is first needed. Its row counts in `Totals.prepares`.
+_LIMITS: Final = "CREATE TABLE IF NOT EXISTS limits (id INTEGER PRIMARY KEY, limits BLOB, crc INTEGER)"
 _TABLES: Final = (
     "CREATE TABLE about (id INTEGER PRIMARY KEY, format INTEGER, identity BLOB, crc INTEGER)",
     "CREATE TABLE entries (id INTEGER PRIMARY KEY, header BLOB, salted BLOB, batch INTEGER, position INTEGER, "
@@ -44,6 +46,7 @@ _TABLES: Final = (
 _certificate_of = msgspec.msgpack.Decoder(Certificate).decode
 _identity_of = msgspec.msgpack.Decoder(Identity).decode
 _gone_of = msgspec.msgpack.Decoder(dict[bytes, int]).decode
+_limits_of = msgspec.msgpack.Decoder(dict[int, int]).decode
 _encode = msgspec.msgpack.Encoder().encode
 
 
@@ -342,6 +345,28 @@ def forget(database: sqlite3.Connection, entries: Sequence[Held], batches: Seque
     return totals
 
 
+def write_limits(
+    database: sqlite3.Connection, before: dict[int, int], limits: dict[int, int], totals: Totals
+) -> Totals:
+    """Replace the stored limits `before` in the caller's transaction, and return the new totals."""
+    if limits == before:
+        return totals
+    database.execute(_LIMITS)
+    database.execute("DELETE FROM limits")
+    if before:
+        totals = totals.plus(0, 0, -1, -limits_crc(before))
+    if limits:
+        database.execute("INSERT INTO limits VALUES (1, ?, ?)", (_encode(limits), limits_crc(limits)))
+        totals = totals.plus(0, 0, 1, limits_crc(limits))
+    _write_totals(database, totals)
+    return totals
+
+
+def limits_crc(limits: dict[int, int]) -> int:
+    """Return the checksum of the row with `limits`."""
+    return _crc((), _encode(limits))
+
+
 def _shard_row(number: int, floor_us: int, state: int, gone: dict[bytes, int]) -> tuple[Any, ...]:
     numbers, raw = (number, floor_us, state), _encode(gone) if gone else None
     return (*numbers, _shard_crc(numbers, raw), raw)
@@ -428,6 +453,18 @@ def read_instances(database: sqlite3.Connection) -> Iterator[tuple[bytes, Instan
         if type(slot) is not bytes or type(raw) is not bytes or crc != _crc((), slot, raw):
             raise Damaged("a vote or lock is not what was written")
         yield slot, _instance_of(raw), crc
+
+
+def read_limits(database: sqlite3.Connection) -> dict[int, int]:
+    """Return the row number below which a shard's entries are void, for each shard that has one. Raises Damaged."""
+    if not database.execute("SELECT 1 FROM sqlite_master WHERE name = 'limits'").fetchall():
+        return {}
+    limits: dict[int, int] = {}
+    for _, raw, crc in _checked(database, "SELECT id, limits, crc FROM limits", (bytes,)):
+        if crc != _crc((), raw):
+            raise Damaged("the list of void rows is not what was written")
+        limits = _limits_of(raw)
+    return limits
 
 
 def read_shards(database: sqlite3.Connection) -> Iterator[tuple[int, int, int, dict[bytes, int]]]:

@@ -216,8 +216,15 @@ class SqliteStorage:
         batches = dict(rows.read_batches(database))
         count = total = 0
         entries = rows.read_entries(database, batches)
+        limits, void = rows.read_limits(database), list[Held]()
         # A key's base has to come before its fields, and it has the lowest slot.
         for slot, held in sorted(entries, key=lambda entry: entry[0]) if slots.types else entries:
+            count += 1
+            total += rows.term(held.digest)
+            if limits and held.row < limits.get(slots.configuration.shard_of(slot), 0):
+                held.salted = b""
+                void.append(held)
+                continue
             if slot in slots.current:
                 raise Damaged("a slot occurs twice")
             values = slots.values
@@ -226,8 +233,6 @@ class SqliteStorage:
             slots.put_back(slot, held)
             if slot not in slots.current:
                 raise Damaged("a field without its key")
-            count += 1
-            total += rows.term(held.digest)
             self._next_row = max(self._next_row, held.row + 1)
         self._prepares = dict(rows.read_prepares(database))
         self._next_row = max(self._next_row, max(batches, default=0) + 1, max(self._prepares, default=0) + 1)
@@ -246,7 +251,7 @@ class SqliteStorage:
             raise Damaged("floors are missing")
         for shard in shards:
             slots.put_back_shard(*shard)
-        crcs = [prepare.crc for prepare in self._prepares.values()]
+        crcs = [prepare.crc for prepare in self._prepares.values()] + ([rows.limits_crc(limits)] if limits else [])
         for slot, instance, crc in rows.read_instances(database):
             if slots.instances is None:
                 raise Damaged("it has votes, but the configuration has no exact namespace")
@@ -255,33 +260,35 @@ class SqliteStorage:
         self._totals = rows.Totals().plus(count, total, len(crcs), sum(crcs))
         if self._totals != rows.read_totals(database):
             raise Damaged("rows are missing")
-        # Batches that no entry uses: nothing else would ever delete them.
-        unused = [(row,) for row, batch in batches.items() if not batch.held_count]
-        if unused:
+        # Nothing else would ever delete void rows, or batches that no entry uses.
+        unused = [batch for batch in batches.values() if not batch.held_count]
+        if unused or limits:
             database.execute("BEGIN IMMEDIATE")
-            database.executemany("DELETE FROM batches WHERE id = ?", unused)
+            totals = rows.write_limits(database, limits, {}, rows.forget(database, void, unused, self._totals))
             database.execute("COMMIT")
+            self._totals = totals
 
     # --- writing ---
 
     def write(self, journal: Journal, slots: Slots) -> None:
         """See `Storage.write`."""
+        if journal.left:
+            self._departed.take(journal)
         self._write(rows.Change(journal, slots, self._totals, self._prepares, self._next_row, self._departed.batches))
 
-    def move(self, identity: Identity, journal: Journal, slots: Slots, left: Sequence[Held] = ()) -> None:
+    def move(self, identity: Identity, journal: Journal, slots: Slots) -> None:
         """See `Storage.move`."""
-        self._departed.move(journal, left)
-        again = self._departed.served_again(slots.configuration, identity.key)
+        departed = self._departed
+        limits = departed.move(slots.configuration, identity.key, self._next_row)
+        departed.take(journal)
 
         def also(database: sqlite3.Connection, totals: rows.Totals) -> rows.Totals:
             rows.forget_shards(database, len(slots.shards))
             rows.write_identity(database, identity)
-            batches = self._departed.free_after(again)
-            self._departed.forget(again)
-            return rows.forget(database, again, batches, totals) if again else totals
+            return rows.write_limits(database, departed.limits, limits, totals)
 
-        kept = self._departed.batches
-        self._write(rows.Change(journal, slots, self._totals, self._prepares, self._next_row, kept), also)
+        self._write(rows.Change(journal, slots, self._totals, self._prepares, self._next_row, departed.batches), also)
+        departed.limits = limits
 
     def _write(
         self,
@@ -320,18 +327,20 @@ class SqliteStorage:
     def forget_left(self, count: int, *, latest: bool) -> int:
         """See `Storage.forget_left`."""
         database = self._database
-        gone = self._departed.first(count, latest=latest)
+        gone = self._departed.next(count, latest=latest)
         if not gone:
             return 0
         assert database is not None
-        batches = self._departed.free_after(gone)
+        batches, limits = self._departed.free_after(gone), self._departed.limits_after(gone)
         try:
             database.execute("BEGIN IMMEDIATE")
             totals = rows.forget(database, gone, batches, self._totals)
+            totals = rows.write_limits(database, self._departed.limits, limits, totals)
             database.execute("COMMIT")
         except sqlite3.Error as fault:
             raise self._not_stored(database, fault) from fault
         self._departed.forget(gone)
+        self._departed.limits = limits
         self._wrote(database, totals)
         return len(gone)
 

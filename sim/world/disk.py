@@ -7,10 +7,10 @@ from __future__ import annotations
 
 import random
 from collections import OrderedDict, deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import Final
 
-from quorumcache.core.model import SALT_BYTES
+from quorumcache.core.model import SALT_BYTES, header_slot
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.store.held import Held, Instance, Promise
 from quorumcache.core.node.store.instances import NONE
@@ -45,6 +45,9 @@ class Disk:
     def write(self, journal: Journal, slots: Slots) -> None:
         """Write the changes that `journal` names, and clear the journal."""
         shards, current, open_ = self.shards, slots.current, slots.open
+        for entries in journal.left.values():
+            for left in entries:
+                journal.entries.setdefault(header_slot(left.header), left)
         before_shards = {n: shards[n] for n in journal.shards}
         self._before.append((journal.entries.copy(), journal.promises.copy(), before_shards, journal.instances.copy()))
         for slot in journal.entries:
@@ -128,7 +131,7 @@ class StateOnDisk:
                 while values.cool_one(pool) and draw.random() < 0.8:
                     pass
 
-    def move(self, node: Node, journal: Journal, left: Sequence[Held]) -> None:
+    def move(self, node: Node, journal: Journal) -> None:
         self.write(node, journal)
         self._digest = node.configuration.digest
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 import sqlite3
 from collections.abc import Callable, Iterator
 from dataclasses import replace
@@ -13,20 +14,23 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from quorumcache.core import messages as m
-from quorumcache.core.config import Configuration, NamespaceInfo, WriterInfo, amend
+from quorumcache.core.config import Configuration, Limits, NamespaceInfo, WriterInfo, amend
 from quorumcache.core.model import header_slot
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.state import NodeLimits
+from quorumcache.core.node.store.allowance import Allowances
 from quorumcache.core.node.store.held import Instance
 from quorumcache.core.node.store.journal import Journal
 from quorumcache.core.node.store.slots import Slots
 from quorumcache.core.node.store.values import Values
-from quorumcache.core.node.stored_state import Resumed, carry_with, resume
+from quorumcache.core.node.stored_state import Resumed, carry_with, drop_left, resume
+from quorumcache.core.node.upkeep import epoch_state
 from quorumcache.core.node.upkeep.epoch_state import Carried, carry
 from quorumcache.core.proofs.certificate import Verifier
 from quorumcache.errors import DiskFailed
 from quorumcache.node.stored_state import StateInStorage
 from quorumcache.storage import Identity, NotStored, SqliteStorage
+from quorumcache.storage.departed_shards import DepartedEntries
 from quorumcache.wire.keys import verify
 from tests.support.batches import Draft
 from tests.support.cluster import START_US, configuration_of, key_of
@@ -91,7 +95,9 @@ def write(storage: SqliteStorage, slots: Slots) -> None:
 def carried(old: Slots, after: Configuration) -> tuple[Slots, Carried]:
     new = slots_of(after, on_disk=old.values is not None)
     counts = {bytes(32)} if after.oldest_epoch == 1 else set()
-    return new, carry(old, new, KEY, NOW_US, counts)
+    moved = carry(old, new, KEY, NOW_US, counts)
+    drop_left(new)
+    return new, moved
 
 
 def move(storage: SqliteStorage, slots: Slots) -> None:
@@ -279,8 +285,10 @@ class Home:
     def write(self) -> None:
         write(self.storage, self.node.slots)
 
-    def put(self, number: int, *, size: int = 100, writer: str = "w1", commit: bool = True) -> None:
-        draft = Draft(self.node.configuration, writer).put(f"k{number}", bytes(size), at_us=self.now_us + number)
+    def put(self, number: int, *, size: int = 100, writer: str = "w1", commit: bool = True, ttl_us: int = 0) -> None:
+        draft = Draft(self.node.configuration, writer).put(
+            f"k{number}", bytes(size), at_us=self.now_us + number, expires_at_us=ttl_us and self.now_us + ttl_us
+        )
         if self.node.index in self.node.configuration.groups[draft.group].members:
             self.node.handle(draft.prepare(), self.now_us)
             if commit:
@@ -418,6 +426,8 @@ def test_shards_that_a_node_left_stay_readable_until_forgotten(tmp_path: Path) -
     old = home.node
     expected = seen(home.storage, old.slots)["entries"]
     home.next(_replacing(FIRST))
+    home.node.slots.hand_over()
+    home.write()
     left = old.slots.current
     assert left
     assert {old.slots.shard(where).number for where in left} == {2, 3}
@@ -457,6 +467,7 @@ def test_shards_that_a_node_left_stay_readable_until_forgotten(tmp_path: Path) -
 @given(st.lists(st.tuples(steps, st.integers(0, 3), st.sampled_from(["nothing", "away", "back"])), max_size=6))
 @example([(SOME[0], 0, "away"), (SOME[1], 1, "nothing"), (SOME[2], 2, "back")])
 @example([(SOME[0], 0, "away"), (SOME[1], 0, "back"), (SOME[2], 0, "away"), (SOME[1], 3, "nothing")])
+@example([(SOME[0], 0, "away"), (SOME[1], 0, "back"), (SOME[0], 0, "nothing"), (SOME[1], 1, "nothing")])
 def test_a_rejoined_shard_starts_empty(epochs: list[Any]) -> None:
     """A node that joins a shard again starts with the shard empty (protocol 7), even if old rows are still stored.
 
@@ -474,9 +485,9 @@ def test_a_rejoined_shard_starts_empty(epochs: list[Any]) -> None:
             old = slots
             slots = slots_of(after)
             carry(old, slots, KEY, NOW_US, {bytes(32)})
-            assert slots.journal is not None
-            storage.move(identity_of(after), slots.journal, slots, list(old.current.values()))
-            slots.journal.clear()
+            move(storage, slots)
+            slots.hand_over()
+            write(storage, slots)
             storage.forget_left(forgets, latest=number % 2 > 0)
             own = {s for s, group in enumerate(after.shard_groups) if 0 in group.members}
             left = killed(path / "a", path / f"killed {number}")
@@ -492,3 +503,76 @@ def test_a_rejoined_shard_starts_empty(epochs: list[Any]) -> None:
         assert loaded(path / "a", slots.configuration) == expected
         assert counts(path / "a")["entries"] == len(slots.current)
         assert counts(path / "a")["batches"] == len({id(held.batch) for held in slots.current.values()})
+
+
+def _served(slots: Slots, entries: dict[bytes, Any]) -> dict[bytes, Any]:
+    own = slots.configuration.node_by_key(KEY)
+    assert own is not None
+    return {slot: x for slot, x in entries.items() if own.index in slots.configuration.group_of(slot).members}
+
+
+def _leave_and_return(path: Path, seed: int) -> None:
+    """Let a full node leave shards and join them again, while it writes, reaps, reports and crashes."""
+    draw = random.Random(seed)
+    home = Home(path / "a", limits=NodeLimits(bytes_max=130_000))
+    try:
+        for number in range(100):
+            home.put(number, ttl_us=draw.choice((0, SECOND_US)))
+        for epoch, names in enumerate(([0, 1, 2, 3, 6, 7, 8], [0, 1, 2, 3, 4, 5]) * 2):
+            old = home.node.slots
+            expected = {slot: held.header for slot, held in _served(old, old.current).items()}
+            home.next(with_nodes(home.node.configuration, names))
+            slots = home.node.slots
+            left = {slot: header for slot, header in expected.items() if not _served(slots, {slot: header})}
+            assert left
+            assert not old.current, "the move itself must not touch the entries"
+            for step in range(6):
+                home.now_us += 3 * SECOND_US
+                slots.hand_over(draw.randrange(3))
+                home.node.tick(home.now_us)
+                for _ in range(draw.randrange(12)):
+                    home.put(draw.randrange(200))
+                home.write()
+                home.storage.forget_left(draw.randrange(4), latest=False)
+                if draw.random() < 0.4:
+                    crashed = home.killed(f"killed {epoch} {step}")
+                    found = crashed.resume()
+                    crashed.storage.close()
+                    assert found is not None, crashed.storage.set_aside
+                    headers = {slot: held.header for slot, held in found.node.slots}
+                    assert headers == {slot: held.header for slot, held in _served(slots, slots.current).items()}
+            for number in {old.shard(slot).number for slot in left}:
+                slots.hand_over(number=number)
+            home.write()
+            assert {slot: held.header for slot, held in old} == left
+            assert all(home.storage.fetch(list(old.current.values())))
+            assert slots.departure is None
+    finally:
+        home.storage.close()
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_keys_that_leave_gradually_reach_the_ended_epoch_and_never_return(tmp_path: Path, seed: int) -> None:
+    _leave_and_return(tmp_path, seed)
+
+
+def test_without_limits_a_crash_brings_back_the_rows_of_a_shard_that_was_left(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    move_ = DepartedEntries.move
+    monkeypatch.setattr(DepartedEntries, "move", lambda *arguments: dict.fromkeys(move_(*arguments), 0))
+    with pytest.raises(AssertionError, match=r"occurs twice|headers|Left contains"):
+        _leave_and_return(tmp_path, 0)
+
+
+def test_a_move_that_keeps_all_entries_looks_at_none(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """That holds after an earlier revocation too, and if a writer has limits."""
+    home = Home(tmp_path / "a")
+    limited = tuple(replace(each, limits=Limits(keys_max=1000)) for each in FIRST.writers)
+    home.next(amend.revoke_writer(amend.successor_of(FIRST, writers=limited), "w2"))
+    for number in range(20):
+        home.put(number)
+    monkeypatch.delattr(epoch_state, "_uncounted")
+    monkeypatch.delattr(Allowances, "entered")
+    assert home.next(_replacing(home.node.configuration)).gone > 0
+    home.storage.close()

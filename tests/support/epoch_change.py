@@ -105,6 +105,7 @@ class Move:
         else:
             ended = self.sealed[was.index]
             joined = carry(ended.node.slots, node.slots, info.key, now_us, node.verifier.chain).joined
+            node.slots.hand_over()
             ended.note_next_epoch(now_us)
         self.new.nodes[index] = node
         self.new.down.discard(index)

@@ -20,8 +20,8 @@ from quorumcache.core.client.overtaken import Overtaken
 from quorumcache.core.client.pending_write import FieldWrite, PendingWrite, generation_of_write
 from quorumcache.core.client.write import WriteBatch
 from quorumcache.core.config import Configuration
-from quorumcache.core.config.succession import all_nodes_rejoin
 from quorumcache.core.model import Entry
+from quorumcache.core.proofs.seals import drops_entries
 
 _MOVED: Final = "the cluster changed its configuration in the meantime"
 
@@ -71,12 +71,7 @@ def move_to_epoch(old: Coordinator, chain: Sequence[Configuration], now_us: int)
 
 def keeps_entries(before: Configuration, after: Configuration) -> bool:
     """Return whether nodes take all exact entries and locks from the epoch of `before` into that of `after`."""
-    return not (
-        any(each.status == "revoked" and not before.is_revoked(each.key) for each in after.writers)
-        or after.oldest_epoch != before.oldest_epoch
-        or after.loss_accepted_epoch != before.loss_accepted_epoch
-        or all_nodes_rejoin(after, before)
-    )
+    return not drops_entries(after, before) and after.loss_accepted_epoch == before.loss_accepted_epoch
 
 
 def _move_exact(new: Coordinator, items: list[Item], may_resume: bool, now_us: int) -> None:

@@ -46,14 +46,22 @@ class EndedEpoch:
         if self._kept_to_us is None:
             return False
         if now_us >= self._kept_to_us and not self._is_forgotten:
-            self._is_forgotten = True
-            slots = self.node.slots
-            slots.current, slots.keys = {}, {}
-            for shard in slots.shards:
-                shard.slots = {}
-            if slots.instances is not None:
-                slots.instances.leave(())
+            self.forget()
         return not self._is_forgotten
+
+    def forget(self) -> None:
+        """Free the shards that the node left. Call this only after the next epoch has begun."""
+        self._is_forgotten = True
+        slots = self.node.slots
+        slots.current, slots.keys = {}, {}
+        for shard in slots.shards:
+            shard.slots = {}
+        if slots.instances is not None:
+            slots.instances.leave(())
+
+    def may_ask(self, client: bytes | None) -> bool:
+        """Return whether `client` may ask for reports."""
+        return client is None or self._successor.node_by_key(client) is not None
 
     def handle(self, request: m.Request, now_us: int, client: bytes | None = None) -> m.Reply:
         """Answer a request of the ended epoch.
@@ -75,7 +83,7 @@ class EndedEpoch:
                 f"epoch {node.configuration.epoch} has ended at this node. The next is epoch {self._successor.epoch}, "
                 f"configuration {digest}: fetch that one",
             )
-        if client is not None and self._successor.node_by_key(client) is None:
+        if client is not None and not self.may_ask(client):
             node.denied(client, "report")
             return m.Reject(request.id, now_us, m.NOT_ALLOWED, _FOR_JOINERS)
         shards = node.slots.shards

@@ -14,6 +14,7 @@ A driver does this:
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Final
 
 from quorumcache.core import messages as m
 from quorumcache.core.config import Configuration
@@ -36,6 +37,9 @@ from quorumcache.core.node.upkeep.recovery import Recovery
 from quorumcache.core.proofs.certificate import Verifier
 from quorumcache.core.proofs.evidence import INCARNATION_BYTES
 from quorumcache.errors import ConfigurationError, DiskFailed, Misuse
+
+#: In each tick, this many keys of shards that the node has left move out of its slots.
+HAND_OVER_KEYS: Final = 1024
 
 #: `Moved`: the node began an epoch or left the cluster. `DiskFailed`: the node is stuck, and the driver has to stop it.
 #: `ConfigurationError`: the node cannot follow the others to their epoch, and stays where it is.
@@ -171,6 +175,7 @@ class Lifecycle:
         if self.is_stuck:
             return
         self.membership.node.tick(now_us)
+        self.membership.node.slots.hand_over(HAND_OVER_KEYS)
         self._update_jobs(now_us)
         if self._joins_open and not self.joining and not self.membership.has_left:
             self._joins_recovered += self._joins_open.values()

@@ -135,6 +135,8 @@ class Membership:
             return self.node.handle(msgspec.structs.replace(request, configuration=self._digest), now_us)
         ended = self.ended
         if ended is not None and request.configuration == ended.node.configuration.digest:
+            if isinstance(request, m.Report | m.ExactReport) and ended.may_ask(client):
+                self.node.slots.hand_over(number=request.shard)
             return ended.handle(request, now_us, client)
         if request.configuration in self._places or request.configuration == self.successor_digest:
             return m.Reject(
@@ -269,6 +271,8 @@ class Membership:
             self.deadline_us = now_us
 
     def _end(self) -> None:
+        if self.ended is not None and self.ended.node is not self.node:
+            self.ended.forget()
         self.ended = self._serving = EndedEpoch(self.node, self._ending)
 
     def _take(self, seals: Sequence[Seal], now_us: int) -> None:

@@ -15,10 +15,9 @@ import msgspec
 
 from quorumcache.core.config import Configuration
 from quorumcache.core.config.succession import all_nodes_rejoin, valid_configurations
-from quorumcache.core.model import Verify
+from quorumcache.core.model import Verify, header_slot
 from quorumcache.core.node.membership import Carry, MakeNode, carry_in_memory
 from quorumcache.core.node.node import Node
-from quorumcache.core.node.store.held import Held
 from quorumcache.core.node.store.journal import Journal
 from quorumcache.core.node.store.slots import Slots
 from quorumcache.core.node.upkeep.epoch_state import Carried, Joining, still_joining, unrecovered_joins
@@ -45,13 +44,10 @@ class StoredState(Protocol):
         """
 
     def write(self, node: Node, journal: Journal) -> None:
-        """Write the changes that `journal` names."""
+        """Write the changes that `journal` names. The values of its `left` stay readable, for joining nodes."""
 
-    def move(self, node: Node, journal: Journal, left: Sequence[Held]) -> None:
-        """Write the changes, and assign the state to the epoch of `node`.
-
-        `left` has the entries of shards that the node no longer serves. Their values stay readable, for joining nodes.
-        """
+    def move(self, node: Node, journal: Journal) -> None:
+        """Write the changes, and assign the state to the epoch of `node`."""
 
 
 class Resumed(msgspec.Struct, frozen=True):
@@ -75,10 +71,11 @@ def carry_with(storage: StoredState) -> Carry:
         try:
             # Store all changes first: joining nodes may ask for the entries that this node leaves, and get only stored
             # ones.
+            old.slots.hand_over()
             write_changes(storage, old)
             carried = carry_in_memory(old, new, now_us)
             if storage.keeps:
-                _move(storage, new, list(old.slots.current.values()))
+                _move(storage, new)
         except DiskFailed as fault:
             epoch = new.configuration.epoch
             raise DiskFailed(f"epoch {epoch} has begun, and storage cannot move to it: {fault}") from None
@@ -139,10 +136,22 @@ def resume(
     for after in range(place + 1, len(chain)):
         before, node = node, node_of(after)
         carried = carry_in_memory(before, node, now_us)
+        drop_left(node.slots)
         joining.append((before.configuration, carried.joined))
     _move(storage, node)
     node.slots.journal = None
     return Resumed(node, carried, still_joining(joining, node.slots))
+
+
+def drop_left(slots: Slots) -> None:
+    """Drop the entries of shards that the node has just left. A node that starts does not keep them for others."""
+    slots.hand_over()
+    journal = slots.journal
+    assert journal is not None
+    for entries in journal.left.values():
+        for held in entries:
+            journal.entries.setdefault(header_slot(held.header), held)
+    journal.left.clear()
 
 
 def _drop_unserved(node: Node) -> None:
@@ -164,8 +173,8 @@ def write_changes(storage: StoredState, node: Node) -> None:
         journal.clear()
 
 
-def _move(storage: StoredState, node: Node, left: Sequence[Held] = ()) -> None:
+def _move(storage: StoredState, node: Node) -> None:
     journal = node.slots.journal
     assert journal is not None, "a node with storage has a journal"
-    storage.move(node, journal, left)
+    storage.move(node, journal)
     journal.clear()

@@ -219,6 +219,12 @@ class EpochSealer:
         return Step(self.successor, self._seals.found)
 
 
+def drops_entries(successor: Configuration, before: Configuration) -> bool:
+    """Return whether some entries of the epoch of `before` may not count in the next."""
+    revokes = any(each.status == "revoked" and not before.is_revoked(each.key) for each in successor.writers)
+    return revokes or successor.oldest_epoch != before.oldest_epoch or all_nodes_rejoin(successor, before)
+
+
 def check_movable(successor: Configuration, before: Configuration) -> None:
     """Raise ConfigurationError if the cluster cannot move to `successor` while it runs.
 

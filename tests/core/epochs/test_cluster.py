@@ -109,6 +109,7 @@ def _read_in_both(seals: int) -> list[bytes | None]:
         key = key_of(f"node {index}")
         node = Node(after, index, key.sign, Verifier(verify, [after, before]), started_us=None)
         carry(slots, node.slots, key.public, new.now_us, node.verifier.chain)
+        node.slots.hand_over()
         new.nodes[index] = node
         new.down.discard(index)
     if seals < before.q:

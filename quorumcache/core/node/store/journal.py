@@ -16,9 +16,10 @@ class Journal:
     - `shards`: the shards whose floor, state or `gone` changed.
     - `floors`: shard -> its previous floor.
     - `released`: batches that had no entry left at some moment.
+    - `left`: shard -> stored entries that have left the slots with it. Storage keeps their rows for joining nodes.
     """
 
-    __slots__ = ("entries", "floors", "instances", "promises", "released", "shards")
+    __slots__ = ("entries", "floors", "instances", "left", "promises", "released", "shards")
 
     def __init__(self) -> None:
         self.entries: dict[bytes, Held | None] = {}
@@ -27,17 +28,19 @@ class Journal:
         self.shards: dict[int, Shard] = {}
         self.floors: dict[int, int] = {}
         self.released: list[Batch] = []
+        self.left: dict[int, list[Held]] = {}
 
     def __bool__(self) -> bool:
-        return bool(self.entries or self.promises or self.shards or self.instances)
+        return bool(self.entries or self.promises or self.shards or self.instances or self.left)
 
     def clear(self) -> None:
         """Forget all changes, because they are stored."""
         self.clear_undone()
         self.shards.clear()
+        self.left.clear()
 
     def clear_undone(self) -> None:
-        """Forget the changes that `Slots.undo` takes back. The states of shards still have to be written."""
+        """Forget the changes that `Slots.undo` takes back. `shards` and `left` still have to be written."""
         self.entries.clear()
         self.promises.clear()
         self.instances.clear()

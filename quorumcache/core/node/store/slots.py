@@ -23,6 +23,7 @@ from quorumcache.core.model import (
     header_is_delete,
     header_slot,
 )
+from quorumcache.core.node.store.departure import Departure
 from quorumcache.core.node.store.feed import Feed
 from quorumcache.core.node.store.held import OWN_STAMPS, Held, Shard
 from quorumcache.core.node.store.instances import Instances
@@ -46,6 +47,8 @@ _REAP_SLACK: Final = 1024
 #: Eviction looks at this many keys that must stay before it gives up, and then pauses for this time.
 _EVICT_LOOKS_MAX: Final = 64
 _EVICT_PAUSE_US: Final = 10_000
+#: A full node hands over keys of shards that it has left, this many at a time, before it evicts any.
+_ROOM_KEYS: Final = 16
 
 #: A shard's floor, its state (see `Slots.state_of`), and its `gone`.
 StoredShard = tuple[int, int, dict[bytes, int]]
@@ -83,6 +86,8 @@ class Slots(Promises):
         self.instances: Instances | None = None
         if configuration.exact_prefixes:
             self.instances = Instances(self, configuration.exact_prefixes, silent=recovering)
+        #: None unless some keys belong to shards that the node has left. No shard in `shards` lists these keys.
+        self.departure: Departure | None = None
         self.evicted_count = 0
         self.reaped_count = 0
         #: Keys with fields get no promise at or below this time. Storage does not keep the barrier of each key, so a
@@ -259,6 +264,37 @@ class Slots(Promises):
                 note(field_slot, held)
         self._remove(slot, evicted=evicted)
 
+    def hand_over(self, count_max: int | None = None, *, number: int | None = None) -> None:
+        """Move keys of shards that the node has left to `departure`: all, `count_max`, or those of shard `number`."""
+        departure = self.departure
+        if departure is None:
+            return
+        room = len(self.current) if count_max is None else count_max
+        for each in list(departure.waiting) if number is None else departure.waiting.keys() & {number}:
+            waiting = departure.waiting[each]
+            while waiting and room:
+                self._hand_over(waiting.pop(), each, departure)
+                room -= 1
+            if waiting:
+                return
+            del departure.waiting[each]
+        if not departure.waiting:
+            self.departure = None
+
+    def _hand_over(self, slot: bytes, number: int, departure: Departure) -> None:
+        entries = {slot: self.current[slot]}
+        if (key := self.keys.get(slot)) is not None:
+            departure.keys[slot] = key
+            entries.update(key.fields)
+        departure.current.update(entries)
+        self.shard(slot).slots[slot] = None  # `_remove` expects the slot there.
+        self._remove(slot)
+        for each, held in entries.items():
+            if self.journal is not None and each not in self.journal.entries:  # Otherwise it counts as deleted.
+                self.journal.left.setdefault(number, []).append(held)
+            if held.row and self.values is not None and self.values.may_leave(held):
+                held.salted = b""
+
     def newest_us(self, slot: bytes) -> int:
         """Return the latest stamp time in this slot, or in the whole key if it has fields."""
         key = self.keys.get(slot) if self.types else None
@@ -390,8 +426,8 @@ class Slots(Promises):
     def take_over(self, old: Slots) -> None:
         """Take everything that `old` has, which is given up. Call this while `self` is still empty.
 
-        The objects are the same ones, not copies, so the call is quick unless quotas have changed. The caller moves the
-        shards, and the votes and locks of compare-and-set.
+        The objects are the same ones, not copies, so the call is quick unless quotas or rights have changed. The caller
+        moves the shards, and the votes and locks of compare-and-set.
         """
         assert (self.values is None) == (old.values is None), "both have their values in the same place"
         self.current, self.keys, self.journal, self.frozen = old.current, old.keys, old.journal, old.frozen
@@ -409,7 +445,9 @@ class Slots(Promises):
                 self.memory.hold(held.batch, slot)
                 if self.values is not None:
                     self.values.entered(slot, held)
-        if self.allowances is not None:
+        if self.allowances is not None and _has_same_limits(old.configuration, self.configuration):
+            self.allowances = old.allowances
+        elif self.allowances is not None:
             self.allowances.take_over(old.allowances)
             for slot, held in self.current.items():
                 self.allowances.entered(slot, held.header, 1)
@@ -456,6 +494,9 @@ class Slots(Promises):
             return False
         values = self.values
         while not memory.fits(slot, cost):
+            if self.departure is not None:
+                self.hand_over(_ROOM_KEYS)
+                continue
             if values is not None and any(values.cool_one(pool) for pool in memory.pools_to_evict(slot, cost)):
                 continue  # The value moved from memory to disk.
             if not any(self._evict_one(pool, now_us, slot) for pool in memory.pools_to_evict(slot, cost)):
@@ -467,7 +508,9 @@ class Slots(Promises):
         values = self.values
         assert values is not None
         while values.stored_bytes + size > values.stored_bytes_max:
-            if not any(self._evict_one(pool, now_us, slot) for pool in self.memory.pools_to_evict(slot, 0)):
+            if self.departure is not None:
+                self.hand_over(_ROOM_KEYS)
+            elif not any(self._evict_one(pool, now_us, slot) for pool in self.memory.pools_to_evict(slot, 0)):
                 return False
         return True
 
@@ -514,7 +557,7 @@ class Slots(Promises):
             _, slot, stamp = heapq.heappop(self._reap)
             looks += 1
             held = self.current.get(slot)
-            if held is None or held.stamp != stamp:
+            if held is None or held.stamp != stamp or (self.departure and slot not in self.shard(slot).slots):
                 continue
             if self.shard(slot).recovering:
                 waiting.append((now_us + self.age_us, slot, stamp))
@@ -553,6 +596,11 @@ class Slots(Promises):
         if header[KIND_AT] == DELETE or header[EXPIRY_AT] != NO_EXPIRY:
             cost += REAP_OVERHEAD_BYTES
         return cost + HOT_OVERHEAD_BYTES if self.values is not None and self.values.may_leave(held) else cost
+
+
+def _has_same_limits(before: Configuration, after: Configuration) -> bool:
+    """Return whether the same entries count towards the same limits of writers under both configurations."""
+    return (before.writers, before.namespaces, before.rights) == (after.writers, after.namespaces, after.rights)
 
 
 def needs_reaping(header: bytes) -> bool:

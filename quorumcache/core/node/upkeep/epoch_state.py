@@ -16,23 +16,26 @@ import msgspec
 from quorumcache.core.config.model import Configuration
 from quorumcache.core.config.succession import all_nodes_rejoin
 from quorumcache.core.model import header_time, header_writer, stamp_time
-from quorumcache.core.node.store.held import Held, Instance, Promise, Shard
+from quorumcache.core.node.store.departure import Departure
+from quorumcache.core.node.store.held import Instance, Promise, Shard
 from quorumcache.core.node.store.instances import NONE, Instances
-from quorumcache.core.node.store.keys import Key
 from quorumcache.core.node.store.memory import Memory, Pool
 from quorumcache.core.node.store.slots import Slots
 from quorumcache.core.node.store.values import Values
+from quorumcache.core.proofs.seals import drops_entries
 
 #: To report shards that it left, a node loads values from disk. They may take 1 / `LEFT_PART` of its memory.
 LEFT_PART: Final = 4
+#: A node that is too full hands over keys of shards that it leaves, this many at a time, before it evicts any.
+_FIT_KEYS: Final = 256
 
 
 class Carried(msgspec.Struct, frozen=True):
     """Counts what a node kept and dropped when it moved to a new epoch."""
 
-    #: Entries that the node still has.
+    #: Keys that the node still has.
     kept: int
-    #: Entries that were dropped because their writer is revoked, their certificate's epoch is too old, the node left
+    #: Keys that were dropped because their writer is revoked, their certificate's epoch is too old, the node left
     #: their shard, or memory ran out.
     gone: int
     #: Promises that the node still has.
@@ -157,11 +160,12 @@ def carry(old: Slots, new: Slots, key: bytes, now_us: int, counting: Container[b
     certificates count in the next epoch. `new` must have its floors at 0 and no recovering shard, as for a start with
     stored state. If `old` may keep values only on disk, `new` must be set up to do so too.
 
-    Entries that stay are handed over, not copied, so most of the move costs nothing. The journal is handed over as
-    well. It then names everything that differs from storage, except the configuration itself.
+    `new` takes the tables of `old`, so the time does not depend on the number of entries. The exception is an epoch
+    that drops entries, or changes how they count towards limits. `new` takes the journal as well. It then names
+    everything that differs from storage, except the configuration itself.
 
-    `old` keeps its floors and the entries of the shards that the node leaves, to report them to joining nodes
-    (core/node/ended_epoch.py). It drops their values from memory if storage has them.
+    `old` keeps its floors and the shards that the node leaves, to report them to joining nodes
+    (core/node/ended_epoch.py). It gets their entries from `new.hand_over`, without the values that storage has.
 
     1. A shard in which the node stays keeps its floor, entries and open promises, and goes on recovering if it was.
     2. A shard that the node joins recovers, with a floor 2 max_skew above `now_us`. The previous epoch was sealed
@@ -182,16 +186,20 @@ def carry(old: Slots, new: Slots, key: bytes, now_us: int, counting: Container[b
         for shard in new.shards
         if own is not None and shard.number not in stays and own.index in after.shard_groups[shard.number].members
     ]
+    old.hand_over()  # The previous move may not have finished.
+    count = sum(len(shard.slots) for shard in old.shards)
     left = _Left(old, stays)
-    gone = len(left.current)
-    for slot in _uncounted(old, after, counting):
-        gone += _drop(old, slot)
+    if drops_entries(after, before):
+        old.hand_over()  # Joining nodes also have to hear of entries that no longer count.
+        for slot in _uncounted(old, after, counting):
+            _drop(old, slot)
     _renew_promises(old, after, stays)
     if old.instances is not None:
         _drop_locks(old.instances, old, after)
         if new.instances is not None:
             new.instances.take_over(old.instances)
     new.take_over(old)
+    new.departure, old.departure = old.departure, None
     for number in stays:
         new.shards[number] = old.shards[number]
     for number in joined:
@@ -208,38 +216,28 @@ def carry(old: Slots, new: Slots, key: bytes, now_us: int, counting: Container[b
                 new.journal.floors.pop(number, None)
         new.journal.shards.update((shard.number, shard) for shard in new.shards if shard.number not in stays)
     left.put_back(stays)
-    gone += _make_fit(new)
-    return Carried(len(new.current), gone, len(new.promises), tuple(joined))
+    _make_fit(new)
+    kept = sum(len(shard.slots) for shard in new.shards)
+    return Carried(kept, count - kept, len(new.promises), tuple(joined))
 
 
 class _Left:
-    """The entries of shards that the node leaves. They are set aside while the others are moved, then put back."""
+    """The shards that the node leaves. They are set aside while the others are moved, then put back."""
 
     def __init__(self, old: Slots, stays: Collection[int]) -> None:
-        self.current: dict[bytes, Held] = {}
         self._old = old
-        self._keys: dict[bytes, Key] = {}
-        self._slots: dict[int, dict[bytes, None]] = {}
+        self._slots = {shard.number: shard.slots for shard in old.shards if shard.slots and shard.number not in stays}
         self._instances = None if old.instances is None else old.instances.leave(stays)
-        for shard in old.shards:
-            if shard.slots and shard.number not in stays:
-                self._slots[shard.number] = shard.slots.copy()
-                for slot in self._slots[shard.number]:
-                    self._take(slot)
-
-    def _take(self, slot: bytes) -> None:
-        old = self._old
-        self.current[slot] = old.current[slot]
-        key = old.keys.get(slot)
-        if key is not None:
-            self._keys[slot] = key
-            self.current.update(key.fields)
-        old.leave(slot)
+        self._departure = Departure({number: list(slots) for number, slots in self._slots.items()})
+        for number in self._slots:
+            old.shards[number].slots = {}
+        if self._slots:
+            old.departure = self._departure
 
     def put_back(self, stays: Collection[int]) -> None:
-        """Leave only these entries in `old`, and the floors of the shards in `stays`."""
-        old = self._old
-        old.current, old.keys, old.open, old.promises = self.current, self._keys, {}, OrderedDict()
+        """Leave only these shards in `old`, and the floors of the shards in `stays`."""
+        old, departure = self._old, self._departure
+        old.current, old.keys, old.open, old.promises = departure.current, departure.keys, {}, OrderedDict()
         old.journal = None
         old.memory = Memory(old.configuration, old.memory.bytes_max // LEFT_PART, 0)
         if old.instances is not None and self._instances is not None:
@@ -250,10 +248,7 @@ class _Left:
             # Be silent about shards in which the node stays. The next epoch's state reports those (membership.py).
             old.instances.silent = unsure.union(stays)
         if old.values is not None:
-            old.values = values = Values(old, old.values.stored_bytes_max, old.values.kept_bytes_max)
-            for held in self.current.values():
-                if held.row and values.may_leave(held):
-                    held.salted = b""
+            old.values = Values(old, old.values.stored_bytes_max, old.values.kept_bytes_max)
         for number, shard in enumerate(old.shards):
             if number in stays:
                 old.shards[number] = Shard(number, shard.floor_us, shard.recovering)
@@ -272,9 +267,9 @@ def _uncounted(old: Slots, after: Configuration, counting: Container[bytes]) -> 
     return dict.fromkeys(map(old.place_of, found))
 
 
-def _drop(slots: Slots, slot: bytes, *, evicted: bool = False) -> int:
-    """Drop a key, raise the floor over it, and return how many entries it had."""
-    key, held, shard = slots.keys.get(slot), slots.current.get(slot), slots.shard(slot)
+def _drop(slots: Slots, slot: bytes, *, evicted: bool = False) -> None:
+    """Drop a key, and raise the floor over it."""
+    held, shard = slots.current.get(slot), slots.shard(slot)
     time_us = slots.newest_us(slot)
     if held is not None and held.ballot:
         # In an exact namespace, the floor also has to cover every ballot up to the entry's own.
@@ -285,7 +280,6 @@ def _drop(slots: Slots, slot: bytes, *, evicted: bool = False) -> int:
         if slots.journal is not None:
             slots.journal.shards[shard.number] = shard
     slots.drop(slot, evicted=evicted)
-    return 1 if key is None else 1 + len(key.fields)
 
 
 def _drop_locks(instances: Instances, old: Slots, after: Configuration) -> None:
@@ -318,15 +312,18 @@ def _renew_promises(old: Slots, after: Configuration, stays: Collection[int]) ->
     old.promises = OrderedDict.fromkeys(sorted(old.promises, key=lambda promise: promise.recorded_us))
 
 
-def _make_fit(new: Slots) -> int:
-    """Evict until the node keeps within the next epoch's bounds of memory; return how many entries went.
+def _make_fit(new: Slots) -> None:
+    """Evict until the node keeps within the next epoch's bounds of memory.
 
     Young entries may go here too. Recovering shards and exact namespaces keep everything, since an exact entry may be a
     lock that somebody holds. They can therefore exceed the bounds.
     """
-    gone, is_exact = 0, new.configuration.is_exact
+    is_exact = new.configuration.is_exact
     stuck: set[int] = set()
     while (pool := _overfull_pool(new.memory, stuck)) is not None:
+        if new.departure is not None:
+            new.hand_over(_FIT_KEYS)
+            continue
         if new.values is not None and new.values.cool_one(pool):
             continue
         looks = islice(pool.policy.victims(), pool.policy.count)
@@ -334,8 +331,7 @@ def _make_fit(new: Slots) -> int:
         if victim is None:
             stuck.add(pool.number)
         else:
-            gone += _drop(new, victim, evicted=True)
-    return gone
+            _drop(new, victim, evicted=True)
 
 
 def _overfull_pool(memory: Memory, stuck: Container[int]) -> Pool | None:

@@ -104,7 +104,7 @@ def test_a_whole_key_is_dropped_with_one_of_its_fields() -> None:
     moved = Alone(after, chain=[cluster.configuration])
     new = moved.node.slots
     carried = carry(old, new, key_of("node 0").public, cluster.now_us, moved.node.verifier.chain)
-    assert (carried.kept, carried.gone) == (2, 3)
+    assert (carried.kept, carried.gone) == (1, 1)
     assert list(new.keys) == [base_slot("set", "own")]
     assert new.keys[base_slot("set", "own")].digest() == digest
     assert new.keys[base_slot("set", "own")].barrier_us == START_US + 7
