@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 import os
 import socket
 import ssl
@@ -15,6 +16,7 @@ import time
 from typing import Any, Final
 
 from websockets.client import ClientProtocol
+from websockets.exceptions import WebSocketException
 from websockets.frames import Frame, Opcode
 from websockets.http11 import Response
 from websockets.protocol import State
@@ -35,6 +37,8 @@ RECEIVE_BYTES_MAX: Final = 64 << 10
 #: The errors that a network or a node can cause. The session is of no use after one of them.
 SESSION_FAULTS: Final = (OSError, Unreadable, WrongNodeKey, WrongKey)
 _BINARY_FRAME: Final = Opcode.BINARY
+#: The library would log values, and errors that its caller gets anyway.
+_SILENT: Final = logging.Logger("quorumcache websocket", logging.CRITICAL)
 
 
 class BlockingSession:
@@ -53,8 +57,8 @@ class BlockingSession:
         self._address = address
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._tls = _context().wrap_bio(self._incoming, self._outgoing) if configuration.tls else None
-        self._websocket = ClientProtocol(parse_uri(f"ws://{node.address}/v1/session"), max_size=FRAME_BYTES_MAX)
-        self._websocket.debug = False  # It would log the values.
+        uri = parse_uri(f"ws://{node.address}/v1/session")
+        self._websocket = ClientProtocol(uri, max_size=FRAME_BYTES_MAX, logger=_SILENT)
         #: How many more messages the node may send. It answers each request once.
         self._owed_count = 0
         self._pings_count, self._pings_since_s = 0, 0.0
@@ -148,7 +152,7 @@ class BlockingSession:
         await asyncio.sleep(0)  # `sock_recv` alone lets nothing else run while a node sends without end.
         data = await asyncio.get_running_loop().sock_recv(self.socket, RECEIVE_BYTES_MAX)
         if not data:
-            raise ConnectionResetError("the node closed the connection")
+            raise Unreadable("the node closed the connection")
         return data
 
     # --- bytes and messages ---
@@ -177,7 +181,7 @@ class BlockingSession:
 
     def _feed(self, data: bytes) -> None:
         if not data:
-            raise ConnectionResetError("the node closed the connection")
+            raise Unreadable("the node closed the connection")
         tls, incoming = self._tls, self._incoming
         if tls is None:
             self._websocket.receive_data(data)
@@ -187,7 +191,7 @@ class BlockingSession:
             while incoming.pending:  # One read returns one whole record.
                 data = tls.read(RECEIVE_BYTES_MAX)
                 if not data:
-                    raise ConnectionResetError("the node closed the connection")
+                    raise Unreadable("the node closed the connection")
                 self._websocket.receive_data(data)
         except ssl.SSLWantReadError:
             pass  # The rest of the record comes later.
@@ -203,7 +207,9 @@ class BlockingSession:
                 self._answer_ping()
             else:
                 raise Unreadable("the node closed the session, or sent something that nobody asked for")
-        if self._websocket.parser_exc is not None:
+        if (fault := self._websocket.parser_exc) is not None:
+            if not isinstance(fault, WebSocketException | EOFError | UnicodeDecodeError):
+                raise fault  # The parser catches everything, also the exception of a signal's handler.
             raise Unreadable("the node broke the rules of WebSocket")
         return messages
 

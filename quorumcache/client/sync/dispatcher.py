@@ -23,7 +23,7 @@ from quorumcache.client.runtime.engine import Engine
 from quorumcache.client.runtime.process import this_process
 from quorumcache.client.sync.driver import BlockingDriver
 from quorumcache.client.sync.loop_thread import LoopThread
-from quorumcache.client.sync.runner import client_on
+from quorumcache.client.sync.runner import Interrupted, client_on
 from quorumcache.net.blocking_session import SESSION_FAULTS
 from quorumcache.net.reachability import quorum_margin
 
@@ -101,6 +101,8 @@ class Dispatcher:
         except StopIteration as end:
             value: T = end.value
             return value
+        except Interrupted as interrupted:
+            raise interrupted.fault from interrupted.fault.__cause__
         finally:
             core = driver.engine.core
             if (core.lies or core.outvoted) and not driver.engine.has_begun:

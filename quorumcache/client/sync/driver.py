@@ -38,6 +38,10 @@ UNSENT_BYTES_MAX: Final = 4 << 20
 FOLLOW_S_MAX: Final = 1.0
 
 
+class LimitReached(TimeoutError):
+    """The driver's `limit_us` has passed. A signal's handler may raise a TimeoutError too."""
+
+
 class _Wait:
     """Receives the outcomes of a call. After a handover, it also ends `future`."""
 
@@ -68,7 +72,7 @@ class BlockingDriver:
         self.is_in_use = self.is_retired = False
         #: Whether the sessions are between two messages, with nothing that must not arrive late.
         self.is_orderly = True
-        #: When the current operation has to raise TimeoutError.
+        #: When the current operation has to raise LimitReached.
         self.limit_us = math.inf
         self._changes_count = main.changes_count
         self._sessions: dict[int, BlockingSession] = {}
@@ -125,7 +129,7 @@ class BlockingDriver:
         return not self.is_retired
 
     def run(self, begin: Begin, indexes: Sequence[int], outcomes: list[Any], in_loop: Run) -> None:
-        """Do the same as `run_many`, in this thread. Raises TimeoutError at `limit_us`."""
+        """Do the same as `run_many`, in this thread. Raises LimitReached at `limit_us`."""
         wait = _Wait()
         many = Many(wait, len(indexes), outcomes)
 
@@ -195,8 +199,8 @@ class BlockingDriver:
                     continue
                 try:
                     session.send(encoded)
-                except OSError:
-                    self._lose(session)
+                except OSError as fault:
+                    self._lose(session, fault)
                     continue
                 if len(session.unsent) > UNSENT_BYTES_MAX:
                     self._lose(session)
@@ -212,8 +216,8 @@ class BlockingDriver:
                 if events == select.POLLOUT:
                     return
             replies = [reply for payload in session.receive() for reply in codec.decode_replies(payload)]
-        except SESSION_FAULTS:
-            self._lose(session)
+        except SESSION_FAULTS as fault:
+            self._lose(session, fault)
             return
         node, at_us = session.node.index, now_us()
         for reply in replies:
@@ -221,8 +225,10 @@ class BlockingDriver:
             if self._unanswered.pop((node, reply.id), None) is not None:
                 self.engine.core.receive(node, reply, at_us)
 
-    def _lose(self, session: BlockingSession) -> None:
+    def _lose(self, session: BlockingSession, fault: Exception | None = None) -> None:
         """Go on without a session until the call ends."""
+        if isinstance(fault, OSError) and fault.errno is None:
+            raise fault  # No socket raises this. It is from a signal's handler, such as TimeoutError().
         self.is_retired = True
         del self._sessions[session.node.index]
         self._poll.unregister(session.socket)
@@ -235,7 +241,7 @@ class BlockingDriver:
     def _hand_over(self, wait: _Wait, start: Callable[[], None], in_loop: Run) -> None:
         left_s = (self.limit_us - now_us()) / 1e6
         if left_s <= 0 and not wait.is_done:
-            raise TimeoutError
+            raise LimitReached
         try:
             in_loop(self._finish(wait, start, None if left_s == math.inf else left_s))
         except Misuse:
@@ -263,10 +269,12 @@ class BlockingDriver:
         try:
             async with asyncio.timeout(limit_s):
                 await wait.future
-        except BaseException:
+        except BaseException as fault:
             # The caller has left. Its write must not be tried again, because it could undo the caller's next one.
             wait.is_left = True
             engine.abandon_operations()
+            if isinstance(fault, TimeoutError):
+                raise LimitReached from None
             raise
         if engine.configuration.epoch > main.configuration.epoch:
             main.ask_for_next_epoch()

@@ -14,9 +14,16 @@ from quorumcache.client.namespace.runners import DirectRunner
 from quorumcache.client.runtime.bulk import Begin
 from quorumcache.client.runtime.connection import Connection
 from quorumcache.client.runtime.engine import Engine, Token, now_us
-from quorumcache.client.sync.driver import BlockingDriver
+from quorumcache.client.sync.driver import BlockingDriver, LimitReached
 from quorumcache.client.sync.wrappers import Run
 from quorumcache.core.client.outcome import Outcome
+
+
+class Interrupted(BaseException):
+    """Carries an exception from the driver past the client's own handlers, which would take it for an outage."""
+
+    def __init__(self, fault: Exception) -> None:
+        self.fault = fault
 
 
 def client_on(driver: BlockingDriver, client: Client, in_loop: Run) -> Client:
@@ -51,12 +58,12 @@ class BlockingRunner(DirectRunner):
 
     async def one(self, begin: Callable[[Token], None], *, is_write: bool) -> Outcome:
         outcomes: list[Any] = [None]
-        self._driver.run(lambda token, _: begin(token), (0,), outcomes, self._in_loop)
+        self._block(self._driver.run, lambda token, _: begin(token), (0,), outcomes, self._in_loop)
         outcome: Outcome = outcomes[0]
         return outcome
 
     async def some(self, begin: Begin, indexes: Sequence[int], outcomes: list[Any]) -> list[Outcome]:
-        self._driver.run(begin, indexes, outcomes, self._in_loop)
+        self._block(self._driver.run, begin, indexes, outcomes, self._in_loop)
         return outcomes
 
     def limit(self, seconds: float | None) -> AbstractAsyncContextManager[object]:
@@ -64,9 +71,18 @@ class BlockingRunner(DirectRunner):
 
     async def pause(self, seconds: float) -> None:
         left_s = (self._driver.limit_us - now_us()) / 1e6
-        time.sleep(max(0.0, min(seconds, left_s)))  # noqa: ASYNC251 - no event loop runs this
+        self._block(time.sleep, max(0.0, min(seconds, left_s)))
         if left_s <= seconds:
-            raise TimeoutError
+            raise LimitReached
+
+    @staticmethod
+    def _block(function: Callable[..., None], *arguments: object) -> None:
+        try:
+            function(*arguments)
+        except LimitReached:
+            raise
+        except Exception as fault:  # noqa: BLE001 - the dispatcher raises it
+            raise Interrupted(fault) from None
 
 
 class _Limit:

@@ -167,6 +167,34 @@ def test_the_check_catches_a_driver_that_goes_on_after_an_interrupt(
         _interrupt_writes(cache, range(20))
 
 
+@pytest.mark.parametrize("kind", [RuntimeError, TimeoutError])
+@pytest.mark.parametrize("place", ["parse", "_feed", "_write", "_drive"])
+def test_an_ordinary_exception_of_a_signals_handler_is_not_taken_for_a_fault_of_a_node(
+    cache: SyncClient, place: str, kind: type[Exception]
+) -> None:
+    """Celery's soft time limit raises an Exception, and many handlers of SIGALRM raise TimeoutError."""
+    fault, previous = kind(), sys.getprofile()
+
+    def strike(frame: Any, event: str, _: object) -> None:
+        if (
+            event == "call"
+            and frame.f_code.co_name == place
+            and not frame.f_code.co_filename.endswith(("client.py", "protocol.py"))
+        ):
+            raise fault
+
+    cache.set("soft", b"v")
+    open_driver(cache)
+    sys.setprofile(strike)
+    try:
+        with pytest.raises(kind) as raised:
+            cache.namespace(timeout=60).get_or_set("soft", bytes)
+    finally:
+        sys.setprofile(previous)
+    assert raised.value is fault
+    assert cache.get("soft") == b"v"
+
+
 def test_a_signals_handler_may_call_the_client_in_the_middle_of_a_call(cache: SyncClient) -> None:
     cache.set("outer", b"1")
     with _at_line(200, lambda: cache.set("inner", b"2")):
