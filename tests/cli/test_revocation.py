@@ -148,7 +148,7 @@ async def test_a_crash_loses_no_counter_and_an_undone_write_is_reported(
 async def test_a_transaction_that_the_rotation_interrupts_is_kept_whole(
     leak: Leak, monkeypatch: pytest.MonkeyPatch, commits: int
 ) -> None:
-    """The nodes have locked the transaction's next write, so whoever touches the key finishes it for the old key."""
+    """The nodes have locked the transaction's next write, so the next writer finishes it for the old key."""
     send, is_stalled, sent = Context.send, asyncio.Event(), set[int]()
 
     def send_until_stalled(context: Context, nodes: tuple[int, ...], request: m.Request) -> None:
