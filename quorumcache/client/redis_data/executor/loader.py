@@ -63,7 +63,7 @@ class Loader:
         if gone or not await self._load_fields(view):
             self.forget_roots()
             return
-        for listing in set(view.missing_listings):
+        for listing in dict.fromkeys(view.missing_listings):
             snapshot.listings[listing] = await all_keys(*listing)
 
     async def load_roots(self, names: dict[bytes, Name], is_known: Callable[[bytes], bool] | None = None) -> None:

@@ -205,7 +205,7 @@ class Sweeper:
             if not self._checks.is_whole(database, root):
                 await self._load(database, slot)
         self._losses[namespace], self._rootless[namespace] = losses, rootless
-        for value_id in rootless & before:
+        for value_id in sorted(rootless & before):
             # A gateway that finds a root after all writes the same slot first (`keep_owner`), so only one of them wins.
             owner_slot = database.owner_slot(value_id)
             owner = await change_record(database, owner_slot, lambda now: None if now.version else Change(PUT, ENDED))
@@ -232,7 +232,7 @@ async def _unnamed(database: Database, value_id: bytes, root: Record, slots: set
 async def _delete(database: Database, slots: Iterable[bytes]) -> None:
     """Delete pages, and owner records last. Pages without an owner record would make a sweep read all keys."""
     pages, owners = list[bytes](), list[bytes]()
-    for slot in slots:
+    for slot in sorted(slots):
         (owners if is_owner(slot_parts(slot)[1]) else pages).append(slot)
     for some in (pages, owners):
         await write_records(database, [(slot, None) for slot in some])
