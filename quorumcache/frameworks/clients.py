@@ -11,7 +11,7 @@ from quorumcache.client import SyncClient
 from quorumcache.errors import Misuse
 from quorumcache.frameworks.entries import Entries
 
-OPTIONS: Final = ("cluster", "key", "namespace", "lock", "timeout", "attempts", "strict", "compress", "data_keys")
+CLIENT_OPTIONS: Final = ("cluster", "key", "namespace", "lock", "timeout", "attempts", "strict", "compress", "data_keys")
 #: The environment variables for options that are not set. The command line reads the same ones.
 _VARIABLES: Final = {"cluster": "QUORUMCACHE_CLUSTER", "key": "QUORUMCACHE_KEY", "data_keys": "QUORUMCACHE_DATA_KEYS"}
 
@@ -23,8 +23,8 @@ _shared: Final[dict[tuple[object, ...], tuple[Entries, Mapping[str, Any]]]] = {}
 def check_options(options: Mapping[str, Any]) -> None:
     """Raise Misuse for an unknown option."""
     for name in options:
-        if name not in OPTIONS:
-            raise Misuse(f"the cache has no option {name!r}; it has {', '.join(OPTIONS)} and serializer")
+        if name not in CLIENT_OPTIONS:
+            raise Misuse(f"the cache has no option {name!r}; it has {', '.join(CLIENT_OPTIONS)} and serializer")
 
 
 def entries_for(options: Mapping[str, Any]) -> Entries:

@@ -11,6 +11,7 @@ import contextlib
 import re
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, TypeVar
+from weakref import WeakSet
 
 from quorumcache.client.database.home import Home, spare_in_forks
 from quorumcache.client.database.sqlstate import error_of
@@ -75,6 +76,7 @@ class PostgresStore(Store):
         self._release: Callable[[], object] = lambda: None
         self._process = this_process()
         self._home: Home | None = None
+        self._connections: WeakSet[Any] = WeakSet()
         self._names = TableNames(table, key_column, value_column, version_column, length_max=_NAME_CHARS_MAX)
         self._serializer = serializer_of(serializer)
         self._timeout = seconds_of(timeout, "timeout")
@@ -164,10 +166,11 @@ class PostgresStore(Store):
                 pool, self._pool = self._pool, None
                 if not before.is_copied:
                     # If the loop is closed, the garbage collector closes the sockets.
-                    with contextlib.suppress(RuntimeError):
-                        pool.terminate()
+                    for each in (*self._connections, pool):
+                        with contextlib.suppress(RuntimeError):
+                            each.terminate()
                 self._release()
-        self._home, self._opening = home, asyncio.Lock()
+        self._home, self._opening, self._connections = home, asyncio.Lock(), WeakSet()
 
     async def _opened(self) -> asyncpg.Pool[Any]:
         async with self._opening:
@@ -180,7 +183,7 @@ class PostgresStore(Store):
                     max_size=self._connections_max,
                     timeout=self._timeout,
                     statement_cache_size=cached,
-                    init=_learn_types,
+                    init=self._on_connected,
                 )
                 self._release = spare_in_forks(self, self._pool)
             if not self._is_known:
@@ -188,6 +191,10 @@ class PostgresStore(Store):
                     await self._inspect_table(connection)
                 self._is_known = True
             return self._pool
+
+    async def _on_connected(self, connection: Any) -> None:
+        self._connections.add(connection)
+        await _learn_types(connection)
 
     async def _is_pooled(self) -> bool:
         """Return whether a pooler such as PgBouncer is between this process and the server."""

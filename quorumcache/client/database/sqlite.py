@@ -213,7 +213,7 @@ class SqliteStore(Store):
         row = {"key": key, "value": value, "version": version}
         columns = {name: column for name, column in self._columns._asdict().items() if column}
         is_key = f"WHERE {columns['key']} = :key"
-        # Rows from before the column was added have no version.
+        # Rows that are older than the column have no version.
         held = self._columns.version
         is_older = f"AND ({held} IS NULL OR {held} <= :version)" if held else ""
         changes = ", ".join(f"{column} = :{name}" for name, column in columns.items() if name != "key")

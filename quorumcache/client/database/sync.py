@@ -19,6 +19,7 @@ from quorumcache.client.database.queue import Durability
 from quorumcache.client.database.store import Store
 from quorumcache.client.database.through import REPAIRS_MAX, ReadThrough, WriteThrough, check_loader
 from quorumcache.client.sync.client import SyncClient
+from quorumcache.client.sync.uwsgi import is_uwsgi_master
 from quorumcache.client.sync.wrappers import blocking, documented_as
 from quorumcache.client.values.durations import Duration
 from quorumcache.client.values.keys import Key
@@ -53,12 +54,9 @@ class SyncReadThrough:
         missing_ttl: Duration = 1.0,
         cache_timeout: Duration = 2.0,
     ) -> None:
-        async def make() -> ReadThrough:
-            loader = source if isinstance(source, Store) else _in_thread(source)
-            return ReadThrough(client._twin, loader, ttl=ttl, missing_ttl=missing_ttl, cache_timeout=cache_timeout)
-
+        loader = source if isinstance(source, Store) else _in_thread(source)
         self._run = client._run
-        self._twin = client._run(make())
+        self._twin = ReadThrough(client._twin, loader, ttl=ttl, missing_ttl=missing_ttl, cache_timeout=cache_timeout)
 
     @property
     def counts(self) -> dict[str, int]:
@@ -111,19 +109,16 @@ class SyncWriteThrough(SyncReadThrough):
         cache_timeout: Duration = 2.0,
         repairs_max: int = REPAIRS_MAX,
     ) -> None:
-        async def make() -> WriteThrough:
-            return WriteThrough(
-                client._twin,
-                store,
-                ttl=ttl,
-                missing_ttl=missing_ttl,
-                update=update,
-                cache_timeout=cache_timeout,
-                repairs_max=repairs_max,
-            )
-
         self._run = client._run
-        self._twin = client._run(make())
+        self._twin = WriteThrough(
+            client._twin,
+            store,
+            ttl=ttl,
+            missing_ttl=missing_ttl,
+            update=update,
+            cache_timeout=cache_timeout,
+            repairs_max=repairs_max,
+        )
 
     set = blocking(WriteThrough.set)
     set_many = blocking(WriteThrough.set_many)
@@ -158,7 +153,7 @@ class SyncWriteBehind(SyncReadThrough):
         save_timeout: Duration = 30.0,
         cache_timeout: Duration = 2.0,
     ) -> None:
-        async def make() -> WriteBehind:
+        def make() -> WriteBehind:
             return WriteBehind(
                 client._twin,
                 store,
@@ -176,8 +171,12 @@ class SyncWriteBehind(SyncReadThrough):
                 cache_timeout=cache_timeout,
             )
 
+        async def make_in_loop() -> WriteBehind:
+            return make()
+
         self._run = client._run
-        self._twin = client._run(make())
+        # In the loop, it begins to save at once. No thread may run in uWSGI's master, so there the workers begin.
+        self._twin = make() if is_uwsgi_master() else client._run(make_in_loop())
         atexit.register(self._flush_at_exit)
 
     def close(self, *, timeout: Duration = 10.0) -> None:

@@ -176,7 +176,7 @@ class Lock:
             hold.acquiring_in = None
 
     def _begin(self, hold: Hold) -> None:
-        """Make `hold` the present acquisition. Raises Misuse while the one before lasts."""
+        """Make `hold` the present acquisition. Raises Misuse while the previous one lasts."""
         before = self._hold
         if before.process == hold.process:
             if before.is_acquiring or self._left_s(before):

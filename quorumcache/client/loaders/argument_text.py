@@ -9,7 +9,7 @@ from pathlib import PurePath
 from typing import Any, Final
 
 _DOTS: Final = ("...", "\u2026")
-_DEPTH_MAX: Final = 8
+_PARTS_DEPTH_MAX: Final = 8
 #: The kinds of NumPy's types whose text is exact: booleans and whole numbers.
 _EXACT_KINDS: Final = ("b", "i", "u")
 
@@ -24,7 +24,7 @@ def hidden_in(value: Any, text: str) -> list[str]:
         return []
     has_dots = any(dots in text for dots in _DOTS)
     hashes, are_dots_explained = [], False
-    for part in _parts(value, _DEPTH_MAX, into_objects=has_dots):
+    for part in _parts(value, _PARTS_DEPTH_MAX, into_objects=has_dots):
         if isinstance(part, (str, bytes, PurePath)) or part is ...:
             are_dots_explained |= part is ... or any(dots in str(part) for dots in _DOTS)
         elif _is_array(part):
