@@ -24,6 +24,10 @@ TWO = [Request("a", 68), Request("b", 7454)]
         "1|a|68\n2|b|7454\n",
         "1\ta\t68\r\n2\tb\t7454",
         "Timestamp, Object_ID, Size\n1, a, 68\n2, b, 7454",
+        "Time,Key,Size (bytes)\n1,a,68\n2,b,7.454E+03\n",
+        'Export of March\n\nid,cacheKey,size_bytes,note\n1,a,68,x\n2,b,"7,454",\n',
+        "\tkey\tsize\n0\ta\t68,0\n1\tb\t7 454\n",
+        "\t1\ta\t68\n\t2\tb\t7454\n",
         'size,client,key\n68.0,x,a\n7454.0,y,"b"\n',
     ],
 )
@@ -97,6 +101,11 @@ def test_the_user_can_name_columns_that_are_not_recognised(tmp_path: Path) -> No
         (lzma.compress(b"1\n" * 1000)[:-20], "cannot be read"),
         (gzip.compress(b"1\n" * 1000, mtime=0)[:-20], "cannot be read"),
         (b"caf\xe9\n", "line 1 is not UTF-8"),
+        (b"key,size\ncaf\xe9,1\n", "line 2 is not UTF-8"),
+        (b"key;size\na;2.000\n", "line 2: '2.000' can be a number with decimals, or one with thousands"),
+        (b"key,Size (KB)\na,2\n", "'Size .KB.' may be the size"),
+        (b"key,size,bytes\na,2,3\n", "'size' and 'bytes' can be the size"),
+        (b"id,url\n1,a\n", "'id' and 'url' can be the key"),
         (b"a\0b\n", "zero bytes"),
         (b"\x28\xb5\x2f\xfd" + b"x" * 9, "zstd -dc"),
     ],
@@ -106,3 +115,18 @@ def test_a_bad_file_is_refused_with_the_cause(tmp_path: Path, data: bytes, told:
     path.write_bytes(data)
     with pytest.raises(Misuse, match=told):
         read_trace(path)
+
+
+@pytest.mark.parametrize(
+    ("header", "columns", "told"),
+    [
+        ("id,key,op_type", "", "Key: 'key'. Size: none, so 128 bytes. Operation: 'op_type'. Ignored: 'id'."),
+        ("n,key,kind", "", "Key: 'key'. Size: none, so 128 bytes. Operation: 'kind'. Ignored: 'n'."),
+        ("nr,wer,was", "-,key,op", "Key: 'wer'. Size: none, so 128 bytes. Operation: 'was'. Ignored: 'nr'."),
+    ],
+)
+def test_the_user_learns_which_columns_are_used(tmp_path: Path, header: str, columns: str, told: str) -> None:
+    path, said = tmp_path / "trace", list[str]()
+    path.write_text(f"{header}\n1,a,set\n")
+    assert read_trace(path, columns=columns, tell=said.append) == [Request("a", operation=Operation.SET)]
+    assert said == [told]

@@ -1,4 +1,5 @@
-"""One module with a client, a near cache and a watch works in the workers of real gunicorn, uWSGI and Celery.
+"""One module with a client, a near cache, a watch, locks, write-behind and Django's cache works in the workers of real
+gunicorn, uWSGI and Celery.
 
 The module uses its objects when it is imported. So a server that forks after the import copies open sessions.
 """
@@ -24,7 +25,7 @@ import pytest
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.net.http_server import free_ports
 from quorumcache.testing import LocalCluster
-from tests.support.user_program import ENVIRONMENT, PRELUDE, write_cluster_files
+from tests.support.user_program import ENVIRONMENT, PRELUDE, run_program, write_cluster_files
 
 pytestmark = [pytest.mark.thorough, pytest.mark.skipif(not hasattr(os, "fork"), reason="this system has no fork")]
 
@@ -41,6 +42,16 @@ near, exact = cache.near(staleness=60), cache.namespace("exact")
 def double(number):
     return 2 * number
 
+users, lock = SyncWriteBehind(cache, SqliteStore("app.db", serializer="json"), queue="queue.db"), exact.lock("one", 60)
+
+from django.conf import settings
+options = {"BACKEND": "quorumcache.frameworks.django.QuorumCache", "LOCATION": ".", "OPTIONS": {"key": "writer.key"}}
+settings.configure(CACHES={"default": options})
+from django.core.cache import cache as django_cache
+django_cache.add("jobs", 0, None)
+with lock:
+    assert django_cache.get("jobs") is not None
+
 def in_new_loop(coroutine):
     loop = asyncio.new_event_loop()
     try:
@@ -56,7 +67,11 @@ def job(number):
             assert cache.get(key) == [number, turn]
         assert watch.next(timeout=60).key == key
     assert near.get(key) == [number, 9] and double(number) == 2 * number
-    return {"count": exact.incr("count"), "process": os.getpid(), "direct": cache._dispatcher.keeper.calls_count}
+    users.set(f"row:{number}", number)
+    with exact.lock("job", 60):
+        jobs = django_cache.incr("jobs")
+    direct = cache._dispatcher.keeper.calls_count
+    return {"jobs": jobs, "count": exact.incr("count"), "process": os.getpid(), "direct": direct}
 
 def application(environ, start_response):
     body = json.dumps(job(int(environ["PATH_INFO"][1:]))).encode()
@@ -131,11 +146,24 @@ def _request_jobs(directory: Path, command_for: Callable[[str], list[Any]], stop
         while not results[-1]["direct"]:  # Lone calls, until a worker has used the blocking driver.
             results.append(request(len(results)))
         _check(results, server)
+    _check_rows(directory, len(results))
 
 
 def _check(results: list[Any], server: subprocess.Popen[bytes]) -> None:
     assert sorted(result["count"] for result in results) == list(range(1, len(results) + 1))
+    assert sorted(result["jobs"] for result in results) == list(range(1, len(results) + 1))
     assert server.pid not in {result["process"] for result in results}
+
+
+def _check_rows(directory: Path, count: int) -> None:
+    """Check that the database has the write of each job, at the latest after the next start."""
+    text = f"""
+        with connect(serializer="json") as cache:
+            SyncWriteBehind(cache, store := SqliteStore("app.db", serializer="json"), queue="queue.db").close()
+            say(len(cache._run(store.load([f"row:{{number}}" for number in range({count})]))))
+            cache._run(store.close())
+    """
+    assert run_program(directory, text) == [count]
 
 
 @pytest.mark.parametrize("preload", [[], ["--preload"]], ids=["import in each worker", "preload"])
@@ -174,5 +202,6 @@ async def test_celerys_prefork_pool(cluster: LocalCluster, tmp_path: Path) -> No
                 assert "Traceback" not in (tmp_path / "log").read_text(encoding="utf-8")
                 time.sleep(0.2)
             _check(list(results.values()), server)
+        _check_rows(tmp_path, JOBS_COUNT)
 
     await asyncio.to_thread(run)

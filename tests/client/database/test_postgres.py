@@ -3,6 +3,7 @@
 import asyncio
 import json
 import signal
+import ssl
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 from typing import Any
@@ -11,9 +12,11 @@ import pytest
 
 from quorumcache.client.database import PostgresStore, WriteBehind
 from quorumcache.errors import InvalidKey, InvalidValue, Misuse, StoreFailed
+from quorumcache.testing import LocalCluster
 from tests.support import postgres, stores
 from tests.support.fake_client import FakeCache, FakeClient
 from tests.support.stores import gone, put
+from tests.support.user_program import run_program, write_cluster_files
 
 asyncpg = pytest.importorskip("asyncpg", reason='PostgresStore needs asyncpg: pip install "quorumcache[postgres]"')
 
@@ -264,7 +267,8 @@ async def test_write_behind_goes_on_beside_rows_that_fail(
     )
     store = PostgresStore(server.dsn.replace("tests@", "app@"), timeout=0.5)
     client = FakeClient(FakeCache())
-    async with WriteBehind(client.as_client(), store, queue=tmp_path / "queue.db", durability="process") as cache:
+    options: dict[str, Any] = {"queue": tmp_path / "queue.db", "durability": "process", "delay": 0}
+    async with WriteBehind(client.as_client(), store, **options) as cache:
         async with connection.transaction():
             await connection.execute("SELECT * FROM entries WHERE key = 'locked' FOR UPDATE")
             await cache.set_many({"raised": b"no", "theirs": b"1", "locked": b"1"} | {f"k{i}": b"1" for i in range(50)})
@@ -311,3 +315,87 @@ async def test_an_address_where_nothing_answers_is_a_clear_error() -> None:
     with pytest.raises(StoreFailed, match="cannot be reached"):
         await store.load(["k"])
     await store.close()
+
+
+@pytest.mark.parametrize(
+    "setting",
+    ["target_session_attrs=standby", "sslmode=nonsense", "port=x", "statement_timeout=never", "sslmode=verify-full"],
+)
+async def test_a_failed_connection_makes_no_dead_letter(
+    server: postgres.Postgres, connection: Any, tmp_path: Path, setting: str
+) -> None:
+    fake = FakeClient(FakeCache()).as_client()
+    store = PostgresStore(f"{server.dsn}&{setting}")
+    users = WriteBehind(fake, store, queue=tmp_path / "queue.db", attempts_max=1)
+    await users.set("k", b"v")
+    with pytest.raises(StoreFailed, match="1 writes are not in the database"):
+        await users.close(timeout=0.5)
+    assert users.status.dead == 0
+    await store.close()
+    store = PostgresStore(server.dsn.replace("postgresql:", "postgresql+asyncpg:"))
+    await WriteBehind(fake, store, queue=tmp_path / "queue.db").close()
+    assert await store.load(["k"]) == {"k": b"v"}
+    await store.close()
+
+
+async def test_an_untrusted_certificate_is_no_fault_of_a_row(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def connect(*arguments: Any, **options: Any) -> None:
+        raise ssl.SSLCertVerificationError("certificate verify failed")  # This is a ValueError too.
+
+    monkeypatch.setattr(asyncpg, "connect", connect)
+    with pytest.raises(StoreFailed, match="certificate verify failed"):
+        await PostgresStore("postgresql://").save([put("k", b"v", 1)])
+
+
+async def test_names_may_be_keywords_and_have_capitals(server: postgres.Postgres, connection: Any) -> None:
+    await connection.execute(
+        """CREATE TABLE "Order" ("user" text PRIMARY KEY, "Value" bytea, "Version" bigint);
+        INSERT INTO "Order" VALUES ('k', 'from before the versions', NULL);
+        CREATE TABLE narrow (key text PRIMARY KEY, value bytea, version integer)"""
+    )
+    for table in ("Order", "Made"):
+        store = PostgresStore(server.dsn, table=table, key_column="USER")
+        await stores.check_versions(store)
+        await store.close()
+    assert await connection.fetchval("SELECT count(*) FROM made") == await connection.fetchval(
+        'SELECT count(*) FROM "Order"'
+    )
+    store = PostgresStore(server.dsn, table="narrow")
+    with pytest.raises(Misuse, match="needs a column version of int8"):
+        await store.save([put("k", b"v", 1 << 50)])
+    await store.close()
+    for database, table in ((server.dsn, "t" * 64), ("mysql://host/name", "t"), (None, "t")):
+        with pytest.raises(Misuse):
+            PostgresStore(database, table=table)
+
+
+@pytest.mark.usefixtures("connection")
+async def test_a_store_works_in_the_next_loop_after_a_fork_and_at_exit(
+    server: postgres.Postgres, cluster: LocalCluster, tmp_path: Path
+) -> None:
+    write_cluster_files(cluster, tmp_path)
+    text = f"""
+        import warnings
+        warnings.filterwarnings("ignore", "unclosed (transport|<socket)")  # A closed loop cannot close its sockets.
+        store = PostgresStore({server.dsn!r})
+
+        async def job():
+            await asyncio.gather(store.save([Change("loop", b"1", False, 1)]), *(store.load(["k"]) for _ in range(3)))
+
+        for _ in range(2):
+            asyncio.run(job())
+        client = connect()
+        users = SyncWriteBehind(client, store, queue="queue.db", delay=600)
+        atexit.register(users.close_store)
+        atexit.register(lambda: say(sorted(client._run(store.load(["loop", "parent", "child", "later"])))))
+        atexit.register(users.close)
+        users.set("parent", b"1")
+        users.flush()
+        if not (child := os.fork()):
+            users.set("child", b"1")
+            sys.exit()
+        os.waitpid(child, 0)
+        users.set("later", b"1")
+    """
+    said = await asyncio.to_thread(run_program, tmp_path, text)
+    assert said == [["child", "loop", "parent"], ["child", "later", "loop", "parent"]]

@@ -141,3 +141,24 @@ async def test_the_log_stays_short_without_the_checkpoints_of_sqlite(store: Sqli
         await store.save([put("k", bytes([version]) * (1 << 20), version)])
     assert (tmp_path / "app.db-wal").stat().st_size < 7 << 20
     assert await store.load(["k"]) == {"k": bytes([12]) * (1 << 20)}
+
+
+async def test_names_may_be_keywords_and_have_another_letter_case(tmp_path: Path) -> None:
+    connection = sqlite3.connect(tmp_path / "app.db")
+    connection.executescript(
+        """CREATE TABLE "order" ("Group" TEXT PRIMARY KEY, "null" BLOB, Version INTEGER);
+        INSERT INTO "order" VALUES ('k', 'from before the versions', NULL)"""
+    )
+    connection.close()
+    store = SqliteStore(tmp_path / "app.db", table="order", key_column="group", value_column="NULL")
+    await stores.check_versions(store)
+    await store.close()
+
+
+@pytest.mark.parametrize(
+    "names",
+    [{"key_column": "a.b"}, {"table": "a.b.c"}, {"table": None}, {"value_column": "KEY"}, {"version_column": ""}],
+)
+def test_a_name_that_cannot_work_is_refused_at_once(tmp_path: Path, names: dict[str, str]) -> None:
+    with pytest.raises(Misuse):
+        SqliteStore(tmp_path / "app.db", **names)

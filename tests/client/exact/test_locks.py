@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import os
 from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -11,6 +14,7 @@ from quorumcache.client import Client, SyncClient
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.errors import LockLost, Misuse, Unavailable
 from quorumcache.testing import LocalCluster
+from tests.support.user_program import run_program, write_cluster_files
 
 
 @pytest.fixture
@@ -105,3 +109,83 @@ async def test_updates_of_one_key_wait_for_each_other(cluster: LocalCluster) -> 
     with pytest.raises(ZeroDivisionError):
         await clients[0].update("n", lambda value: value // 0)
     assert await clients[1].get("n") == 17
+
+
+async def test_a_late_holder_leaves_the_next_holder_of_one_object_alone(client: Client) -> None:
+    lock, second_is_in = client.lock("job", 60), asyncio.Event()
+
+    async def first() -> None:
+        async with lock:
+            await lock.extend(0.01)
+            has_run_out.set()
+            await second_is_in.wait()
+            assert (lock.token, lock.left) == (0, 0)
+
+    has_run_out = asyncio.Event()
+    late = asyncio.ensure_future(first())
+    await has_run_out.wait()
+    token = await asyncio.wait_for(lock.acquire(), 60)
+    second_is_in.set()
+    with pytest.raises(LockLost):
+        await late
+    assert lock.token == token
+    assert await asyncio.wait_for(lock.release(), 60)
+
+
+async def test_a_task_whose_acquire_was_refused_cannot_release_or_extend(client: Client) -> None:
+    async def other() -> bool:
+        with pytest.raises(Misuse):
+            await lock.acquire()
+        with pytest.raises(LockLost):
+            await lock.extend()
+        return await lock.release()
+
+    async with client.lock("job", 60) as lock:
+        assert not await asyncio.create_task(other())
+        assert await client.exists("job")
+
+
+@pytest.mark.parametrize("call", ["acquire", "release"])
+@pytest.mark.parametrize("has_run", [False, True])
+async def test_an_interrupted_blocking_call_leaves_the_lock_free(
+    cluster: LocalCluster, client: Client, call: str, has_run: bool
+) -> None:
+    def work() -> None:
+        with SyncClient(cluster.signed, key=cluster.writers["default"], namespace="locks") as blocking:
+            lock = blocking.lock("job", 600, renew=True)
+            if call == "release":
+                lock.acquire()
+
+            def interrupted(coroutine: Any) -> None:
+                lock._run = blocking._run
+                blocking._run(coroutine) if has_run else coroutine.close()
+                raise KeyboardInterrupt
+
+            lock._run = interrupted  # type: ignore[assignment]
+            with pytest.raises(KeyboardInterrupt):
+                getattr(lock, call)()
+            assert not lock.token
+            blocking.lock("job", 600, wait=60).acquire()
+
+    await asyncio.to_thread(work)
+
+
+@pytest.mark.skipif(not hasattr(os, "fork"), reason="this system has no fork")
+async def test_a_forked_process_neither_holds_nor_releases_its_parents_lock(
+    cluster: LocalCluster, tmp_path: Path
+) -> None:
+    write_cluster_files(cluster, tmp_path)
+    text = """
+        locks = connect(namespace="locks")
+        atexit.register(locks.close)
+        with locks.lock("job", 600, wait=0, renew=True) as lock:
+            if not (child := os.fork()):
+                say([lock.token, lock.release()])
+                try:
+                    lock.acquire()
+                except Unavailable:
+                    sys.exit()
+            os.waitpid(child, 0)
+            say(locks.exists("job"))
+    """
+    assert await asyncio.to_thread(run_program, tmp_path, text) == [[0, False], True]

@@ -184,7 +184,15 @@ async def test_opentelemetry_gets_spans_without_keys_or_values(client: Client) -
         "db.operation.batch.size": 2,
         "quorumcache.outcome": "mixed",
     }
-    assert "secret" not in "".join(span.to_json() for span in spans.values())
+    with pytest.raises(KeyError):
+        await traced.get_or_set("missing", lambda: {}["secret-key"])
+    load = exporter.get_finished_spans()[-1]
+    assert (load.name, load.status.is_ok, (load.attributes or {})["error.type"]) == (
+        "quorumcache load",
+        False,
+        "KeyError",
+    )
+    assert "secret" not in "".join(span.to_json() for span in exporter.get_finished_spans())
     provider.shutdown()
 
 

@@ -135,3 +135,17 @@ async def test_locks_and_connect_accept_these_durations_and_locks_refuse_infinit
 def test_the_blocking_client_accepts_a_duration_as_text(sync_client: SyncClient) -> None:
     sync_client.set("ttl", b"v", ttl="1m")
     assert 50 < (sync_client.ttl("ttl") or 0) <= 60
+
+
+def test_a_time_of_numpy_counts_in_its_own_unit_or_is_refused() -> None:
+    numpy = pytest.importorskip("numpy")
+    for count, unit in ((2 * 10**9, "ns"), (2000, "ms"), (2, "s")):
+        assert seconds_of(numpy.timedelta64(count, unit), "ttl") == 2
+    for unclear in (
+        numpy.timedelta64(1, "M"),
+        numpy.timedelta64("NaT", "s"),
+        numpy.array([1, 2], "m8[s]"),
+        numpy.True_,
+    ):
+        with pytest.raises(InvalidValue, match="ttl is"):
+            seconds_of(unclear, "ttl")

@@ -1,0 +1,169 @@
+"""The backends for Django and Flask-Caching, in plain and exact namespaces (docs/frameworks.md)."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import pickle
+from collections.abc import AsyncIterator
+from concurrent.futures import ThreadPoolExecutor
+from datetime import timedelta
+from pathlib import Path
+from typing import Any
+
+import flask
+import flask_caching
+import pytest
+from django.core.exceptions import ImproperlyConfigured
+
+from quorumcache.core.config import NamespaceInfo
+from quorumcache.errors import Misuse
+from quorumcache.frameworks.clients import close_all
+from quorumcache.frameworks.django import QuorumCache
+from quorumcache.testing import LocalCluster
+from tests.support.user_program import run_program, write_cluster_files
+
+
+@pytest.fixture
+async def cluster() -> AsyncIterator[LocalCluster]:
+    async with LocalCluster(tls=False, op_time=30.0, namespaces=[NamespaceInfo("exact", "exact")]) as cluster:
+        yield cluster
+        await asyncio.to_thread(close_all)
+
+
+@pytest.fixture(params=["default", "exact"])
+def options(cluster: LocalCluster, request: pytest.FixtureRequest) -> dict[str, Any]:
+    return {"cluster": cluster.signed, "key": cluster.writers["default"], "namespace": request.param}
+
+
+def _blocking(cache: QuorumCache) -> Any:
+    """Return an object whose async methods, such as `aget`, call the blocking ones in a thread."""
+
+    class Blocking:
+        def __getattr__(self, name: str) -> Any:
+            return lambda *given, **named: asyncio.to_thread(getattr(cache, name[1:]), *given, **named)
+
+    return Blocking()
+
+
+@pytest.mark.parametrize("way", [_blocking, lambda cache: cache], ids=["blocking", "async"])
+async def test_the_interface_of_django(cluster: LocalCluster, options: dict[str, Any], way: Any) -> None:
+    cache, other = (way(QuorumCache("", {"OPTIONS": options, "KEY_PREFIX": prefix})) for prefix in "ab")
+    client = await cluster.client(namespace=options["namespace"])
+    assert await cache.aset_many({"n": 1, "none": None, "large": 1}, None) == []
+    assert await cache.aset_many({"large": bytes(2 << 20)}) == ["large"]
+    assert await cache.aget_many(iter(["n", "none", "large"])) == {"n": 1, "none": None}
+    assert (await cache.aget("none", 5), await cache.aget("large", 5), await cache.ahas_key("none")) == (None, 5, True)
+    assert (await cache.aadd("n", 2), await other.aadd("n", 2), await cache.aadd("gone", 2, 0)) == (False, True, True)
+    assert (await cache.aincr("n", 4), await cache.adecr("n"), await client.ttl("django:a:1:n")) == (5, 4, math.inf)
+    assert (await cache.atouch("n", 600), await cache.atouch("gone"), await cache.aincr("n")) == (True, False, 5)
+    assert 300 < (await client.ttl("django:a:1:n") or 0) < 601
+    with pytest.raises(ValueError, match="not found"):
+        await cache.aincr("gone")
+    with pytest.raises(TypeError):
+        await cache.aincr("none")
+    with pytest.raises(pickle.PickleError):
+        await cache.aset("n", _unpicklable)
+    assert (await cache.aget_or_set("loaded", lambda: 7), await cache.aincr("loaded")) == (7, 8)
+    assert (await cache.adelete("loaded"), await cache.adelete("loaded")) == (True, False)
+    await cache.aset("n", 9, 0)
+    await cache.adelete_many(["none"])
+    assert await cache.aget_many(["n", "none"]) == {}
+    await client.set("django:a:1:broken", b"no pickle")
+    assert (await cache.aget("broken", 5), await cache.aget_or_set("broken", lambda: 6)) == (5, 6)
+    await client.set("not Django's", b"")
+    await cache.aclear()
+    assert sorted([key async for key in client.keys("")]) == ["django:b:1:n", "not Django's"]
+
+
+_unpicklable = lambda: None  # noqa: E731
+
+
+async def test_add_and_incr_are_atomic_between_clients(options: dict[str, Any]) -> None:
+    # Other options make another client.
+    caches = [QuorumCache("", {"OPTIONS": options | {"timeout": 60 + number}}) for number in range(3)] * 3
+    assert sorted(await asyncio.gather(*(cache.aadd("n", 0) for cache in caches))) == [False] * 8 + [True]
+    assert sorted(await asyncio.gather(*(cache.aincr("n") for cache in caches))) == list(range(1, 10))
+
+
+async def test_get_or_set_does_not_undo_a_delete(options: dict[str, Any]) -> None:
+    cache, other = (QuorumCache("", {"OPTIONS": options | {"timeout": seconds}}) for seconds in (60, 61))
+
+    async def load() -> str:
+        await other.adelete("k")
+        return "old"
+
+    assert await cache.aget_or_set("k", load) == "old"
+    assert await asyncio.to_thread(cache.get_or_set, "k", lambda: other.delete("k") or "old") == "old"
+    assert not await other.ahas_key("k")
+
+
+async def test_the_interface_of_flask(options: dict[str, Any]) -> None:
+    app, calls = flask.Flask("site"), []
+    settings = {"CACHE_TYPE": "quorumcache.frameworks.flask.QuorumCache", "CACHE_OPTIONS": options}
+    extension = flask_caching.Cache(app, config=settings)
+
+    @app.route("/")
+    @extension.cached(timeout=600)
+    def page() -> str:
+        calls.append(1)
+        return "hello"
+
+    def work() -> None:
+        assert [app.test_client().get("/").text for _ in range(2)] == ["hello", "hello"]
+        assert len(calls) == 1
+        cache, long = app.extensions["cache"][extension], "k" * 2000
+        assert cache.set_many({"a": 1, long: 2, long + "x": 3, "large": bytes(2 << 20)}, 0) == ["a", long, long + "x"]
+        assert cache.get_many("a", long, "large") == [1, 2, None]
+        assert (cache.add("a", 2), cache.add("b", 2, timedelta(hours=1)), cache.has("b")) == (False, True, True)
+        with ThreadPoolExecutor(4) as threads:
+            assert sorted(threads.map(cache.inc, "nnnn")) == [1, 2, 3, 4]
+        assert (cache.dec("m", 2), cache.delete("m"), cache.delete_many("a", "z")) == (-2, True, ["a", "z"])
+        assert cache.clear()
+        assert cache.get_dict("b", long) == {"b": None, long: None}
+
+    await asyncio.to_thread(work)
+
+
+async def test_sessions_and_queries_in_a_django_program(cluster: LocalCluster, tmp_path: Path) -> None:
+    write_cluster_files(cluster, tmp_path)
+    (tmp_path / "keys").mkdir()
+    (tmp_path / "writer.key").rename(tmp_path / "keys" / "writer-default.key")
+    text = """
+        import django
+        from django.conf import settings
+        settings.configure(
+            CACHES={"default": {"BACKEND": "quorumcache.frameworks.django.QuorumCache", "LOCATION": "."}},
+            DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "site.db"}},
+            INSTALLED_APPS=["django.contrib.sessions"],
+        )
+        django.setup()
+        from django.contrib.sessions.backends.cache import SessionStore
+        from django.contrib.sessions.models import Session
+        from django.core.cache import cache
+        from django.db import connection
+
+        session = SessionStore()
+        session["user"] = 7
+        session.save()
+        say(asyncio.run(SessionStore(key := session.session_key).aget("user")))
+        session.flush()
+        say(SessionStore(key).get("user"))
+        with connection.schema_editor() as editor:
+            editor.create_model(Session)
+        cache.set_many({"a": Session.objects.all()})
+        asyncio.run(cache.aset("b", Session.objects.all()))
+        say([list(cache.get_or_set(key, Session.objects.all)) for key in "abc"])
+    """
+    assert await asyncio.to_thread(run_program, tmp_path, text) == [7, None, [[], [], []]]
+
+
+def test_bad_settings_say_what_to_do(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in ("QUORUMCACHE_CLUSTER", "QUORUMCACHE_KEY"):
+        monkeypatch.delenv(name, raising=False)
+    with pytest.raises(ImproperlyConfigured, match="no option 'password'"):
+        QuorumCache("", {"OPTIONS": {"PASSWORD": "x", "MAX_ENTRIES": 5}})
+    for location, told in (("", "which cluster"), (tmp_path, "which writer's key")):
+        cache = QuorumCache(location, {})
+        with pytest.raises(Misuse, match=told):
+            cache.get("k")
