@@ -20,6 +20,7 @@ from quorumcache.client.namespace.lease import Lease, header_of
 from quorumcache.client.runtime.outcomes import error_of
 from quorumcache.client.runtime.process import this_process
 from quorumcache.client.values import envelope
+from quorumcache.client.values.interrupts import is_interrupt
 from quorumcache.core.client.exact.combined import Joining
 from quorumcache.core.client.exact.draft import Change
 from quorumcache.core.client.outcome import Failed, Found
@@ -52,7 +53,9 @@ def value_of(data: bytes | None, loads: Callable[[bytes], Any], default: Any) ->
         return default
     try:
         return loads(data)
-    except Exception as fault:  # noqa: BLE001 - for example, its class is gone after a deployment
+    except Exception as fault:  # For example, its class is gone after a deployment.
+        if is_interrupt(fault):
+            raise
         _log.warning("a cached value cannot be read, and counts as missing: %s", type(fault).__name__)
         return default
 

@@ -23,6 +23,7 @@ from quorumcache.client.namespace.operations import Operations
 from quorumcache.client.runtime.single_flight import SharedCall
 from quorumcache.client.values import envelope
 from quorumcache.client.values.durations import Duration, seconds_of
+from quorumcache.client.values.interrupts import is_interrupt
 from quorumcache.client.values.keys import Key
 from quorumcache.core.client.outcome import Found
 from quorumcache.core.model import header_expires_at
@@ -189,7 +190,9 @@ def _cached_in(operations: Operations, slot: bytes, outcome: Found, policy: Poli
         data = operations.bytes_of(slot, outcome)
         stored = envelope.parse(data)
         value = _value_of(operations, stored.data)
-    except Exception:  # noqa: BLE001 - the application's serializer may raise anything
+    except Exception as fault:  # The application's serializer may raise anything.
+        if is_interrupt(fault):
+            raise
         return None
     if data == envelope.DELETED or (stored.data is None and not policy.keep_none):
         return None

@@ -12,6 +12,7 @@ from typing import Any, Final, Protocol
 
 import msgspec
 
+from quorumcache.client.values.interrupts import is_interrupt
 from quorumcache.errors import InvalidValue, Misuse
 
 
@@ -110,7 +111,9 @@ class PickleSerializer:
     def loads(self, data: bytes) -> Any:
         try:
             return pickle.loads(data)
-        except Exception as fault:  # noqa: BLE001 - unpickling may raise anything at all
+        except Exception as fault:  # Unpickling may raise anything at all.
+            if is_interrupt(fault):
+                raise
             raise InvalidValue(f"the stored value cannot be unpickled: {fault}") from None
 
 
