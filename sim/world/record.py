@@ -64,6 +64,8 @@ MESSAGE_KINDS: Final = (
     "SealReply",
     "Fences",
     "FencesReply",
+    "AskSilence",
+    "SilenceReply",
 )
 KIND_OF: Final[dict[type, int]] = {getattr(m, name): number for number, name in enumerate(MESSAGE_KINDS)}
 MESSAGE_COLUMNS: Final = ("sent_us", "arrived_us", "source", "target", "kind", "id")

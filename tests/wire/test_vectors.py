@@ -167,6 +167,8 @@ def every_message() -> list[m.Request | m.Reply]:
         m.BallotReply(11, clock_us, m.LOCKED, b"", START_US, ballot, hand.entry(ballot), locked, "locked"),
         m.ExactReport(12, digest, 7, slots[0]),
         m.ExactReportReply(12, clock_us, START_US, [m.ExactHeld(hand.entry(ballot), locked)], True),
+        m.AskSilence(17, digest),
+        m.SilenceReply(17, clock_us, b"\x81", 21_000_000),
         m.Fences(16, digest, [0, 7], slots),
         m.FencesReply(
             16, clock_us, digest[:16], [0, START_US], [m.SlotFence(digest, 0, 0), m.SlotFence(b"", START_US, 1)]

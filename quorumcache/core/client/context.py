@@ -57,6 +57,10 @@ class Context(WriteQueue):
         self.on_full: Callable[[bytes, int, int], bool] | None = None
         #: The nodes that spoke `TOGETHER_PROTOCOL` in their last session. The driver updates the set.
         self.upgraded: set[int] = set()
+        #: The same for `SILENCE_PROTOCOL`.
+        self.telling_silence: set[int] = set()
+        #: The nodes that may have restarted, and have not said since that they vote in all their shards.
+        self.maybe_silent: set[int] = set()
         self._next_id = first_id
         self._routes: dict[int, Operation] = {}
         self._timers: list[tuple[int, int, Operation]] = []

@@ -339,6 +339,7 @@ class Coordinator(Context):
     def reachable(self, node: int, reachable: bool) -> None:
         """Note whether the driver can reach `node`. Unreachable nodes are the last to be asked for values."""
         self.ranking.note_reachable(node, reachable)
+        self.maybe_silent.add(node)
 
     # --- for the change of epochs ---
 

@@ -13,6 +13,7 @@ from typing import Final
 from quorumcache.core.client.coordinator import Coordinator
 from quorumcache.core.client.exact.batch import ExactBatch
 from quorumcache.core.client.exact.draft import Item
+from quorumcache.core.client.exact.silence import SilenceCheck
 from quorumcache.core.client.exact.write import ExactWrite
 from quorumcache.core.client.full_read import commit_of
 from quorumcache.core.client.outcome import UNKNOWN, Failed, Written
@@ -49,7 +50,7 @@ def move_to_epoch(old: Coordinator, chain: Sequence[Configuration], now_us: int)
         for tokens, outcome in operation.outcomes_at_epoch_end(_MOVED):
             new.finish(tokens, outcome)
         operation.finished = True
-        if isinstance(operation, ExactBatch | ExactWrite):
+        if isinstance(operation, ExactBatch | ExactWrite | SilenceCheck):
             _move_exact(new, operation.open_items(), may_resume, now_us)
     for slot, change, token in old.unsent_exact():
         new.exact(slot, change, token)

@@ -23,8 +23,10 @@ from quorumcache.core.messages.epochs import SealEpoch as SealEpoch
 from quorumcache.core.messages.epochs import SealReply as SealReply
 from quorumcache.core.messages.exact import FENCES_MAX as FENCES_MAX
 from quorumcache.core.messages.exact import FENCES_PROTOCOL as FENCES_PROTOCOL
+from quorumcache.core.messages.exact import SILENCE_PROTOCOL as SILENCE_PROTOCOL
 from quorumcache.core.messages.exact import TOGETHER_BYTES_MAX as TOGETHER_BYTES_MAX
 from quorumcache.core.messages.exact import TOGETHER_COUNT_MAX as TOGETHER_COUNT_MAX
+from quorumcache.core.messages.exact import AskSilence as AskSilence
 from quorumcache.core.messages.exact import BallotReply as BallotReply
 from quorumcache.core.messages.exact import BallotsReply as BallotsReply
 from quorumcache.core.messages.exact import CommitAll as CommitAll
@@ -36,6 +38,7 @@ from quorumcache.core.messages.exact import FencesReply as FencesReply
 from quorumcache.core.messages.exact import Lock as Lock
 from quorumcache.core.messages.exact import LockAll as LockAll
 from quorumcache.core.messages.exact import Locked as Locked
+from quorumcache.core.messages.exact import SilenceReply as SilenceReply
 from quorumcache.core.messages.exact import SlotFence as SlotFence
 from quorumcache.core.messages.exact import Vote as Vote
 from quorumcache.core.messages.exact import VoteAll as VoteAll
@@ -534,6 +537,7 @@ AnyRequest = (
     | CommitAll
     | ExactReport
     | Fences
+    | AskSilence
     | Follow
     | SealEpoch
 )
@@ -560,6 +564,7 @@ AnyReply = (
     | BallotsReply
     | ExactReportReply
     | FencesReply
+    | SilenceReply
     | FollowReply
     | SealReply
 )
@@ -602,6 +607,7 @@ TABLE: Final[dict[type[Request], type[Reply]]] = {
     CommitAll: CommitReply,
     ExactReport: ExactReportReply,
     Fences: FencesReply,
+    AskSilence: SilenceReply,
     Follow: FollowReply,
     SealEpoch: SealReply,
 }

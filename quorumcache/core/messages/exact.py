@@ -41,6 +41,8 @@ TOGETHER_BYTES_MAX: Final = 1 << 20
 FENCES_MAX: Final = 1024
 #: Nodes of earlier protocols end a session that sends `Fences`.
 FENCES_PROTOCOL: Final = 3
+#: Nodes of earlier protocols end a session that sends `AskSilence`.
+SILENCE_PROTOCOL: Final = 3
 
 #: A writer's signature of its intent, or a proof that it signed the intent together with others.
 IntentProof = Annotated[bytes, Meta(min_length=64, max_length=PROOF_BYTES_MAX)]
@@ -196,3 +198,18 @@ class FencesReply(Reply, tag=53):
     incarnation: Annotated[bytes, Meta(max_length=16)]
     shards: Annotated[list[TimeUs], Meta(max_length=FENCES_MAX)]
     slots: Annotated[list[SlotFence], Meta(max_length=FENCES_MAX)]
+
+
+class AskSilence(Request, tag=54):
+    """Ask in which shards a node does not vote, because it started without stored state."""
+
+
+class SilenceReply(Reply, tag=55):
+    """`shards` is a bitmap, or empty if the node votes everywhere. The silence lasts at least `wait_us` longer."""
+
+    shards: Annotated[bytes, Meta(max_length=1 << 13)]
+    wait_us: TimeUs
+
+    def is_silent(self, shard: int) -> bool:
+        """Return whether the bitmap has `shard`: bit `shard % 8` of byte `shard // 8`."""
+        return shard >> 3 < len(self.shards) and bool(self.shards[shard >> 3] >> (shard & 7) & 1)

@@ -248,6 +248,8 @@ class Lifecycle:
         for before, numbers in [(None, joined), *to_ask(joining, known[-1] if known else None)]:
             entries = Recovery(node, now_us, first_id=self._first_id(), joined=numbers, before=before)
             votes = ExactRecovery(node, now_us, first_id=self._first_id(), joined=numbers, before=before)
+            if before is None:
+                node.silent_until_us = votes.deadline_us
             self.recoveries.append(entries)
             self.jobs += [RecoveryJob(each, before or node.configuration) for each in (entries, votes)]
         self.anti_entropy = self._make_anti_entropy(node, first_id=self._first_id(), now_us=now_us)

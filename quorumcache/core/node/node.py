@@ -77,6 +77,17 @@ def _ping(node: Node, request: m.Ping, now_us: int) -> m.Reply:
     return m.Pong(request.id, now_us)
 
 
+def _silence(node: Node, request: m.AskSilence, now_us: int) -> m.Reply:
+    """Name the shards in which the node lost its votes. A shard that it joins is silent only for a moment."""
+    instances = node.slots.instances
+    if instances is None or not (silent := instances.silent - instances.joining):
+        return m.SilenceReply(request.id, now_us, b"", 0)
+    bitmap = bytearray(max(silent) // 8 + 1)
+    for number in silent:
+        bitmap[number >> 3] |= 1 << (number & 7)
+    return m.SilenceReply(request.id, now_us, bytes(bitmap), max(0, node.silent_until_us - now_us))
+
+
 #: Request -> the function that answers it. It gets the node, the request and the time, and may raise Malformed.
 ANSWERS: Final[dict[type[m.Request], Callable[..., m.Reply]]] = {
     m.Read: read.read,
@@ -96,6 +107,7 @@ ANSWERS: Final[dict[type[m.Request], Callable[..., m.Reply]]] = {
     m.Fences: fences.answer,
     m.Changes: listing.changes,
     m.Ping: _ping,
+    m.AskSilence: _silence,
 }
 #: The same for requests whose answer depends on the peer. The last argument is its proven key, as in `Node.handle`.
 ANSWERS_BY_CLIENT: Final[dict[type[m.Request], Callable[..., m.Reply]]] = {

@@ -90,6 +90,8 @@ class NodeState:
             promises_max=self.limits.promises_max,
             promises_bytes_max=self.limits.promises_bytes_max,
         )
+        #: When the node begins to ask its peers for the votes and locks that it lost.
+        self.silent_until_us = 0
         #: Proofs of misbehaviour of other nodes and writers, one for each convicted key.
         self.evidence: list[Proof] = []
         self.accused: set[bytes] = set()

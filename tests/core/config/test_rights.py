@@ -251,6 +251,7 @@ def test_every_message_that_tells_of_entries_is_checked() -> None:
         m.Put,
         m.Forward,
         m.Ping,
+        m.AskSilence,
         m.ShardSums,
         m.Evidence,
         m.Follow,

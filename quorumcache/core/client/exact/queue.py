@@ -15,6 +15,7 @@ from quorumcache.core.client.exact.batch import ExactBatch
 from quorumcache.core.client.exact.combined import ROW_MAX, Joining, Row
 from quorumcache.core.client.exact.draft import Asked, Changer, Item, Swap, signed_alone
 from quorumcache.core.client.exact.last_entries import LastEntries
+from quorumcache.core.client.exact.silence import SilenceCheck, may_be_silent
 from quorumcache.core.client.exact.write import ExactWrite
 from quorumcache.core.client.failures import of_write
 from quorumcache.core.client.operation import Operation
@@ -104,8 +105,7 @@ class ExactQueue:
             self._waiting[item.slot] = deque()
             item.may_be_locked = True
         if len(items) > 1:
-            self._starting += items
-            self._start(now_us)
+            self._launch(items, now_us)
             return
         (item,) = items
         assert item.proposal is not None
@@ -148,8 +148,32 @@ class ExactQueue:
             self._last.put(slot, known, now_us)
 
     def _start(self, now_us: int) -> list[Operation]:
-        """Start the prepared items, in batches by group. Return their operations: batches, and single writes."""
+        """Start the prepared items, and return their operations. Items wait if their group may be silent."""
         starting, self._starting = self._starting, []
+        context = self._context
+        if len(context.maybe_silent) <= context.configuration.f:
+            return self._launch(starting, now_us)
+        started: list[Operation] = []
+        groups: dict[bytes, list[Item]] = {}
+        for item in starting:
+            groups.setdefault(context.configuration.group_of(item.slot).id, []).append(item)
+        for group_id, items in groups.items():
+            group = context.configuration.groups[group_id]
+            if may_be_silent(context, group):
+                started.append(SilenceCheck(context, group, items, now_us, self._checked))
+                context.schedule(started[-1])
+            else:
+                started += self._launch(items, now_us)
+        return started
+
+    def _checked(self, passed: list[Item], refused: list[tuple[Item, Failed]], now_us: int) -> None:
+        self._launch(passed, now_us)
+        for item, failed in refused:
+            self._ended(item, failed, now_us)
+        self._start(now_us)
+
+    def _launch(self, starting: list[Item], now_us: int) -> list[Operation]:
+        """Start these items, in batches by group. Return their operations: batches, and single writes."""
         started: list[Operation] = []
         groups: dict[bytes, tuple[Group, list[Item]]] = {}
         for item in starting:
