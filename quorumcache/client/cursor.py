@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import base64
 import binascii
+from collections.abc import Sequence
 from hashlib import blake2b
 from typing import Annotated, Final
 
@@ -63,8 +64,7 @@ def make_cursor(configuration: Configuration, namespace: bytes, prefix: bytes, p
     return base64.urlsafe_b64encode(msgspec.msgpack.encode(cursor)).decode().rstrip("=")
 
 
-def read_cursor(text: object, configuration: Configuration, namespace: bytes, prefix: bytes) -> m.Position:
-    """Return the position in a cursor. Raises Misuse if it is invalid, or from another listing or configuration."""
+def _decode(text: object) -> _Cursor:
     if not isinstance(text, str) or not 0 < len(text) <= _CURSOR_CHARS_MAX:
         raise Misuse("this is not a cursor: pass the cursor of a page unchanged, or None to begin")
     try:
@@ -74,6 +74,18 @@ def read_cursor(text: object, configuration: Configuration, namespace: bytes, pr
         raise Misuse(f"the cursor {text[:40]!r} cannot be read: pass the cursor of a page unchanged") from None
     if cursor.version != _VERSION:
         raise Misuse("the cursor is from another version of quorumcache: begin the listing again, without one")
+    return cursor
+
+
+def origin_of(text: object, earlier: Sequence[Configuration]) -> Configuration | None:
+    """Return the configuration among `earlier` in which a cursor's listing began, or None. Raises Misuse."""
+    digest = _decode(text).configuration
+    return next((each for each in earlier if each.digest[:8] == digest), None)
+
+
+def read_cursor(text: object, configuration: Configuration, namespace: bytes, prefix: bytes) -> m.Position:
+    """Return the position in a cursor. Raises Misuse if it is invalid, or from another listing or configuration."""
+    cursor = _decode(text)
     if cursor.configuration != configuration.digest[:8]:
         raise Misuse(
             f"the cursor is from another configuration than this client's (epoch {configuration.epoch}), so the order "
