@@ -2,17 +2,20 @@
 
 A page is built from parts, each from one group (core/client/listing.py). A key is *doubtful* if the nodes disagree
 about it. A read then decides whether the key is listed.
+
+A listing keeps the order of the epoch in which it began, even if the groups change meanwhile.
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Hashable
+from collections.abc import Awaitable, Callable, Hashable, Sequence
 from functools import partial
+from itertools import takewhile
 from typing import Final, cast
 
 import msgspec
 
-from quorumcache.client.cursor import as_given, make_cursor, prefix_bytes, read_cursor
+from quorumcache.client.cursor import as_given, make_cursor, origin_of, prefix_bytes, read_cursor
 from quorumcache.client.namespace.operations import Operations
 from quorumcache.client.runtime.engine import Token
 from quorumcache.client.runtime.outcomes import check_all_written, error_of
@@ -40,7 +43,7 @@ class Page(msgspec.Struct, frozen=True):
 
 
 class Listing:
-    """Builds the pages of one namespace in one epoch.
+    """Builds the pages of one namespace, in the order of one epoch.
 
     `part(prefix, start, count)` asks a group for keys. `is_there(slots)` returns whether each slot has a value.
     """
@@ -100,7 +103,7 @@ def _next_group(configuration: Configuration, shard: int) -> m.Position | None:
 
 
 class Pages:
-    """Goes through all pages of one listing, within one epoch."""
+    """Goes through all pages of one listing."""
 
     def __init__(self, operations: Operations, prefix: Key, listing: Listing | None = None) -> None:
         self._operations = operations
@@ -122,17 +125,17 @@ class Pages:
 
 async def scan(operations: Operations, prefix: Key, limit: int, cursor: str | None) -> Page:
     """Return one page of keys, as `Client.scan` describes."""
-    return await (await _open_listing(operations)).page(prefix, limit, cursor)
+    return await (await _open_listing(operations, cursor)).page(prefix, limit, cursor)
 
 
-async def _open_listing(operations: Operations) -> Listing:
-    """Return the listing of the namespace in the current epoch.
+async def _open_listing(operations: Operations, cursor: str | None = None) -> Listing:
+    """Return the listing of the namespace, in the order of the cursor's epoch or else of the current one.
 
     Raises Misuse if its keys are *hidden*: with the setting `hide_keys`, nodes get only a hash of each key.
     """
     if operations.hides_keys:
         raise Misuse(f"clients hide the keys of the namespace {operations.namespace!r}: nodes cannot list them")
-    return await stored_keys(operations)
+    return await stored_keys(operations, cursor)
 
 
 async def delete_listed(operations: Operations, prefix: Key, is_wanted: Callable[[bytes], object] = bool) -> int:
@@ -158,9 +161,11 @@ async def delete_listed(operations: Operations, prefix: Key, is_wanted: Callable
     return deleted
 
 
-async def stored_keys(operations: Operations) -> Listing:
+async def stored_keys(operations: Operations, cursor: str | None = None) -> Listing:
     """Return the listing of the keys as nodes store them: hidden keys appear as their hashes."""
-    configuration = (await operations.open()).configuration
+    engine = await operations.open()
+    origin = None if cursor is None else origin_of(cursor, engine.core.epoch_watcher.known)
+    configuration = origin or engine.configuration
     part = partial(_list, operations, configuration)
     return Listing(configuration, operations.namespace.encode(), part, partial(_are_there, operations))
 
@@ -168,18 +173,36 @@ async def stored_keys(operations: Operations) -> Listing:
 async def _list(
     operations: Operations, configuration: Configuration, prefix: bytes, start: m.Position, count: int
 ) -> Listed:
-    engine = await operations.open()
-    future = await engine.place()
-    if engine.configuration is not configuration:
-        # The next epoch has other groups, so the listing would skip keys without an error.
-        engine.window.leave(1)
-        raise Unavailable("the cluster moved to its next epoch meanwhile: list again, from the start")
-    engine.core.scan(operations.namespace.encode(), prefix, start, count, future)
-    engine.kick()
-    outcome = await future
-    if type(outcome) is not Listed:
-        raise error_of(outcome)
-    return outcome
+    """Return a part of the keys of the group that `configuration` has at `start`. Ask again if the epoch ends."""
+    while True:
+        engine = await operations.open()
+        future = await engine.place()
+        present = engine.configuration
+        if present.shards != configuration.shards:
+            engine.window.leave(1)
+            raise Unavailable("the cluster has another number of shards now: list again, from the start")
+        engine.core.scan(operations.namespace.encode(), prefix, start, count, future)
+        engine.kick()
+        outcome = await future
+        if type(outcome) is Listed:
+            break
+        if engine.configuration is present:
+            raise error_of(outcome)
+    shards = _shards_with(configuration, start.shard)
+    if present is configuration or shards == _shards_with(present, start.shard):
+        return outcome
+    # The present group has other shards. Keep only the first one, which both groups have.
+    namespace = operations.namespace.encode()
+    keys = list(takewhile(lambda key: present.shard_of(slot_of(namespace, key)) == start.shard, outcome.keys))
+    stop = outcome.stop
+    if stop is None or stop.shard != start.shard:
+        stop = next((m.Position(shard) for shard in shards if shard > start.shard), None)
+    return Listed(keys, [place for place in outcome.doubtful if place < len(keys)], stop)
+
+
+def _shards_with(configuration: Configuration, shard: int) -> Sequence[int]:
+    """Return the shards of the group that serves `shard`, in ascending order."""
+    return configuration.shards_of_groups[configuration.shard_groups[shard].id]
 
 
 async def _are_there(operations: Operations, slots: list[bytes]) -> list[bool]:

@@ -111,30 +111,32 @@ async def test_the_other_nodes_stay_reachable_for_a_client_when_one_leaves(tmp_p
         assert all(client._engine.core.is_reachable(node) for node in range(4))
 
 
-async def test_a_listing_ends_with_its_epoch(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A listing ends with an error when the epoch changes, because the keys have another order in the next epoch."""
+async def test_a_listing_continues_while_the_groups_change(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """An iterator, a cursor and a deletion each meet every key once, although the next epoch has another order."""
     monkeypatch.setattr("quorumcache.client.listing.LIMIT", 5)
     async with live(tmp_path, nodes=5, op_time_us=1_000_000, is_new=True) as cluster:
         founded = cluster.founded
         async with await Client.connect(founded.signed, key=founded.writers["alice"]) as client:
             await client.set_many(dict.fromkeys(KEYS, b"v"))
-            keys = client.keys("key")
-            await anext(keys)
-            await _go_over(cluster, client, amend.remove_node(cluster.configuration, "n1"))
-            with pytest.raises(Unavailable, match="list again"):
-                [key async for key in keys]
-            page = Listing.page
+            keys, page = client.keys("key"), await client.scan("key", 3)
+            first, scanned = await anext(keys), list(page.keys)
+            # The client learns of the epoch only from the refusals of its listing.
+            await cluster.change(amend.remove_node(cluster.configuration, "n1"))
+            assert sorted([first, *[key async for key in keys]]) == sorted(KEYS)
+            while page.cursor is not None:
+                page = await client.scan("key", 3, page.cursor)
+                scanned += page.keys
+            assert sorted(scanned) == sorted(KEYS)
+            listed_page = Listing.page
 
             async def and_another_epoch(*arguments: Any) -> Page:
-                listed = await page(*arguments)
+                listed = await listed_page(*arguments)
                 if client.configuration.epoch == 2:
                     await _go_over(cluster, client, amend.retire_writer(cluster.configuration, "bob"))
                 return listed
 
             monkeypatch.setattr(Listing, "page", and_another_epoch)
-            with pytest.raises(Unavailable, match="list again"):
-                await client.delete_prefix("key")
-            await client.delete_prefix("key")
+            assert await client.delete_prefix("key") == len(KEYS)
             assert await client.get_many(KEYS) == {}
 
 
