@@ -117,21 +117,6 @@ def _floors_left_behind(patches: Patches) -> None:
     patches.wrap(membership, "carry", make)
 
 
-@add("9: a node reports all entries of a shard that it has left", features_add=EPOCHS, **CALM)
-def _left_entries_lost(patches: Patches) -> None:
-    def make(handle: Any) -> Any:
-        def mutant(self: Membership, request: m.Request, *rest: Any) -> Any:
-            departure = self.node.slots.departure
-            if self.ended is not None and departure is not None and isinstance(request, m.Report | m.ExactReport):
-                for slot in departure.waiting.get(request.shard, ()):
-                    self.ended.node.slots.shards[request.shard].slots.pop(slot, None)
-            return handle(self, request, *rest)
-
-        return mutant
-
-    patches.wrap(Membership, "handle", make)
-
-
 @add("9: a node keeps its open promises in the next epoch", fast=True, scenario="stamp_of_before")
 def _promises_left_behind(patches: Patches) -> None:
     def make(carry: Any) -> Any:

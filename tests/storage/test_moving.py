@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import random
 import sqlite3
 from collections.abc import Callable, Iterator
@@ -29,7 +30,7 @@ from quorumcache.core.node.upkeep.epoch_state import Carried, carry
 from quorumcache.core.proofs.certificate import Verifier
 from quorumcache.errors import DiskFailed
 from quorumcache.node.stored_state import StateInStorage
-from quorumcache.storage import Identity, NotStored, SqliteStorage
+from quorumcache.storage import Identity, NotStored, SqliteStorage, rows
 from quorumcache.storage.departed_shards import DepartedEntries
 from quorumcache.wire.keys import verify
 from tests.support.batches import Draft
@@ -514,10 +515,10 @@ def _served(slots: Slots, entries: dict[bytes, Any]) -> dict[bytes, Any]:
 def _leave_and_return(path: Path, seed: int) -> None:
     """Let a full node leave shards and join them again, while it writes, reaps, reports and crashes."""
     draw = random.Random(seed)
-    home = Home(path / "a", limits=NodeLimits(bytes_max=130_000))
+    home = Home(path / "a", limits=NodeLimits(bytes_max=40_000))
     try:
         for number in range(100):
-            home.put(number, ttl_us=draw.choice((0, SECOND_US)))
+            home.put(number, ttl_us=SECOND_US * (number % 5 == 0))
         for epoch, names in enumerate(([0, 1, 2, 3, 6, 7, 8], [0, 1, 2, 3, 4, 5]) * 2):
             old = home.node.slots
             expected = {slot: held.header for slot, held in _served(old, old.current).items()}
@@ -576,3 +577,15 @@ def test_a_move_that_keeps_all_entries_looks_at_none(tmp_path: Path, monkeypatch
     monkeypatch.delattr(Allowances, "entered")
     assert home.next(_replacing(home.node.configuration)).gone > 0
     home.storage.close()
+
+
+def test_stored_limits_keep_their_format() -> None:
+    with contextlib.closing(sqlite3.connect(":memory:")) as database:
+        assert rows.read_limits(database) == {}
+        database.execute("CREATE TABLE limits (id INTEGER PRIMARY KEY, limits BLOB, crc INTEGER)")
+        database.execute("INSERT INTO limits VALUES (1, x'82026403ce00011170', 4153916616)")
+        assert rows.read_limits(database) == {2: 100, 3: 70_000}
+        assert rows.limits_crc({2: 100, 3: 70_000}) == 4153916616
+        database.execute("UPDATE limits SET limits = x'810264'")
+        with pytest.raises(rows.Damaged):
+            rows.read_limits(database)

@@ -13,8 +13,8 @@ ENTRIES_MAX: Final = 1024
 #: The limits for one value, and for all values together.
 SALTED_BYTES_MAX: Final = 64 << 10
 ALL_BYTES_MAX: Final = 4 << 20
-#: A guess is used only for op_time / `_FRESH_PART`, because skipping the read has a risk. If
-#: nodes have failed meanwhile, the proposal ends as unknown. A read would find the problem in time.
+#: A guess is used only for op_time / `_FRESH_PART`, because skipping the read has a risk. If nodes have failed
+#: meanwhile, the proposal ends as unknown. A read would find the problem in time.
 _FRESH_PART: Final = 64
 
 
