@@ -246,3 +246,24 @@ def test_the_judges_see_what_is_wrong() -> None:
     for a, b, value in ((won, won, b"a"), (lost, lost, b"c"), (lost, lost, None), (won, lost, b"b")):
         with pytest.raises(AssertionError):
             _judge_races({"a": a, "b": b}, {"race-0": value})
+
+
+@pytest.mark.thorough
+async def test_after_all_nodes_lost_their_state_writes_are_refused_until_they_work() -> None:
+    """Each refusal is `Unavailable`, and none of the refused increments takes effect."""
+    async with LocalCluster(namespaces=[NamespaceInfo("counts", "exact")], op_time=1.5) as cluster:
+        counts = (await cluster.client()).namespace("counts")
+        for step in (cluster.kill, cluster.restart):
+            for node in range(4):
+                await step(node)
+        refusals = []
+        async with asyncio.timeout(60):
+            while not refusals or counts.unreachable or "exact writes" not in refusals[-1]:
+                with pytest.raises(Unavailable) as refused:
+                    await counts.incr("k")
+                refusals.append(str(refused.value))
+                await asyncio.sleep(0.05)
+            assert "That lasts at least" in refusals[-1]
+            while any(cluster.node(node).status()["shards_silent"] for node in range(4)):  # noqa: ASYNC110 - no event
+                await asyncio.sleep(0.05)
+        assert await counts.incr("k") == 1

@@ -27,7 +27,7 @@ from quorumcache.core.client.epoch_change import move_to_epoch
 from quorumcache.core.client.outcome import Outcome
 from quorumcache.core.config import Configuration, NodeInfo, SignedConfiguration
 from quorumcache.core.config.succession import valid_configurations
-from quorumcache.core.messages import AnyReply
+from quorumcache.core.messages import SILENCE_PROTOCOL, AnyReply
 from quorumcache.core.messages.exact import TOGETHER_PROTOCOL
 from quorumcache.core.proofs.certificate import Verifier
 from quorumcache.net.link import Link
@@ -178,6 +178,7 @@ class Engine:
         )
         other.signed, other.statistics, other._testifies = self.signed, self.statistics.beside(), False
         other.core.counts, other.core.evidence, other.core.upgraded = core.counts, core.evidence, set(core.upgraded)
+        other.core.telling_silence = set(core.telling_silence)
         return other
 
     def take_findings(self, other: Coordinator) -> None:
@@ -440,10 +441,12 @@ class Engine:
         self.changed.set()
 
     def _note_protocol(self, node: int) -> None:
-        if TOGETHER_PROTOCOL in self.links[node].protocols:
-            self.core.upgraded.add(node)
-        else:
-            self.core.upgraded.discard(node)
+        core = self.core
+        for protocol, nodes in ((TOGETHER_PROTOCOL, core.upgraded), (SILENCE_PROTOCOL, core.telling_silence)):
+            if protocol in self.links[node].protocols:
+                nodes.add(node)
+            else:
+                nodes.discard(node)
 
     def _check_quorum(self) -> None:
         """Start the grace timer if a group has too few reachable nodes for a quorum, and otherwise cancel it."""
