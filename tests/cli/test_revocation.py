@@ -74,7 +74,7 @@ async def values(client: Client, key: str) -> list[object]:
     return [*plain, table, counter, await client.siblings(key).values()]
 
 
-@pytest.mark.parametrize("proof", ["epoch", "backup"])
+@pytest.mark.parametrize("proof", [pytest.param("epoch", marks=pytest.mark.thorough), "backup"])
 async def test_old_data_survives_a_revocation_and_a_thiefs_does_not(leak: Leak, proof: str) -> None:
     async with leak.client("alice") as alice, redis_over(alice) as redis:
         await asyncio.gather(fill(alice, "quiet"), fill(alice, "spoiled"))
