@@ -11,7 +11,17 @@ from quorumcache.client import SyncClient
 from quorumcache.errors import Misuse
 from quorumcache.frameworks.entries import Entries
 
-CLIENT_OPTIONS: Final = ("cluster", "key", "namespace", "lock", "timeout", "attempts", "strict", "compress", "data_keys")
+CLIENT_OPTIONS: Final = (
+    "cluster",
+    "key",
+    "namespace",
+    "lock",
+    "timeout",
+    "attempts",
+    "strict",
+    "compress",
+    "data_keys",
+)
 #: The environment variables for options that are not set. The command line reads the same ones.
 _VARIABLES: Final = {"cluster": "QUORUMCACHE_CLUSTER", "key": "QUORUMCACHE_KEY", "data_keys": "QUORUMCACHE_DATA_KEYS"}
 

@@ -125,6 +125,7 @@ async def test_the_interface_of_flask(options: dict[str, Any]) -> None:
     await asyncio.to_thread(work)
 
 
+@pytest.mark.thorough
 async def test_sessions_and_queries_in_a_django_program(cluster: LocalCluster, tmp_path: Path) -> None:
     write_cluster_files(cluster, tmp_path)
     (tmp_path / "keys").mkdir()

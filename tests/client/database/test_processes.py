@@ -240,6 +240,7 @@ async def test_no_crash_during_a_takeover_loses_a_write(
     assert not await _loses_a_write(tmp_path, seed, monkeypatch)
 
 
+@pytest.mark.thorough
 async def test_the_crashes_catch_a_takeover_that_empties_the_other_file_first(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
