@@ -1,0 +1,98 @@
+"""The command line: `python -m sim.product seeds|run|mutants`. The exit status is 1 if a promise was broken."""
+
+from __future__ import annotations
+
+import argparse
+import sys
+from collections import Counter
+
+from sim.product.mutants import MUTANTS
+from sim.product.report import Result
+from sim.product.runner import run_seed
+from sim.product.workloads import WORKLOADS
+
+
+def main(arguments: list[str] | None = None) -> int:
+    """Run a command, and return the exit status."""
+    options = _parser().parse_args(arguments)
+    if options.command == "run":
+        result = run_seed(options.seed, options.workload, mutant=options.mutant, show=print if options.trace else None)
+        _print_violations(result)
+        _print_summary([result])
+        print(f"digest: {result.digest}")
+        return int(bool(result.violations))
+    seeds = range(options.first, options.first + options.count)
+    if options.command == "mutants":
+        return int(not all([_hunt(name, seeds) for name in options.names or MUTANTS]))  # noqa: C419 - hunts them all
+    results: list[Result] = []
+    for seed in seeds:
+        if sys.stderr.isatty():
+            print(f"seed {seed}, {len(results)} of {len(seeds)} done", end="\r", file=sys.stderr)
+        results.append(run_seed(seed, options.workload))
+        _print_violations(results[-1])
+    _print_summary(results)
+    return int(any(result.violations for result in results))
+
+
+def _parser() -> argparse.ArgumentParser:
+    parser = argparse.ArgumentParser(prog="python -m sim.product", description="Simulate the whole product.")
+    commands = parser.add_subparsers(dest="command", required=True)
+    seeds = commands.add_parser("seeds", help="run a range of seeds")
+    run = commands.add_parser("run", help="run one seed")
+    mutants = commands.add_parser("mutants", help="put known faults in, and run seeds until one finds each")
+    run.add_argument("seed", type=int)
+    run.add_argument("--mutant", choices=MUTANTS, default="", metavar="NAME", help="put this fault in")
+    run.add_argument("--trace", action="store_true", help="print each call, reply and fault")
+    mutants.add_argument("names", nargs="*", type=_mutant_name, metavar="NAME", help="default: all")
+    for command, count in ((seeds, 50), (mutants, 300)):
+        command.add_argument("--first", type=int, default=0, help="the first seed (default: 0)")
+        command.add_argument("--count", type=_count, default=count, help=f"how many seeds (default: {count})")
+    for command in (seeds, run):
+        command.add_argument("--workload", choices=WORKLOADS, default="", help="default: the seed chooses")
+    return parser
+
+
+def _mutant_name(text: str) -> str:
+    if text not in MUTANTS:
+        raise argparse.ArgumentTypeError(f"there is no mutant {text!r}: choose from {', '.join(MUTANTS)}")
+    return text
+
+
+def _count(text: str) -> int:
+    if not text.isdecimal() or not int(text):
+        raise argparse.ArgumentTypeError("give a whole number of at least 1")
+    return int(text)
+
+
+def _hunt(name: str, seeds: range) -> bool:
+    """Return whether one of the seeds fails with the mutant, and passes without it."""
+    workload = MUTANTS[name].aim["workload"]
+    for seed in seeds:
+        result = run_seed(seed, workload, mutant=name)
+        # A mutant that no longer fits the code raises an exception, which proves nothing about the checkers.
+        checkers = [violation.checker for violation in result.violations if violation.checker != "no-crash"]
+        if checkers and not run_seed(seed, workload).violations:
+            print(f"{name}: caught by {checkers[0]}. {result.replay}", flush=True)
+            return True
+    print(f"{name}: NOT CAUGHT in {len(seeds)} seeds", flush=True)
+    return False
+
+
+def _print_violations(result: Result) -> None:
+    for violation in result.violations:
+        print(f"seed {result.seed}, {violation.checker}: {violation.text}")
+    if result.violations:
+        print(f"Replay it: {result.replay}", flush=True)
+
+
+def _print_summary(results: list[Result]) -> None:
+    counts = sum((result.counts for result in results), Counter[str]())
+    verdicts = Counter(name for result in results for name in result.verdicts - result.undecided)
+    undecided = Counter(name for result in results for name in result.undecided)
+    print(f"{len(results)} seeds, {sum(bool(result.violations) for result in results)} failed")
+    for title, counter in (("events", counts), ("runs with a verdict", verdicts), ("runs without one", undecided)):
+        print(f"{title}: {', '.join(f'{name} {count}' for name, count in sorted(counter.items())) or 'none'}")
+
+
+if __name__ == "__main__":
+    sys.exit(main())

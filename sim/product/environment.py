@@ -1,0 +1,121 @@
+"""Gives the product's modules simulated clocks, random numbers, sockets and signatures, and small limits.
+
+Only the modules of `quorumcache` see the replacements. The standard library and the test runner keep the real ones.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import random
+import secrets
+import sys
+import time
+from collections.abc import Callable
+from hashlib import blake2b
+from types import ModuleType
+from typing import Any, Final
+
+from quorumcache.client.redis_data.executor import sweeper
+from quorumcache.client.redis_data.structures import tree
+from quorumcache.net import peers, pings, testimonies
+from quorumcache.wire import keys
+from sim.mutants.base import Patches
+from sim.product.network import Network, Socket
+from sim.product.plan import Plan
+from sim.product.process import Process
+from sim.world.clock import START_US, World
+from sim.world.crypto import Ledger
+
+_LEDGER: Final = Ledger()
+#: The gateway's thread waits for the Lua worker, which is a real process. So that code needs the real clock.
+_REAL: Final = ("quorumcache.gateway.redis.lua.", "quorumcache.gateway.lua_worker")
+
+
+class FastKey(keys.SigningKey):
+    """The key called `name`, with the fake signatures of sim/world/crypto.py."""
+
+    def __init__(self, name: str) -> None:
+        super().__init__(blake2b(name.encode(), digest_size=keys.SEED_BYTES).digest())
+
+    def sign(self, message: bytes) -> bytes:
+        return _LEDGER.enter(self.public, message)
+
+
+class _Module:
+    """Stands in for a module, with some other attributes."""
+
+    def __init__(self, real: ModuleType, **attributes: Any) -> None:
+        vars(self).update(vars(real) | attributes)
+
+
+def simulate(patches: Patches, world: World, plan: Plan, network: Network) -> None:
+    """Replace all that connects the product with the machine, until `patches` is undone."""
+    draw = world.random("product")
+
+    def new_generator(seed: Any = None) -> random.Random:
+        return random.Random(draw.getrandbits(64) if seed is None else seed)
+
+    async def post_nothing(*_arguments: object, **_options: object) -> None:
+        """Testimonies travel over plain HTTP, and no stored data depends on them."""
+
+    drawing = {name: getattr(draw, name) for name in random.__all__ if hasattr(draw, name)}
+    pairs: list[tuple[object, object]] = [
+        (time, _clocks(world)),
+        (os, _Module(os, urandom=draw.randbytes, getpid=_process_id)),
+        (secrets, _Module(secrets, token_bytes=draw.randbytes, token_hex=lambda size: draw.randbytes(size).hex())),
+        (random, _Module(random, Random=new_generator, SystemRandom=new_generator, **drawing)),
+        (random.random, draw.random),
+        (random.Random, new_generator),
+        (keys.verify, _LEDGER.verify),
+        (peers.open_http, lambda: network),
+        (pings.cut, Socket.cut),
+        (testimonies.post_testimony, post_nothing),
+    ]
+    replacements = {id(real): simulated for real, simulated in pairs}
+    for module_name, module in list(sys.modules.items()):
+        if module_name.startswith("quorumcache.") and not module_name.startswith(_REAL):
+            for name, value in list(vars(module).items()):
+                if type(value) is random.SystemRandom:
+                    patches.set(module, name, draw)
+                elif id(value) in replacements:
+                    patches.set(module, name, replacements[id(value)])
+    _lower_limits(patches, plan)
+
+
+def _process_id() -> int:
+    process = asyncio._get_running_loop()
+    return process.number if isinstance(process, Process) else 0
+
+
+def _clocks(world: World) -> _Module:
+    def wall_ns() -> int:
+        process = asyncio._get_running_loop()
+        return (world.now_us + (process.offset_us if isinstance(process, Process) else 0)) * 1000
+
+    def monotonic_ns(_clock: int = 0) -> int:
+        return (world.now_us - START_US) * 1000
+
+    def monotonic_s() -> float:
+        return (world.now_us - START_US) / 1e6
+
+    return _Module(
+        time,
+        time=lambda: wall_ns() / 1e9,
+        time_ns=wall_ns,
+        monotonic=monotonic_s,
+        perf_counter=monotonic_s,
+        monotonic_ns=monotonic_ns,
+        perf_counter_ns=monotonic_ns,
+        clock_gettime_ns=monotonic_ns,
+    )
+
+
+def _lower_limits(patches: Patches, plan: Plan) -> None:
+    def sooner(repeat: Callable[..., Any]) -> Callable[..., Any]:
+        return lambda pause_s, *rest: repeat(min(pause_s, plan.sweep_s), *rest)
+
+    patches.set(tree, "PAGE_BYTES", plan.page_bytes)
+    patches.set(tree, "TOP_BYTES", plan.page_bytes)
+    patches.set(tree, "EDITS_MAX", plan.edits_max)
+    patches.wrap(sweeper, "_repeat", sooner)

@@ -1,0 +1,158 @@
+"""Records the calls on a group of keys, and checks that they are linearizable against the model.
+
+The search is that of Wing & Gong, with Lowe's cache of visited states (see sim/checkers/linearizability.py).
+
+Clocks differ, so expiry is not one moment. A call may see a key as expired if it ends after the earliest such moment,
+and as live if it begins before the latest. A call that changes nothing leaves that choice open for the next call.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from typing import Any, Final
+
+from sim.product import model
+from sim.product.gateways import Error, Gateway, Gateways, Words, words
+from sim.product.plan import MAX_SKEW_US
+from sim.product.stage import HEALING_S_MAX, PATIENCE_S, Died, Stage
+from sim.world.clock import START_US
+
+NEVER: Final = 1 << 62
+_STEPS_MAX: Final = 100_000
+_EXPIRY_MARGIN_US: Final = 2 * MAX_SKEW_US
+#: Runs the commands in ARGV, each of which begins with the number of its words.
+_SCRIPT: Final = b"""local replies, at = {}, 1
+while ARGV[at] do
+  local last = at + ARGV[at]
+  replies[#replies + 1] = redis.pcall(unpack(ARGV, at + 1, last))
+  at = last + 1
+end
+return replies"""
+
+_State = tuple[tuple[bytes, model.Value], ...]
+
+
+@dataclass
+class Call:
+    """One atomic step. Without `replies`, it may take effect at any time after its start, or never."""
+
+    commands: Sequence[Words]
+    start_us: int
+    end_us: int = NEVER
+    replies: tuple[Any, ...] | None = None
+    #: True if the reply said that nothing was written.
+    is_refused: bool = False
+
+    def __str__(self) -> str:
+        text = "; ".join(b" ".join(command).decode() for command in self.commands)
+        return f"{text} (sent at {(self.start_us - START_US) / 1e6:.6f}) -> {self.replies}"
+
+
+class History:
+    """The calls on `keys`. No command uses both one of these keys and another key."""
+
+    def __init__(self, stage: Stage, keys: Sequence[bytes]) -> None:
+        self.keys = keys
+        self.calls: list[Call] = []
+        #: If True, a key may vanish at any time.
+        self.may_evict = False
+        self._stage = stage
+
+    async def send(self, gateway: Gateway, *commands: Words, as_script: bool = False) -> Call:
+        """Send one command, or several as one transaction or script. Return when the reply is there or late."""
+        call = Call(commands, self._stage.world.now_us)
+        self.calls.append(call)
+        await asyncio.wait([self._stage.spawn(self._run(gateway, call, as_script))], timeout=PATIENCE_S)
+        return call
+
+    async def insist(self, gateways: Gateways, *commands: Words) -> tuple[Any, ...]:
+        """Repeat a call until it succeeds, and return its replies. Raises TimeoutError."""
+        async with asyncio.timeout(HEALING_S_MAX):
+            while (replies := (await self.send(await gateways.pick(), *commands)).replies) is None:  # noqa: ASYNC110
+                await asyncio.sleep(0.5)
+        return replies
+
+    async def _run(self, gateway: Gateway, call: Call, as_script: bool) -> None:
+        report, commands = self._stage.report, call.commands
+        if as_script:
+            arguments = [word for command in commands for word in words(len(command), *command)]
+            commands = [words("EVAL", _SCRIPT, len(self.keys), *self.keys, *arguments)]
+        elif len(commands) > 1:
+            commands = [words("MULTI"), *commands, words("EXEC")]
+        report.event(f"{gateway.process.name} <- {'script ' * as_script}{call}", "calls")
+        try:
+            reply = (await gateway.call(commands))[-1]
+        except Died:
+            return
+        report.event(f"{gateway.process.name} -> {reply!r} for the call of {(call.start_us - START_US) / 1e6:.6f}")
+        if not isinstance(reply, Error) or reply == "ERR no such key":
+            replies = reply if as_script or len(commands) > 1 else (reply,)
+            call.replies = tuple(map(model.comparable, call.commands, replies))
+            call.end_us = self._stage.world.now_us
+            report.result.counts["replies"] += 1
+        elif reply.startswith("UNAVAILABLE"):
+            call.is_refused = True
+        elif not reply.startswith(("OUTCOMEUNKNOWN", "OOM")):
+            report.verdict("linearizable", f"{call}: the reply is {reply}")
+
+    def check(self, checker: str = "linearizable", more: Sequence[Call] = ()) -> bool:
+        """Give the verdict on the calls and `more`. Return whether an order explains them."""
+        report, problem = self._stage.report, unexplained([*self.calls, *more], may_evict=self.may_evict)
+        if problem is None:
+            report.result.undecided.add(checker)
+        else:
+            report.verdict(checker, problem)
+        return problem == ""
+
+
+def unexplained(history: Sequence[Call], *, may_evict: bool = False) -> str | None:
+    """Return "" if the history is linearizable, or else the problem. Return None if the search takes too long."""
+    calls = sorted((call for call in history if call.replies is not None), key=lambda call: call.end_us)
+    open_calls = [
+        call
+        for call in history
+        if call.replies is None and not call.is_refused and any(each[0] not in model.READS for each in call.commands)
+    ]
+    # A state of the search has a bit for each call that is ordered, a bit for each open call, and the keys.
+    stack: list[tuple[int, int, _State]] = [(0, 0, ())]
+    seen: dict[tuple[int, _State], list[int]] = {}
+    furthest: tuple[int, _State] = -1, ()
+    for _ in range(_STEPS_MAX):
+        if not stack:
+            return f"no order explains {calls[furthest[0]]}\nOne order leaves the keys as {dict(furthest[1])}"
+        done, used, state = stack.pop()
+        if (first := (~done & (done + 1)).bit_length() - 1) == len(calls):
+            return ""
+        # The same point with fewer open calls used can explain all that this one can.
+        if any(each & used == each for each in seen.setdefault((done, state), [])):
+            continue
+        seen[done, state].append(used)
+        furthest = (first, state) if first > furthest[0] else furthest
+        horizon_us = calls[first].end_us
+        if may_evict:
+            stack += [(done, used, state[:i] + state[i + 1 :]) for i in range(len(state))]
+        for i, call in enumerate(open_calls):
+            if call.start_us <= horizon_us and not used >> i & 1:
+                stack += [(done, used | 1 << i, after) for after in _outcomes(state, call) if after != state]
+        for i in reversed(range(first, len(calls))):
+            if calls[i].start_us <= horizon_us and not done >> i & 1:
+                stack += [(done | 1 << i, used, after) for after in _outcomes(state, calls[i])]
+    return None
+
+
+def _outcomes(state: _State, call: Call) -> Iterator[_State]:
+    """Yield each state that `call` can leave, if it gives the replies that it gave."""
+    first_ms, last_ms = (call.start_us - _EXPIRY_MARGIN_US) // 1000, (call.end_us + _EXPIRY_MARGIN_US) // 1000
+    expiries_ms = {value.expires_at_ms for _, value in state}
+    expiries_ms.update(int(command[2]) for command in call.commands if command[0] == b"PEXPIREAT")
+    for now_ms in sorted({first_ms, *(at_ms for at_ms in expiries_ms if first_ms < at_ms <= last_ms)}):
+        expired = {key: value for key, value in state if 0 < value.expires_at_ms <= now_ms}
+        keys = {key: value for key, value in state if key not in expired}
+        replies = []
+        for command in call.commands:
+            replies.append(model.apply(keys, command, now_ms))
+            expired = {key: value for key, value in expired.items() if key not in keys}
+        if call.replies is None or call.replies == tuple(replies):
+            yield tuple(sorted((expired | keys).items()))

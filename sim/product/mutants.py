@@ -1,0 +1,162 @@
+"""Faults that the product once had, or could have. Random seeds of the named workload have to find each one."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from quorumcache.client.collections.handle import Handle
+from quorumcache.client.collections.shared import SharedHandle
+from quorumcache.client.database.behind import WriteBehind
+from quorumcache.client.exact.locks import Lock
+from quorumcache.client.namespace.lease import Lease
+from quorumcache.client.redis_data.database import Database
+from quorumcache.client.redis_data.executor import batch, checks, commits, eviction, moves, sweeper
+from quorumcache.client.redis_data.executor.store import read_record
+from quorumcache.client.redis_data.records import Record
+from quorumcache.core.model import PUT
+from quorumcache.ops import backup
+from sim.mutants.base import Catalogue, Patches
+
+_CATALOGUE: Final = Catalogue()
+_mutant: Final = _CATALOGUE.add
+MUTANTS: Final = _CATALOGUE.mutants
+
+
+async def _succeed(*_arguments: object) -> bool:
+    return True
+
+
+async def _only_read(_sweeper: object, database: Database, slot: bytes, **_options: bool) -> Record:
+    return await read_record(database, slot)
+
+
+@_mutant("redis-storage, pages 3: the pages of an expired key go without a fence", workload="collections")
+def _expired_pages_freed_without_fence(patches: Patches) -> None:
+    def make(fence: Any) -> Any:
+        return lambda *arguments, **options: (_only_read if options else fence)(*arguments, **options)
+
+    patches.wrap(sweeper.Sweeper, "_fence", make)
+
+
+@_mutant("redis-storage, pages 4: a sweep writes no fence", workload="collections")
+def _sweep_without_fence(patches: Patches) -> None:
+    def make(fence: Any) -> Any:
+        return lambda *arguments, **options: (fence if options else _only_read)(*arguments, **options)
+
+    patches.wrap(sweeper.Sweeper, "_fence", make)
+
+
+@_mutant("redis-storage, pages 2: the root of a new key does not expect its owner record", workload="collections")
+def _new_root_ignores_owner(patches: Patches) -> None:
+    patches.set(commits, "_owners_of_new_keys", lambda view: [])
+
+
+@_mutant("redis-storage, pages 4: no sweep frees the pages of dead gateways", workload="collections")
+def _no_sweep(patches: Patches) -> None:
+    patches.set(sweeper.Sweeper, "sweep", _succeed)
+
+
+@_mutant("redis-storage, pages 2: a commit that lost a conflict is acknowledged", workload="queues")
+def _conflict_acknowledged(patches: Patches) -> None:
+    def make(commit_view: Any) -> Any:
+        async def commit(*arguments: Any, **options: Any) -> Any:
+            return await commit_view(*arguments, **options) or {}
+
+        return commit
+
+    patches.wrap(batch, "commit_view", make)
+
+
+@_mutant("redis-storage, pages 6: a sweep frees all pages that have no owner record", workload="revocation")
+def _ownerless_pages_freed(patches: Patches) -> None:
+    async def free(self: sweeper.Sweeper, database: Database, ownerless: set[bytes]) -> None:
+        listed = self._listed[database.strings.namespace]
+        await sweeper._delete(database, [slot for value_id in ownerless for slot in listed[value_id]])
+
+    patches.set(sweeper.Sweeper, "_mend", free)
+    patches.set(checks, "keep_owner", _succeed)
+
+
+@_mutant("redis-storage, pages 5: nobody checks the pages after a revocation", workload="revocation")
+def _no_check_after_revocation(patches: Patches) -> None:
+    patches.set(checks.Checks, "is_whole", lambda *_: True)
+
+
+@_mutant("redis-storage, move: nobody finishes the move of a dead gateway", workload="maps")
+def _move_left_unfinished(patches: Patches) -> None:
+    def only_own(finish: Any) -> Any:
+        return lambda *arguments, begins=False: finish(*arguments, begins=True) if begins else _succeed()
+
+    def only_first(must_move: Any) -> Any:
+        return lambda view, slot, place, is_write: must_move(view, slot, place, is_write=False)
+
+    patches.wrap(moves.Moves, "finish", only_own)
+    patches.wrap(moves, "_must_move", only_first)
+
+
+@_mutant("redis-storage, move 3: Python reads fields that a root has replaced", workload="maps")
+def _fields_hide_root(patches: Patches) -> None:
+    def make(read_many: Any) -> Any:
+        async def read(self: SharedHandle, slots: Any) -> Any:
+            found = await Handle._read_many(self, slots)
+            return found if all(found) else await read_many(self, slots)
+
+        return read
+
+    patches.wrap(SharedHandle, "_read_many", make)
+
+
+@_mutant("redis-storage, move 1: Python looks for a root only before its write", workload="maps")
+def _write_during_move_lost(patches: Patches) -> None:
+    def make(read_root: Any) -> Any:
+        async def read(self: Any, slot: bytes, *, fences: bool = False) -> Any:
+            if not fences:
+                vars(self)["root"] = await read_root(self, slot)
+            return self.root
+
+        return read
+
+    patches.wrap(SharedHandle, "_read_root", make)
+    patches.set(SharedHandle, "_stand", _succeed)
+
+
+@_mutant("backup: each key is read once, so a transaction may be there in part", workload="backups")
+def _backup_without_cut(patches: Patches) -> None:
+    async def only_pages(self: backup._ExactCopy, *_arguments: object) -> bool:
+        await self._complete_without_cut()
+        return True
+
+    patches.set(backup._ExactCopy, "_find_cut", only_pages)
+
+
+@_mutant("backup: it has the pages that it has listed, and not those that its roots name", workload="backups")
+def _backup_of_listed_pages(patches: Patches) -> None:
+    async def copy_once(self: backup._ExactCopy, *_arguments: object) -> bool:
+        await backup._copy_plain(self._reader, self._spool, self._show)
+        return True
+
+    patches.set(backup._ExactCopy, "run", copy_once)
+
+
+@_mutant("redis-databases: gateways evict the exact values of Python programs", workload="full")
+def _python_value_evicted(patches: Patches) -> None:
+    patches.set(eviction, "is_evictable", lambda salted: True)
+
+
+@_mutant("locks: a late holder releases the next holder's lock through a shared object", workload="locks")
+def _late_holder_releases(patches: Patches) -> None:
+    patches.set(Lock, "_hold_of", lambda self, caller, is_told=False: self._hold)
+
+
+@_mutant("loaders: a loader's result replaces a newer write or delete", workload="cached")
+def _loader_without_lease(patches: Patches) -> None:
+    async def store(self: Lease, values: dict[bytes, tuple[bytes, int]]) -> None:
+        for slot, (data, expires_at_us) in values.items():
+            await self._operations.write_many([(slot, data)], PUT, expires_at_us)
+
+    patches.set(Lease, "store", store)
+
+
+@_mutant("database: nobody takes over the queue file of a dead process", workload="behind")
+def _queue_file_orphaned(patches: Patches) -> None:
+    patches.set(WriteBehind, "_adopt_all", _succeed)

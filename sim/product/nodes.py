@@ -1,0 +1,174 @@
+"""A simulated node: the core's `Lifecycle` and its real background tasks, with a simulated disk and socket.
+
+It does the work of node/running.py and net/server.py. A lying node uses the behaviours of `quorumcache.testing`.
+"""
+
+from __future__ import annotations
+
+import random
+from typing import Final
+
+from aiohttp import WSMsgType
+
+from quorumcache.core import messages as m
+from quorumcache.core.config import Configuration
+from quorumcache.core.node.held_watches import HeldWatches
+from quorumcache.core.node.lifecycle import Lifecycle
+from quorumcache.core.node.membership import Moved
+from quorumcache.core.node.state import NodeLimits
+from quorumcache.core.node.stored_state import write_changes
+from quorumcache.net.pings import Pings
+from quorumcache.node.job_tasks import JobTasks
+from quorumcache.testing.byzantine import Behaviour
+from quorumcache.wire import codec, handshake, keys
+from sim.product.environment import FastKey
+from sim.product.network import Network, Socket
+from sim.product.process import Process
+from sim.world.disk import StateOnDisk
+from sim.world.key_record import SealMemory
+
+#: Twice as long as in a real node, because most of a run is idle time.
+_TICK_S: Final = 0.1
+_CREDIT_BYTES: Final = 16 << 20
+
+_Session = tuple[Socket, handshake.Channel]
+
+
+class Machine:
+    """All of a node that outlasts its process. `founding` is the configuration of epoch 1."""
+
+    def __init__(self, founding: Configuration, key: FastKey, limits: NodeLimits) -> None:
+        self.founding = founding
+        self.key = key
+        self.limits = limits
+        self.state = StateOnDisk(None)
+        self.record = SealMemory(lambda before: None, lambda before, step: None)
+        self.is_unused = True
+        #: The node's present lie, or None.
+        self.behaviour: Behaviour | None = None
+
+
+class NodeProgram:
+    """One life of a node, in `process`."""
+
+    def __init__(self, machine: Machine, process: Process, network: Network, draw: random.Random) -> None:
+        self.machine = machine
+        self.process = process
+        self._draw = draw
+        self._held: HeldWatches[_Session] = HeldWatches()
+        key, now_us = machine.key, self._clock_us()
+        self.lifecycle = Lifecycle(
+            machine.founding,
+            key.public,
+            key.sign,
+            keys.verify,
+            record=machine.record,
+            state=machine.state,
+            random_bytes=draw.randbytes,
+            now_us=now_us,
+            is_unused=machine.is_unused,
+            limits=machine.limits,
+        )
+        machine.is_unused = False
+        self.lifecycle.load(now_us)
+        self.lifecycle.start(now_us)
+        self._tasks = JobTasks(self.lifecycle, key, self._clock_us, self._store)
+        address = machine.founding.nodes[self.lifecycle.membership.node.index].address
+        network.listeners[address] = process, lambda socket: process.create_task(self._serve(socket))
+        process.call_soon(self._tick)
+
+    def _clock_us(self) -> int:
+        return self.process.world.now_us + self.process.offset_us
+
+    def _tick(self) -> None:
+        self.process.call_later(_TICK_S, self._tick)
+        self.lifecycle.tick(self._clock_us())
+        self._tasks.update()
+        self._tasks.check()
+        self._store()
+        self.lifecycle.tick_stored()
+        if self._held:
+            self._tell_of_changes()
+
+    def _store(self) -> None:
+        lifecycle = self.lifecycle
+        node = lifecycle.membership.node
+        write_changes(self.machine.state, node)
+        if lifecycle.events:
+            events, lifecycle.events = lifecycle.events, []
+            for event in events:
+                if not isinstance(event, Moved):
+                    raise event
+            self._tasks.update()
+        if self._held and self._held.has_news(node.slots.feed):
+            self.process.call_soon(self._tell_of_changes)
+
+    def _tell_of_changes(self) -> None:
+        membership = self.lifecycle.membership
+        for held in self._held.due(membership.node.slots.feed if membership.is_serving else None, self._clock_us()):
+            socket, channel = held.asker
+            if (reply := self._handle(held.request, channel.client)) is not None:
+                socket.send(WSMsgType.BINARY, channel.sealer.seal(codec.join([codec.encode(reply)])))
+
+    def _handle(self, request: m.Request, client: bytes) -> m.Reply | None:
+        behaviour = self.machine.behaviour
+        if behaviour is None or isinstance(request, m.Follow | m.SealEpoch):
+            return self.lifecycle.handle(request, self._clock_us(), client)
+        return behaviour.answer(self.lifecycle.membership.node, request, self._clock_us(), client)
+
+    async def _serve(self, socket: Socket) -> None:
+        if (channel := await self._open(socket)) is None:
+            socket.cut()
+            return
+        while (message := await socket.receive()).type is not WSMsgType.CLOSED:
+            if message.type is WSMsgType.PING:
+                await socket.pong(message.data)
+            elif parts := self._answer((socket, channel), codec.decode_requests(channel.opener.open(message.data))):
+                frame: bytes | None = channel.sealer.seal(codec.join(parts))
+                if frame is not None and self.machine.behaviour is not None:
+                    frame = await self.machine.behaviour.frame(frame)
+                if frame is not None:
+                    await socket.send_bytes(frame)
+        self._held.forget((socket, channel))
+
+    def _answer(self, session: _Session, requests: list[m.AnyRequest]) -> list[bytes]:
+        """Handle the requests of one frame, sign, store, and return the encoded replies."""
+        lifecycle, client, replies = self.lifecycle, session[1].client, []
+        if self.machine.behaviour is None:
+            lifecycle.ballots.gather()
+        for request in requests:
+            reply = self._handle(request, client)
+            if isinstance(request, m.Changes) and isinstance(reply, m.ChangesReply):
+                feed = lifecycle.membership.node.slots.feed
+                if self._held.hold(session, client, request, reply, feed, self._clock_us()):
+                    continue
+            if reply is not None:
+                replies.append(reply)
+        lifecycle.ballots.sign()
+        self._store()
+        return [codec.encode(reply) for reply in replies]
+
+    async def _open(self, socket: Socket) -> handshake.Channel | None:
+        if (opening := await Pings().next(socket)).type is not WSMsgType.BINARY:
+            return None
+        hello, membership = handshake.read_hello(opening.data), self.lifecycle.membership
+        is_served = hello.configuration == membership.configuration.digest or membership.serves(hello.configuration)
+        if not is_served or (hello.client and not membership.is_client(hello.client)):
+            code = handshake.UNKNOWN_CLIENT if is_served else handshake.OTHER_CONFIGURATION
+            await socket.send_bytes(handshake.refusal(code, "unknown key or configuration"))
+            return None
+        channel, welcome = handshake.welcome(
+            opening.data,
+            hello,
+            self.machine.key.sign,
+            self._draw.randbytes(32),
+            clock_us=self._clock_us(),
+            credit_bytes=_CREDIT_BYTES,
+            compress=False,
+        )
+        await socket.send_bytes(welcome)
+        if hello.client:
+            if (proof := await Pings().next(socket)).type is not WSMsgType.BINARY:
+                return None
+            handshake.check_proof(proof.data, hello, channel)
+        return channel

@@ -1,0 +1,67 @@
+"""The settings of one run, which follow from its seed."""
+
+from __future__ import annotations
+
+import math
+import random
+from dataclasses import dataclass
+from typing import Final
+
+OP_TIME_US: Final = 500_000
+MAX_SKEW_US: Final = 20_000
+
+
+@dataclass(frozen=True)
+class Plan:
+    """The settings of one run."""
+
+    #: How long users work and faults happen.
+    load_s: float
+    #: The mean time of a message.
+    latency_us: int
+    #: The chance that a message stalls its connection, or breaks it.
+    stall_chance: float
+    #: The chance that a user's call is followed by a kill or pause of the process that serves it.
+    stop_chance: float
+    #: The longest pause, stall or outage.
+    fault_s_max: float
+    #: The mean pause between two calls of a user.
+    think_s: float
+    #: "correct", "lying" or "wiped": what one node is. Any node may also pause, or restart with its disk.
+    node_fault: str
+    #: The mean time between two faults of nodes, or 0.
+    node_fault_s: float
+    #: The time between two sweeps. Safety must not depend on it, so it is much shorter than in a real gateway.
+    sweep_s: float
+    #: The limits of a page and of a root (structures/tree.py).
+    page_bytes: int
+    edits_max: int
+
+    def duration_us(self, draw: random.Random) -> int:
+        """Return the length of a fault: half of them are longer than a sweep, and the others have any magnitude."""
+        if draw.random() < 0.5:
+            return round(draw.uniform(self.sweep_s, self.fault_s_max) * 1e6)
+        return round(log_uniform(draw, 0.001, self.fault_s_max) * 1e6)
+
+
+def log_uniform(draw: random.Random, least: float, most: float) -> float:
+    """Return a number between `least` and `most`. Each order of magnitude is equally likely."""
+    return math.exp(draw.uniform(math.log(least), math.log(most)))
+
+
+def plan_of(seed: int) -> Plan:
+    """Return the settings for a seed."""
+    draw = random.Random(f"{seed} plan")
+    return Plan(
+        load_s=draw.choice((6, 10, 16)),
+        latency_us=draw.choice((200, 1000, 4000)),
+        stall_chance=draw.choice((0, 0.0003, 0.002)),
+        stop_chance=draw.choice((0.15, 0.4, 0.8)),
+        fault_s_max=draw.choice((3, 6, 6, 15)),
+        think_s=draw.choice((0.4, 0.8, 1.5)),
+        node_fault=draw.choice(("correct", "lying", "lying", "wiped")),
+        node_fault_s=draw.choice((0, 0, 3, 8)),
+        sweep_s=draw.choice((0.7, 1.5)),
+        page_bytes=draw.choice((128, 192)),
+        edits_max=draw.choice((0, 2, 6)),
+    )

@@ -1,0 +1,186 @@
+"""A simulated process: an asyncio event loop on virtual time, which can be paused or killed between any two callbacks.
+
+`looptime` and `async-solipsism` give one loop its own clock. A run needs many loops on one clock, of which any may stop
+while the others go on. So these loops leave all scheduling to the event queue of `World`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable, Coroutine
+from contextvars import Context
+from typing import Any, Final, TypeVar
+
+from sim.world.clock import START_US, World
+
+T = TypeVar("T")
+
+#: The time between two turns of a loop. It is not 0, so that a program that polls sees time pass.
+_TURN_US: Final = 10
+#: A task may catch its cancellation and wait again. After a run, it is cancelled this often at most.
+_CANCELLATIONS_MAX: Final = 100
+
+
+class Process(asyncio.AbstractEventLoop):
+    """One process. Its wall clock is off by `offset_us`. `on_error` takes the text of each uncaught exception."""
+
+    def __init__(
+        self,
+        world: World,
+        name: str,
+        number: int,
+        offset_us: int,
+        on_error: Callable[[str, BaseException | None], None],
+    ) -> None:
+        self.world = world
+        self.number = number
+        self.name = name
+        self.offset_us = offset_us
+        self.is_dead = self.is_paused = False
+        #: Called when the process is killed, as the system closes its sockets.
+        self.on_death: list[Callable[[], None]] = []
+        #: Called after the run, to release whatever the process holds outside the simulation.
+        self.on_end: list[Callable[[], None]] = []
+        self._on_error = on_error
+        self._ready: deque[asyncio.Handle] = deque()
+        self._has_turn = False
+        self._tasks: dict[asyncio.Task[Any], None] = {}
+        self._fuse = 0
+        self._fault: Callable[[], None] | None = None
+
+    # --- faults ---
+
+    @property
+    def is_stopped(self) -> bool:
+        """Whether the process is paused or dead."""
+        return self.is_paused or self.is_dead
+
+    def after_callbacks(self, count: int, fault: Callable[[], None]) -> None:
+        """Call `fault` when the loop has run `count` more callbacks, unless another fault is waiting."""
+        if self._fault is None:
+            self._fuse, self._fault = count, fault
+
+    def pause(self, duration_us: int) -> None:
+        """Run nothing for this time, as after SIGSTOP. Clocks go on, and messages wait."""
+        if not self.is_stopped:
+            self.is_paused = True
+            self.world.at(self.world.now_us + duration_us, self._resume)
+
+    def kill(self) -> None:
+        """Run nothing any more, as after SIGKILL. No `finally` block runs."""
+        if not self.is_dead:
+            self.is_dead = True
+            for callback in self.on_death:
+                callback()
+
+    def end(self) -> None:
+        """Report the errors that no task has awaited, and unwind all tasks. Call this after the run."""
+        for task in self._tasks:
+            if task.done() and task._log_traceback:
+                self._on_error(f"{self.name}: a task has failed", task.exception())
+        self._on_error, self._has_turn = lambda text, error: None, True
+        outer = asyncio._get_running_loop()
+        asyncio._set_running_loop(self)
+        try:
+            for callback in self.on_end:
+                callback()
+            for _ in range(_CANCELLATIONS_MAX):
+                for task in list(self._tasks):
+                    task.cancel()
+                for _ in range(len(self._ready)):
+                    if not (handle := self._ready.popleft()).cancelled():
+                        handle._run()
+                if all(task.done() for task in self._tasks):
+                    break
+        finally:
+            asyncio._set_running_loop(outer)
+
+    # --- the event loop ---
+
+    def time(self) -> float:
+        return (self.world.now_us - START_US) / 1e6
+
+    def call_soon(self, callback: Callable[..., object], *args: Any, context: Context | None = None) -> asyncio.Handle:  # type: ignore[override]
+        handle = asyncio.Handle(callback, args, self, context)
+        self._enqueue(handle)
+        return handle
+
+    call_soon_threadsafe = call_soon  # type: ignore[assignment]
+
+    def call_later(  # type: ignore[override]
+        self, delay: float, callback: Callable[..., object], *args: Any, context: Context | None = None
+    ) -> asyncio.TimerHandle:
+        return self.call_at(self.time() + delay, callback, *args, context=context)
+
+    def call_at(  # type: ignore[override]
+        self, when: float, callback: Callable[..., object], *args: Any, context: Context | None = None
+    ) -> asyncio.TimerHandle:
+        handle = asyncio.TimerHandle(when, callback, args, self, context)
+        self.world.at(max(self.world.now_us, START_US + round(when * 1e6)), self._enqueue, handle)
+        return handle
+
+    def create_future(self) -> asyncio.Future[Any]:
+        return asyncio.Future(loop=self)
+
+    def create_task(  # type: ignore[override]
+        self, coro: Coroutine[Any, Any, T], *, name: str | None = None, context: Context | None = None
+    ) -> asyncio.Task[T]:
+        task = asyncio.Task(coro, loop=self, name=name, context=context)
+        self._tasks[task] = None  # The garbage collector must not run the `finally` blocks of a dead process.
+        return task
+
+    def call_exception_handler(self, context: dict[str, Any]) -> None:
+        self._on_error(f"{self.name}: {context['message']}", context.get("exception"))
+
+    def get_debug(self) -> bool:
+        return False
+
+    def is_running(self) -> bool:
+        return True
+
+    def is_closed(self) -> bool:
+        return False
+
+    def close(self) -> None:
+        """Do nothing: `end` does the work."""
+
+    def _timer_handle_cancelled(self, handle: asyncio.TimerHandle) -> None:
+        """Do nothing: the timer stays in the queue, and is skipped."""
+
+    def _enqueue(self, handle: asyncio.Handle, _unused: None = None) -> None:
+        if not handle.cancelled():
+            self._ready.append(handle)
+            self._ask_for_turn()
+
+    def _ask_for_turn(self) -> None:
+        if not (self._has_turn or self.is_paused or self.is_dead):
+            self._has_turn = True
+            self.world.at(self.world.now_us + _TURN_US, self._turn)
+
+    def _resume(self, _first: None, _second: None) -> None:
+        self.is_paused = False
+        self._ask_for_turn()
+
+    def _turn(self, _first: None, _second: None) -> None:
+        self._has_turn, ready = False, self._ready
+        asyncio._set_running_loop(self)
+        try:
+            for _ in range(len(ready)):
+                if self.is_paused or self.is_dead:
+                    break
+                if not (handle := ready.popleft()).cancelled():
+                    handle._run()
+                    self._fuse -= 1
+                    if self._fault is not None and self._fuse <= 0:
+                        fault, self._fault = self._fault, None
+                        fault()
+        finally:
+            asyncio._set_running_loop(None)
+
+
+def current() -> Process:
+    """Return the process whose code is running."""
+    loop = asyncio.get_running_loop()
+    assert isinstance(loop, Process)
+    return loop

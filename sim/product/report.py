@@ -1,0 +1,73 @@
+"""The result of one run: its events, its violations, and the checkers that gave a verdict."""
+
+from __future__ import annotations
+
+import traceback
+from collections import Counter
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from hashlib import blake2b
+from typing import NamedTuple
+
+from sim.world.clock import START_US, World
+
+
+class Violation(NamedTuple):
+    """A broken promise, and the name of the checker that found it."""
+
+    checker: str
+    text: str
+
+
+@dataclass
+class Result:
+    """The result of one seed."""
+
+    seed: int
+    workload: str
+    #: The mutant that was in place, or an empty string.
+    mutant: str = ""
+    violations: list[Violation] = field(default_factory=list)
+    #: The checkers that examined the run and reached a verdict, good or bad.
+    verdicts: set[str] = field(default_factory=set)
+    #: The checkers that could not decide a part of the run.
+    undecided: set[str] = field(default_factory=set)
+    #: How often things happened, such as "kills" or "calls".
+    counts: Counter[str] = field(default_factory=Counter)
+    #: A hash of all events with their times. Equal seeds have equal digests.
+    digest: str = ""
+
+    @property
+    def replay(self) -> str:
+        """The command that repeats the run, and prints its events."""
+        mutant = f" --mutant {self.mutant}" if self.mutant else ""
+        return f"python -m sim.product run {self.seed} --workload {self.workload}{mutant} --trace"
+
+
+class Report:
+    """Fills `result` during a run. `show` gets each event as a line."""
+
+    def __init__(self, world: World, result: Result, show: Callable[[str], None] | None) -> None:
+        self.result = result
+        self._world = world
+        self._show = show
+
+    def event(self, text: str, counted_as: str = "") -> None:
+        """Note that something happened now."""
+        line = f"{(self._world.now_us - START_US) / 1e6:10.6f} {text}"
+        self.result.digest = blake2b((self.result.digest + line).encode(), digest_size=8).hexdigest()
+        if counted_as:
+            self.result.counts[counted_as] += 1
+        if self._show is not None:
+            self._show(line)
+
+    def verdict(self, checker: str, problem: str = "") -> None:
+        """Note a checker's verdict. `problem` is empty if the promise was kept."""
+        self.result.verdicts.add(checker)
+        if problem:
+            self.event(f"VIOLATION {checker}: {problem.splitlines()[0]}")
+            self.result.violations.append(Violation(checker, problem))
+
+    def bug(self, text: str, error: BaseException | None) -> None:
+        """Note an exception that nobody caught."""
+        self.verdict("no-crash", f"{text}: {error!r}\n{''.join(traceback.format_exception(error)[-4:])}")

@@ -1,0 +1,85 @@
+"""Runs one seed."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import logging
+from collections.abc import Callable
+from contextlib import ExitStack
+from typing import Final
+
+from sim.mutants.base import Patches
+from sim.product.environment import simulate
+from sim.product.gateways import simulate_gateways
+from sim.product.mutants import MUTANTS
+from sim.product.plan import plan_of
+from sim.product.report import Report, Result
+from sim.product.stage import HEALING_S_MAX, Stage
+from sim.product.workloads import WORKLOADS
+from sim.world.clock import START_US, World
+
+#: A run that needs more virtual time or more events than this is stuck.
+_RUN_US_MAX: Final = 600_000_000
+_EVENTS_MAX: Final = 5_000_000
+
+
+def run_seed(seed: int, workload: str = "", *, mutant: str = "", show: Callable[[str], None] | None = None) -> Result:
+    """Run one seed, and return its violations and verdicts. Call this outside any event loop.
+
+    By default, the seed chooses the workload too. `mutant` names a fault to put in. `show` gets each event as a line.
+    """
+    result = Result(seed, workload or list(WORKLOADS)[seed % len(WORKLOADS)], mutant)
+    world, patches = World(seed), Patches()
+    stage = Stage(world, plan_of(seed), Report(world, result, show), patches)
+    with ExitStack() as stack:
+        if gc.isenabled():  # The collector would run finalizers at times that the seed does not decide.
+            gc.disable()
+            stack.callback(gc.enable)
+        stack.callback(patches.undo)
+        simulate(patches, world, stage.plan, stage.network)
+        simulate_gateways(stage)
+        logger = logging.getLogger("quorumcache")
+        for name, value in (("handlers", [_Log(stage.report)]), ("propagate", False)):
+            patches.set(logger, name, value)
+        if mutant:
+            MUTANTS[mutant].patch(patches)
+        try:
+            _play(stage, result.workload)
+        finally:
+            logger.handlers = [logging.NullHandler()]
+            stage.end()
+    return result
+
+
+def _play(stage: Stage, workload: str) -> None:
+    world, report = stage.world, stage.report
+    report.event(f"{workload}: {stage.plan}")
+    main = stage.spawn(WORKLOADS[workload](stage))
+    while not (main.done() or world.stuck or world.now_us > START_US + _RUN_US_MAX or world.event_count > _EVENTS_MAX):
+        world.run_until(world.now_us + 100_000)
+    report.event(f"the run ends after {world.event_count} events")
+    report.verdict("no-crash")
+    if not main.done():
+        report.verdict("progress", "the run does not end")
+    elif isinstance(error := main.exception(), TimeoutError):
+        report.verdict("progress", f"a call still fails {HEALING_S_MAX:g} s after the last fault")
+    elif error is not None:
+        report.bug("the workload has failed", error)
+    else:
+        report.verdict("progress")
+
+
+class _Log(logging.Handler):
+    """Turns the product's warnings into events. It logs an error with a traceback only for a bug."""
+
+    def __init__(self, report: Report) -> None:
+        super().__init__(logging.WARNING)
+        self._report = report
+
+    def emit(self, record: logging.LogRecord) -> None:
+        text = f"{getattr(asyncio._get_running_loop(), 'name', '')} logs: {record.getMessage()}"
+        if record.exc_info and record.levelno >= logging.ERROR:
+            self._report.bug(text, record.exc_info[1])
+        else:
+            self._report.event(text)

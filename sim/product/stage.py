@@ -1,0 +1,146 @@
+"""The processes of a run, and the faults that stop them.
+
+Users and checkers run in a process of their own, the *director*, which never fails.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Coroutine
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any, Final, TypeVar
+
+from sim.mutants.base import Patches
+from sim.product.network import Network
+from sim.product.plan import MAX_SKEW_US, Plan, log_uniform
+from sim.product.process import Process
+from sim.product.report import Report
+from sim.world.clock import World
+
+T = TypeVar("T")
+
+#: A fault comes after at most this many callbacks. A command that writes pages takes about half as many.
+_FUSE_MAX: Final = 300
+#: After the last fault, each call has to succeed within this time.
+HEALING_S_MAX: Final = 60.0
+#: After this time without a reply, a user makes the next call. The reply still counts when it comes.
+PATIENCE_S: Final = 1.0
+
+
+class Died(Exception):
+    """The process was killed before the call ended."""
+
+
+class Stage:
+    """Everything that the workloads of one run share."""
+
+    def __init__(self, world: World, plan: Plan, report: Report, patches: Patches) -> None:
+        self.patches = patches
+        self.world = world
+        self.plan = plan
+        self.report = report
+        self.network = Network(world, plan)
+        self.processes: list[Process] = []
+        self._draw = world.random("faults")
+        self._end_us = 0
+        self._directories: list[TemporaryDirectory[str]] = []
+        self.director = self.process("director", 0)
+
+    def clock_offset_us(self) -> int:
+        """Return the error of a new machine's clock."""
+        return self._draw.randint(-MAX_SKEW_US // 2, MAX_SKEW_US // 2)
+
+    def process(self, name: str, offset_us: int | None = None) -> Process:
+        """Return a new process."""
+        offset_us = self.clock_offset_us() if offset_us is None else offset_us
+        number = len(self.processes) + 1
+        # The loop has no methods for sockets, threads and signals. A call of one raises NotImplementedError.
+        process = Process(self.world, name, number, offset_us, self.report.bug)  # type: ignore[abstract]
+        self.processes.append(process)
+        return process
+
+    def directory(self) -> Path:
+        """Return an empty directory, which is removed after the run."""
+        self._directories.append(TemporaryDirectory(prefix="quorumcache-sim-"))
+        return Path(self._directories[-1].name)
+
+    def end(self) -> None:
+        """End all processes, and remove their files."""
+        for process in self.processes:
+            process.end()
+        for directory in self._directories:
+            directory.cleanup()
+
+    def spawn(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+        """Run `work` in the director."""
+        return self.director.create_task(work)
+
+    async def run_in(self, process: Process, work: Callable[[], Awaitable[T]]) -> T:
+        """Run `work` in another process, and return its result. Raises its error, or Died."""
+        ended: asyncio.Future[T] = self.director.create_future()
+
+        def fail(error: Exception) -> None:
+            if not ended.done():
+                ended.set_exception(error)
+
+        async def run() -> None:
+            try:
+                result = await work()
+            except Exception as error:  # noqa: BLE001 - the caller gets it
+                fail(error)
+            else:
+                if not ended.done():
+                    ended.set_result(result)
+
+        if process.is_dead:
+            raise Died
+        process.on_death.append(lambda: fail(Died()))
+        process.create_task(run())
+        return await ended
+
+    # --- faults ---
+
+    @property
+    def is_faulty(self) -> bool:
+        """Whether users still work, and new faults begin."""
+        return self.world.now_us < self._end_us
+
+    def start_faults(self, share: float = 1.0) -> None:
+        """Allow faults for this share of the time that the plan says."""
+        self._end_us = self.network.faulty_until_us = self.world.now_us + round(share * self.plan.load_s * 1e6)
+
+    async def healed(self) -> None:
+        """Wait until no fault begins any more, and no process is paused."""
+        while self.is_faulty or any(each.is_paused and not each.is_dead for each in self.processes):  # noqa: ASYNC110
+            await asyncio.sleep(0.25)
+
+    async def think(self) -> None:
+        """Wait as a user does between two calls: often hardly at all, and sometimes for long."""
+        draw = self._draw
+        await asyncio.sleep(draw.expovariate(1 / self.plan.think_s) * draw.choice((0.01, 0.3, 1, 3)))
+
+    def endanger(self, process: Process) -> None:
+        """Perhaps kill or pause a process somewhere in the work that it is about to begin."""
+        draw = self._draw
+
+        def stop() -> None:
+            if not self.is_faulty:
+                return
+            if draw.random() < 0.5:
+                self.kill(process)
+            else:
+                self.pause(process, self.plan.duration_us(draw))
+
+        if self.is_faulty and draw.random() < self.plan.stop_chance:
+            process.after_callbacks(round(log_uniform(draw, 4, _FUSE_MAX)), stop)
+
+    def kill(self, process: Process) -> None:
+        """Kill a process now."""
+        self.report.event(f"{process.name} is killed", "kills")
+        process.kill()
+
+    def pause(self, process: Process, duration_us: int) -> None:
+        """Pause a process now."""
+        self.report.event(f"{process.name} pauses for {duration_us / 1e6:.3f} s", "pauses")
+        process.pause(duration_us)

@@ -1,0 +1,21 @@
+"""The workloads. Each is a coroutine function that takes the stage, lets users work, and gives its verdicts."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine
+from typing import Any, Final
+
+from sim.product.stage import Stage
+from sim.product.workloads import backups, behind, cached, collections, full, locks, maps, queues, revocation
+
+WORKLOADS: Final[dict[str, Callable[[Stage], Coroutine[Any, Any, None]]]] = {
+    "collections": collections.run,
+    "queues": queues.run,
+    "maps": maps.run,
+    "revocation": revocation.run,
+    "backups": backups.run,
+    "full": full.run,
+    "locks": locks.run,
+    "cached": cached.run,
+    "behind": behind.run,
+}

@@ -1,0 +1,121 @@
+"""A backup of collections and bank accounts while they change, and its restore into a second cluster."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from itertools import count
+from pathlib import Path
+from typing import Final
+
+from quorumcache.errors import QuorumCacheError
+from quorumcache.ops.backup import back_up
+from quorumcache.ops.backup_file import create_backup, open_backup
+from quorumcache.ops.restore import Restorer
+from sim.product.cluster import Cluster
+from sim.product.environment import FastKey
+from sim.product.gateways import Gateways, words
+from sim.product.history import Call, History
+from sim.product.pages import check_pages
+from sim.product.stage import HEALING_S_MAX, Died, Stage
+from sim.product.workloads.collections import KINDS, Group
+
+_ACCOUNTS: Final = [b"account%d" % number for number in range(4)]
+_JOURNAL: Final = b"journal"
+#: Users do not pause for this many round trips after a backup begins, so that keys change while it reads them.
+_RUSH_TRIPS: Final = 60
+
+
+class _Backups:
+    def __init__(self, stage: Stage) -> None:
+        self._stage = stage
+        self._draw = draw = stage.world.random("workload")
+        self._cluster = Cluster(stage)
+        self._gateways = Gateways(self._cluster)
+        self._groups = [Group(stage, f"g{i}", draw.choice(KINDS), 1, add=6, delete=0.3, read=0) for i in range(2)]
+        self._bank = History(stage, [*_ACCOUNTS, _JOURNAL])
+        self._numbers = count()
+        self._file = stage.directory() / "backup"
+        self._began_us = self._ended_us = 0
+
+    async def run(self) -> None:
+        stage = self._stage
+        for group in self._groups:
+            await group.history.insist(self._gateways, group.add(group.history.keys[0], 20))
+        stage.start_faults(0.4)
+        self._cluster.start_faults()
+        users = asyncio.gather(*map(self._use, [None, None, *self._groups]))
+        await asyncio.sleep(self._draw.uniform(0, 0.3 * stage.plan.load_s))
+        await self._until_done("backup", self._back_up)
+        target = Cluster(stage, "second")
+        await self._until_done("restore", lambda: _restore(self._file, target))
+        await users
+        await stage.healed()
+        restored = Gateways(target, ["app"])
+        reads = [(group.history, [group.read(group.history.keys[0])]) for group in self._groups]
+        reads.append((self._bank, [*(words("GET", key) for key in _ACCOUNTS), words("LRANGE", _JOURNAL, 0, -1)]))
+        for history, commands in reads:
+            await history.insist(self._gateways, *commands)
+            if history.check():
+                replies = await History(stage, history.keys).insist(restored, *commands)
+                history.check("backup", [Call(commands, self._began_us, self._ended_us, replies)])
+        await check_pages(target)
+
+    async def _use(self, group: Group | None) -> None:
+        """Change a collection, or else move money between two accounts."""
+        stage, draw = self._stage, self._draw
+        while stage.is_faulty:
+            gateway = await self._gateways.pick()
+            if group is not None:
+                await group.history.send(gateway, group.command())
+            else:
+                (payer, payee), amount = draw.sample(_ACCOUNTS, 2), draw.randint(1, 99)
+                moves = words("INCRBY", payer, -amount), words("INCRBY", payee, amount)
+                note = words("RPUSH", _JOURNAL, f"transfer-{next(self._numbers):012}")
+                await self._bank.send(gateway, *moves, note, as_script=draw.random() < 0.2)
+            end_us = stage.world.now_us + draw.expovariate(1 / stage.plan.think_s) * 1e6
+            while stage.world.now_us < end_us and not self._is_rush:  # noqa: ASYNC110
+                await asyncio.sleep(0.01)
+
+    @property
+    def _is_rush(self) -> bool:
+        return self._stage.world.now_us < self._began_us + 2 * _RUSH_TRIPS * self._stage.plan.latency_us
+
+    async def _until_done(self, name: str, work: Callable[[], Awaitable[None]]) -> None:
+        """Run a command in a new process each time, until it succeeds."""
+        stage = self._stage
+        async with asyncio.timeout(2 * HEALING_S_MAX):
+            while True:
+                stage.endanger(process := stage.process(name))
+                try:
+                    return await stage.run_in(process, work)
+                except (Died, QuorumCacheError) as error:
+                    stage.report.event(f"the {name} fails: {error!r}".replace(str(self._file.parent), ""))
+                    await asyncio.sleep(0.5)
+
+    async def _back_up(self) -> None:
+        stage, signed = self._stage, self._cluster.signed
+        self._began_us = stage.world.now_us
+        await asyncio.sleep(0.02 + 10 * stage.plan.latency_us / 1e6)
+        stage.report.event("a backup begins")
+        with create_backup(self._file) as writer:
+            names = [space.name for space in signed.configuration.namespaces]
+            contents = await back_up(signed, FastKey("app"), names, writer, timeout_s=3, directory=self._file.parent)
+            if contents.uncut:
+                raise QuorumCacheError("transactions may be there in part")
+        self._ended_us = stage.world.now_us
+        stage.report.event("the backup is complete", "backups")
+        stage.report.verdict("backup", f"these keys lack pages: {contents.damaged}" if contents.damaged else "")
+
+
+async def _restore(file: Path, target: Cluster) -> None:
+    with open_backup(file) as backup:
+        backup.verify(lambda text: None)
+        async with target.client() as client:
+            results = await Restorer(backup, client, (), None, overwrite=False).run(["exact"])
+    target.stage.report.event(f"the restore is complete: {dict(results)}")
+
+
+async def run(stage: Stage) -> None:
+    """Check that each restored key has a value from the time of the backup, and no transaction is there in part."""
+    await _Backups(stage).run()

@@ -1,0 +1,109 @@
+"""Lists, hashes, sets and sorted sets that outgrow a page, change and expire. Some calls are MULTI or scripts."""
+
+from __future__ import annotations
+
+import asyncio
+from itertools import count
+from typing import Final
+
+from sim.product.cluster import Cluster
+from sim.product.gateways import Gateways, Words, words
+from sim.product.history import History
+from sim.product.pages import check_pages
+from sim.product.plan import log_uniform
+from sim.product.stage import Stage
+
+KINDS: Final = ("list", "hash", "set", "zset")
+_MEMBERS: Final = 30
+
+
+class Group:
+    """Keys of one type, their history, and random commands for them. `weights` says how often each action comes."""
+
+    def __init__(self, stage: Stage, name: str, kind: str, keys_count: int, **weights: float) -> None:
+        self.kind = kind
+        self.history = History(stage, [f"{name}-{kind}{number}".encode() for number in range(keys_count)])
+        self._stage = stage
+        self._draw = stage.world.random(f"group {name}")
+        self._numbers = count()
+        self._weights = {"add": 4.0, "remove": 2.0, "read": 2.0} | weights
+        self._has_expiry = False
+
+    def add(self, key: bytes, size: int) -> Words:
+        """Return a command that adds or replaces `size` items."""
+        members, numbers = self._members(size), [next(self._numbers) for _ in range(size)]
+        if self.kind == "list":
+            return words(self._draw.choice(("RPUSH", "LPUSH")), key, *(f"item-{number:07}" for number in numbers))
+        if self.kind == "set":
+            return words("SADD", key, *members)
+        pairs = zip(members, numbers, strict=True) if self.kind == "hash" else zip(numbers, members, strict=True)
+        return words("HSET" if self.kind == "hash" else "ZADD", key, *(word for pair in pairs for word in pair))
+
+    def read(self, key: bytes) -> Words:
+        """Return the command that reads all items."""
+        name = {"list": "LRANGE", "hash": "HGETALL", "set": "SMEMBERS", "zset": "ZRANGE"}[self.kind]
+        return words(name, key, *((0, -1) if name.endswith("RANGE") else ()))
+
+    def command(self) -> Words:
+        """Return any command."""
+        draw, keys = self._draw, self.history.keys
+        key, (action,) = draw.choice(keys), draw.choices(list(self._weights), list(self._weights.values()))
+        # An application that gives a key a time to live often changes that time soon.
+        if self._has_expiry and draw.random() < 0.5:
+            action = draw.choice(("persist", "expire"))
+        self._has_expiry = action == "expire"
+        match action:
+            case "add":
+                return self.add(key, draw.choice((1, 3, 12, 20)))
+            case "remove" if self.kind == "list":
+                return draw.choice((words("LPOP", key), words("RPOP", key), words("LTRIM", key, -12, -1)))
+            case "remove":
+                name = {"hash": "HDEL", "set": "SREM", "zset": "ZREM"}[self.kind]
+                return words(name, key, *self._members(draw.choice((1, 10))))
+            case "delete":
+                return words("DEL", key)
+            case "expire":
+                return words("PEXPIREAT", key, self._stage.world.now_us // 1000 + round(log_uniform(draw, 200, 3000)))
+            case "persist":
+                return words("PERSIST", key)
+            case "move" if len(keys) > 1:
+                source, target = draw.sample(keys, 2)
+                return draw.choice((words("RENAME", source, target), words("COPY", source, target, "REPLACE")))
+        return self.read(key)
+
+    async def use(self, gateways: Gateways) -> None:
+        """Send commands for as long as faults happen."""
+        draw = self._draw
+        while self._stage.is_faulty:
+            commands = [self.command() for _ in range(draw.choice((1, 1, 1, 1, 2, 3)))]
+            is_script = len(commands) > 1 and draw.random() < 0.3 and all(x[0] != b"RENAME" for x in commands)
+            await self.history.send(await gateways.pick(), *commands, as_script=is_script)
+            await self._stage.think()
+
+    async def finish(self, gateways: Gateways) -> None:
+        """Write and read each key once more. The write finishes any commit that a dead gateway has left."""
+        for key in self.history.keys:
+            await self.history.insist(gateways, self.add(key, 1))
+            await self.history.insist(gateways, self.read(key))
+
+    def _members(self, size: int) -> list[str]:
+        return [f"member-{number:05}" for number in self._draw.sample(range(_MEMBERS), size)]
+
+
+async def run(stage: Stage) -> None:
+    """Check that the replies are linearizable, and that exactly the needed pages stay."""
+    cluster, draw = Cluster(stage), stage.world.random("workload")
+    gateways = Gateways(cluster)
+    groups = [
+        Group(stage, f"g{i}", draw.choice(KINDS), draw.choice((1, 1, 2)), delete=1, expire=draw.choice((0, 3)), move=1)
+        for i in range(5)
+    ]
+    stage.start_faults()
+    cluster.start_faults()
+    await asyncio.gather(*(group.use(gateways) for group in groups for _ in range(draw.choice((1, 1, 2)))))
+    await stage.healed()
+    await asyncio.gather(*(group.finish(gateways) for group in groups))
+    await check_pages(cluster)
+    for group in groups:
+        await group.history.insist(gateways, *map(group.read, group.history.keys))
+        group.history.check()

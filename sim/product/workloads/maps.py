@@ -1,0 +1,150 @@
+"""Maps and sets that Python programs create, and that Redis clients then change too. That moves each of them."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable
+from contextlib import suppress
+from functools import partial
+from itertools import count
+from typing import Any, Final
+
+from quorumcache.client import Client
+from sim.product.cluster import Cluster
+from sim.product.gateways import Error, Gateways, words
+from sim.product.pages import check_pages
+from sim.product.plan import MAX_SKEW_US
+from sim.product.process import current
+from sim.product.programs import Programs
+from sim.product.registers import Registers
+from sim.product.stage import HEALING_S_MAX, PATIENCE_S, Died, Stage
+
+_NAMES: Final = [f"name-{number:02}" for number in range(10)]
+#: The value that stands for a member of a set.
+_PRESENT: Final = b"present"
+_TTL_MS: Final = 300
+
+#: Name -> its next value, or None to remove it.
+_Changes = dict[str, bytes | None]
+
+
+class _Refused(Exception):
+    """A gateway has not confirmed a command."""
+
+
+class _Shared:
+    """One map or set."""
+
+    def __init__(self, stage: Stage, gateways: Gateways, programs: Programs[Client], number: int) -> None:
+        self._stage = stage
+        self._gateways = gateways
+        self._programs = programs
+        self._draw = stage.world.random(f"map {number}")
+        self._is_map = self._draw.random() < 0.7
+        self._key = f"{'map' if self._is_map else 'set'}{number}"
+        self._numbers = count()
+        self._registers = Registers(stage, self._key)
+
+    async def use(self) -> None:
+        """Create the key in Python, and then use it from both sides at once for a short time."""
+        await self._programs.call(partial(self._write_in_python, self._values(self._draw.choice((2, 9)))))
+        await self._stage.think()
+        await asyncio.gather(*(self._user(is_redis) for is_redis in (False, False, True, self._draw.random() < 0.5)))
+
+    async def finish(self) -> None:
+        """Read the key from both sides, let it expire, and read it again. No earlier field may come back."""
+        for is_last in (False, True):
+            await self._programs.insist(self._read_in_python)
+            async with asyncio.timeout(HEALING_S_MAX):
+                while not (await _succeeds(self._read_in_redis()) and (is_last or await _succeeds(self._expire()))):  # noqa: ASYNC110
+                    await asyncio.sleep(0.5)
+        self._stage.report.verdict("shared-maps", self._registers.problem())
+
+    async def _user(self, is_redis: bool) -> None:
+        draw = self._draw
+        for _ in range(4):
+            await asyncio.sleep(draw.choice((0.01, 0.05, 0.5)) * draw.random())
+            removed: _Changes = dict.fromkeys(_NAMES if draw.random() < 0.15 else draw.sample(_NAMES, 2))
+            changes = draw.choice((self._values(1), self._values(2), removed, {}, {}))
+            if is_redis:
+                work = self._write_in_redis(changes) if changes else self._read_in_redis()
+                await asyncio.wait([self._stage.spawn(_succeeds(work))], timeout=PATIENCE_S)
+            else:
+                await self._programs.call(partial(self._write_in_python, changes) if changes else self._read_in_python)
+
+    def _values(self, size: int) -> _Changes:
+        names = self._draw.sample(_NAMES, size)
+        return {name: b"value-%010d" % next(self._numbers) if self._is_map else _PRESENT for name in names}
+
+    async def _write_in_python(self, changes: _Changes, client: Client) -> None:
+        fields, members = client.namespace("maps").map_(self._key), client.namespace("sets").set_(self._key)
+        with self._registers.writing(changes, current().name):
+            if all(changes.values()):
+                await (fields.set_many(dict(changes.items())) if self._is_map else members.add(*changes))
+            elif len(changes) == len(_NAMES):
+                await (fields if self._is_map else members).delete()
+            else:
+                await (fields if self._is_map else members).remove(*changes)
+
+    async def _read_in_python(self, client: Client) -> None:
+        start_us = self._stage.world.now_us
+        if self._is_map:
+            found = await client.namespace("maps").map_(self._key).items()
+        else:
+            found = dict.fromkeys(sorted(await client.namespace("sets").set_(self._key).members()), _PRESENT)
+        self._registers.note_read(_NAMES, found, start_us, current().name)
+
+    async def _write_in_redis(self, changes: _Changes) -> None:
+        with self._registers.writing(changes, "Redis"):
+            if all(changes.values()):
+                pairs = [word for name, value in changes.items() for word in (name, value or b"")]
+                await (self._send("HSET", *pairs) if self._is_map else self._send("SADD", *changes))
+            elif len(changes) == len(_NAMES):
+                await self._send("DEL")
+            else:
+                await self._send("HDEL" if self._is_map else "SREM", *changes)
+
+    async def _read_in_redis(self) -> None:
+        start_us = self._stage.world.now_us
+        reply = await self._send("HGETALL" if self._is_map else "SMEMBERS")
+        pairs = zip(reply[::2], reply[1::2], strict=True) if self._is_map else ((name, _PRESENT) for name in reply)
+        self._registers.note_read(_NAMES, {name.decode(): value for name, value in pairs}, start_us, "Redis")
+
+    async def _expire(self) -> None:
+        with self._registers.writing(dict.fromkeys(_NAMES), "expiry"):
+            await self._send("PEXPIRE", _TTL_MS)
+            await asyncio.sleep(_TTL_MS / 1e3 + 4 * MAX_SKEW_US / 1e6)
+
+    async def _send(self, name: str, *rest: bytes | str | int) -> Any:
+        gateway = await self._gateways.pick()
+        self._stage.report.event(f"{gateway.process.name} <- {name} {self._key}", "calls")
+        (reply,) = await gateway.call([words(name, self._key, *rest)])
+        if isinstance(reply, Error):
+            self._stage.report.event(f"{gateway.process.name} -> {reply} for {name} {self._key}")
+            if not reply.startswith(("UNAVAILABLE", "OUTCOMEUNKNOWN")):
+                self._stage.report.verdict("shared-maps", f"the reply to {name} {self._key} is {reply}")
+            raise _Refused
+        self._stage.report.result.counts["replies"] += 1
+        return reply
+
+
+async def _succeeds(work: Awaitable[None]) -> bool:
+    with suppress(Died, _Refused):
+        await work
+        return True
+    return False
+
+
+async def run(stage: Stage) -> None:
+    """Check that both sides see each completed write, and nothing that was removed."""
+    cluster = Cluster(stage)
+    gateways, programs = Gateways(cluster), Programs(cluster, lambda client: client)
+    keys: list[_Shared] = []
+    stage.start_faults()
+    cluster.start_faults()
+    while stage.is_faulty:
+        keys.append(_Shared(stage, gateways, programs, len(keys)))
+        await keys[-1].use()
+    await stage.healed()
+    await asyncio.gather(*(key.finish() for key in keys))
+    await check_pages(cluster)

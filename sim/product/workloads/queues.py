@@ -1,0 +1,74 @@
+"""Queues with blocking pops. Some workers take a job with BLPOP, and others move it to a second list with BLMOVE."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from itertools import count
+
+from sim.product.cluster import Cluster
+from sim.product.gateways import Gateways, words
+from sim.product.history import History
+from sim.product.pages import check_pages
+from sim.product.stage import Stage
+
+
+class _Queue:
+    """One queue, and the list of the jobs that were moved out of it."""
+
+    def __init__(self, stage: Stage, gateways: Gateways, name: str) -> None:
+        self._stage = stage
+        self._gateways = gateways
+        self._draw = stage.world.random(f"queue {name}")
+        self._numbers = count()
+        self._waiting, self._taken = f"{name}-waiting".encode(), f"{name}-taken".encode()
+        self._history = History(stage, [self._waiting, self._taken])
+
+    async def produce(self) -> None:
+        while self._stage.is_faulty:
+            jobs = [f"job-{next(self._numbers):016}" for _ in range(self._draw.choice((1, 1, 2, 9)))]
+            await self._history.send(await self._gateways.pick(), words("RPUSH", self._waiting, *jobs))
+            await self._stage.think()
+            await self._stage.think()
+
+    async def consume(self) -> None:
+        pops = words("BLPOP", self._waiting, "0.8"), words("BLMOVE", self._waiting, self._taken, "LEFT", "RIGHT", "0.8")
+        while self._stage.is_faulty:
+            await self._history.send(await self._gateways.pick(), self._draw.choice(pops))
+            await self._stage.think()
+
+    async def check(self) -> None:
+        """Give the verdicts. A job may be missing only for each BLPOP whose reply was lost."""
+        history = self._history
+        await history.insist(self._gateways, *(words("RPUSH", key, b"last-" + key) for key in history.keys))
+        lists = await history.insist(self._gateways, *(words("LRANGE", key, 0, -1) for key in history.keys))
+        found = Counter(job for jobs in lists for job in jobs)
+        pushed, unanswered = set[bytes](), 0
+        for call in history.calls:
+            name, _, *jobs = call.commands[0]
+            if name == b"RPUSH" and call.replies is not None:
+                pushed.update(jobs)
+            elif name == b"BLPOP" and call.replies is None:
+                unanswered += not call.is_refused
+            elif name == b"BLPOP" and call.replies is not None and call.replies[0] is not None:
+                found[call.replies[0][1]] += 1
+        twice, lost = sorted(job for job, times in found.items() if times > 1), sorted(pushed - set(found))
+        report = self._stage.report
+        report.verdict("jobs", f"these jobs were handed out twice: {twice}" if twice else "")
+        report.verdict("jobs", f"{unanswered} pops have no reply, but {lost} are gone" * (len(lost) > unanswered))
+        history.check()
+
+
+async def run(stage: Stage) -> None:
+    """Check that no acknowledged job is lost or handed out twice."""
+    cluster = Cluster(stage)
+    gateways = Gateways(cluster)
+    queues = [_Queue(stage, gateways, name) for name in ("mail", "video")]
+    stage.start_faults()
+    cluster.start_faults()
+    await asyncio.gather(*(work() for queue in queues for work in (queue.produce, queue.consume, queue.consume)))
+    await stage.healed()
+    await asyncio.sleep(1)  # The last pops end.
+    for queue in queues:
+        await queue.check()
+    await check_pages(cluster)
