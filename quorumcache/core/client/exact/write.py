@@ -597,12 +597,20 @@ class ExactWrite(Operation):
             self.deadline_us = self.end_us
             return
         if now_us >= self._tally.grace_end_us:
-            self._next(now_us)
-            return
+            if self._answers_with(m.OK, m.SILENT) < len(self._tally.answers) or not self._may_get_signatures():
+                self._next(now_us)
+                return
+            # Only recovering nodes have refused. Another ballot would need the same slow nodes, so keep waiting.
+            for node in [node for node, code in self._tally.answers.items() if code == m.SILENT]:
+                self._tally.withdraw(node)
         self.late_us = self._context.late_us(self._group, VALUE_COST)
         if self.take_resend(now_us):
             self._context.send(self._tally.to_ask_again(), self._request)
         self.sleep(self._tally.grace_end_us)
+
+    def _may_get_signatures(self) -> bool:
+        """Return whether this is a round of votes or locks that the nodes without a reply could still win."""
+        return self._phase != _COMMIT_PHASE and self._tally.result_for(len(self._signed)) != LOST
 
     def _give_up(self, now_us: int, failed: Failed | None) -> None:
         failed = failed or Failed(UNAVAILABLE, self._reason)

@@ -93,3 +93,25 @@ def test_a_change_that_waits_for_the_answers_continues_in_the_next_epoch() -> No
     order(world, harmless(FIRST))
     world.advance(1_000_000)
     assert value(person.outcomes[token]) == b"1"
+
+
+def test_beside_a_silent_node_a_change_waits_for_a_node_that_is_slower_than_the_grace_time() -> None:
+    world = World(FIRST)
+    world.start(FIRST.nodes[0].key, FIRST, started_us=world.now_us)
+    person, slow, prompt = Person(world), FIRST.nodes[3].key, world.ask
+    late: list[tuple[int, m.Reply]] = []
+
+    def slowly(source: bytes, target: bytes, request: m.Request) -> m.Reply | None:
+        reply = prompt(source, target, request)
+        if target != slow or reply is None:
+            return reply
+        late.append((world.now_us + 2 * FIRST.grace_us, reply))
+        return None
+
+    world.ask = slowly  # type: ignore[method-assign]
+    token = begin(person, plus())
+    while token not in person.outcomes:
+        world.advance(10_000)
+        while late and late[0][0] <= world.now_us:
+            person.core.receive(3, late.pop(0)[1], world.now_us)
+    assert value(person.outcomes[token]) == b"1"
