@@ -151,7 +151,7 @@ class _ExactCopy:
             await follower.catch_up()
             changed = spool.take_changed(ROUND_KEYS_MAX)
             copies = {}
-            async for stored in self._reader.read(list({*changed, *self._search.wanted()})):
+            async for stored in self._reader.read(sorted({*changed, *self._search.wanted()})):
                 self._put(stored, is_held=True)
                 copies[stored.slot] = Copy.of(stored.seen())
             is_complete = len(changed) < ROUND_KEYS_MAX
