@@ -84,7 +84,8 @@ class EntryRead(FullRead):
         if entry is None:
             floors = sorted(a.floor_us for a in self._tallies[position].answers.values() if a.entry is None)
             # Take the (f+1)-th highest floor, because a correct node claims at least as much.
-            floor_us = floors[-1 - min(self._context.configuration.f, len(floors) - 1)] if floors else 0
+            f = self._context.configuration.f
+            floor_us = floors[-1 - f] if len(floors) > f else 0
             is_certain = len(floors) >= self._context.configuration.q
         self._done[position] = True
         self._close()

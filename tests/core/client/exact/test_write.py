@@ -480,3 +480,26 @@ def test_a_write_that_only_2f_nodes_store_is_not_confirmed_by_evicted() -> None:
     outcome = client.outcomes[token]
     assert isinstance(outcome, Failed)
     assert outcome.kind == UNKNOWN
+
+
+def test_a_floor_that_only_a_liar_claims_does_not_move_the_clients_stamps() -> None:
+    """Without the third correct node, the read is a miss, and only the liar has said that the slot is empty."""
+    cluster = cluster_of()
+    client = cluster.client()
+    ask(client, put(b"first"))
+    client.run()
+    cluster.advance(LIFE_US)
+
+    def far_floor(request: m.Request, reply: m.Reply) -> m.Reply | None:
+        if isinstance(request, m.ReadFull):
+            return m.ReadFullReply(request.id, cluster.now_us, [m.FullAnswer(None, 1 << 61)])
+        return None
+
+    cluster.lies[3], cluster.down = far_floor, {2}
+    late = cluster.client("w2")
+    ask(late, put(b"blocked"))
+    cluster.advance(2 * LIFE_US)
+    cluster.down = set()
+    token = ask(late, put(b"second"))
+    cluster.advance(2 * LIFE_US)
+    assert isinstance(late.outcomes[token], Decided)
