@@ -9,7 +9,7 @@ from typing import Any
 
 from quorumcache.errors import QuorumCacheError
 from sim import scenarios
-from sim.campaign import Result, results_of
+from sim.campaign import Result, Verdicts, results_of
 from sim.mutants import MUTANTS, applied
 from sim.mutants.hunt import Hunted, hunt
 from sim.progress import counted, shown
@@ -187,6 +187,7 @@ def _summary(found: Run) -> str:
             f"  {', '.join(f'{name}: {count}' for name, count in sorted(outcomes.items()))}",
             f"  {len(found.violations)} violations"
             + (f", {found.undecided} histories too long to check" if found.undecided else ""),
+            *(f"  no verdict on {name}: {excuse}" for name, excuse in found.excuses.items() if excuse),
         )
     )
 
@@ -198,7 +199,9 @@ def _seeds(options: argparse.Namespace) -> int:
     failed: list[Result] = []
     ops = messages = undecided = 0
     virtual_s = 0.0
+    verdicts = Verdicts()
     for result in counted(results_of(config, seeds, jobs=options.jobs), options.count, "seeds"):
+        verdicts.add(result.excuses)
         ops += result.ops
         messages += result.messages
         undecided += result.undecided
@@ -208,6 +211,7 @@ def _seeds(options: argparse.Namespace) -> int:
         if result.checker:
             failed.append(result)
     took_s = time.perf_counter() - began
+    print(*verdicts.lines(), sep="\n")
     for result in failed[:_SHOWN_MAX]:
         print(f"seed {result.seed}: {result.checker}: {result.text}")
         print(f"  replay: {_replay(options, result.seed)}")

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator, Sequence
+from collections import Counter, defaultdict
+from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ProcessPoolExecutor
 from typing import NamedTuple
 
@@ -25,6 +26,28 @@ class Result(NamedTuple):
     undecided: int
     virtual_s: float
     wall_s: float
+    excuses: dict[str, str]
+
+
+class Verdicts:
+    """Counts in how many runs each checker gave a verdict, and why it gave none in the others."""
+
+    def __init__(self) -> None:
+        self._counts: defaultdict[str, Counter[str]] = defaultdict(Counter)  # checker -> excuse -> runs
+
+    def add(self, excuses: Mapping[str, str]) -> None:
+        """Count one run."""
+        for checker, excuse in excuses.items():
+            self._counts[checker][excuse] += 1
+
+    def lines(self) -> list[str]:
+        """Return one line for the checkers that judged every run that they apply to, and one for each other checker."""
+        whole = [f"{name} {counts['']}" for name, counts in self._counts.items() if counts.keys() == {""}]
+        lines = [f"verdicts in every run that they apply to: {', '.join(whole)}"] if whole else []
+        for name, counts in self._counts.items():
+            if left_out := [f"{count} not: {excuse}" for excuse, count in counts.most_common() if excuse]:
+                lines.append(f"{name}: verdicts in {counts['']} of {counts.total()} runs; {'; '.join(left_out)}")
+        return lines
 
 
 def run_chunk(config: SimConfig, seeds: Sequence[int]) -> list[Result]:
@@ -44,6 +67,7 @@ def run_chunk(config: SimConfig, seeds: Sequence[int]) -> list[Result]:
                 found.undecided,
                 (found.end_us - found.start_us) / 1e6,
                 found.wall_s,
+                found.excuses,
             )
         )
     return results

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from bisect import bisect_left
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 import networkx as nx
 
@@ -48,6 +48,8 @@ class Run:
     #: The checkers that judged the run. Use the same ones to repeat it, because a run stops at the first violation that
     #: its checkers find.
     checkers: tuple[type[Checker], ...] = ALL
+    #: For each checker that applies to the run, why it gave no verdict, or an empty string if it gave one.
+    excuses: dict[str, str] = field(default_factory=dict)
 
     def op(self, number: int) -> Op:
         """Return the operation with this id. Raises BadSetting if there is none, or if the run has dropped it."""
@@ -104,4 +106,5 @@ def result_of(engine: Engine, start_us: int, began: float, checkers: tuple[type[
         end_us=engine.now_us,
         wall_s=time.perf_counter() - began,
         checkers=checkers,
+        excuses=engine.excuses,
     )

@@ -124,7 +124,8 @@ def _entries(
             if how == "made up":
                 answers[i] = m.FullAnswer(fabricate(slot), 0)
                 continue
-            known = conspiracy.entries.get(draw.choice(list(conspiracy.entries)) if how == "other slot" else slot)
+            other = draw.choice(list(conspiracy.entries)) if how == "other slot" and conspiracy.entries else slot
+            known = conspiracy.entries.get(other)
             if known:
                 answers[i] = m.FullAnswer(draw.choice(known), 0)
     return replace(reply, answers=answers)

@@ -39,6 +39,8 @@ class View(Protocol):
     compares: bool
     #: True if no node ever restarts without its stored state.
     keeps_state: bool
+    #: When two correct nodes first lacked their exact state at once, or TIME_US_MAX. No exact entry is lost before.
+    exact_loss_us: int
     #: True if correct nodes always answer within the grace time, and lose nothing.
     calm: bool
     #: The names of the faults and features that this run uses.
@@ -107,6 +109,16 @@ class Checker:
 
     def __init__(self, view: View) -> None:
         self.view = view
+
+    @property
+    def applies(self) -> bool:
+        """Whether the run uses the feature that the checker is about."""
+        return True
+
+    @property
+    def excuse(self) -> str:
+        """Why the checker gives no verdict although it applies, or an empty string. Summaries count these."""
+        return ""
 
     def started(self, op: Op) -> None:
         """Called when an operation starts."""

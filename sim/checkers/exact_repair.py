@@ -32,6 +32,11 @@ class LiveEntriesStay(Checker):
         self._highest: dict[tuple[int, bytes, int], bytes] = {}  # (node, slot, `lost_count`) -> stamp
         self._slots: dict[bytes, None] = {}
 
+    @property
+    def excuse(self) -> str:
+        """See `Checker.excuse`."""
+        return "a writer is revoked" if self.view.revoked else ""
+
     def balloted(self, node: NodeProcess, request: m.Vote | m.Lock, reply: m.BallotReply) -> None:
         """Note a header that may be decided."""
         if isinstance(request, m.Lock) and not reply.code:
@@ -48,7 +53,7 @@ class LiveEntriesStay(Checker):
     def healed(self) -> None:
         """Compare each correct node's entries with those that it had at the last look."""
         for process in self.view.nodes:
-            if not (process.is_byzantine or process.down or self.view.revoked):
+            if not (process.is_byzantine or process.down or self.excuse):
                 for slot in self._slots:
                     self._look(process, slot)
 
@@ -78,12 +83,22 @@ class NoLeftovers(Checker):
     name = "no leftovers"
     about = "exact"
 
+    @property
+    def applies(self) -> bool:
+        """See `Checker.applies`."""
+        return "outage" in self.view.features
+
+    @property
+    def excuse(self) -> str:
+        """See `Checker.excuse`."""
+        if any(process.is_byzantine for process in self.view.nodes):
+            return "a node lies"
+        return "" if self.view.compares and self.view.keeps_state else "nodes evict or lose their state"
+
     def healed(self) -> None:
         """Compare the nodes of each group."""
         view, configuration = self.view, self.view.configuration
-        if "outage" not in view.features or not (view.compares and view.keeps_state):
-            return
-        if any(process.is_byzantine for process in view.nodes):
+        if not self.applies or self.excuse:
             return
         slots = {slot for process in view.nodes for slot in process.node.slots.current if configuration.is_exact(slot)}
         for slot in sorted(slots):

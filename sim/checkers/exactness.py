@@ -7,9 +7,9 @@ The decided headers of a slot are ordered by their stamps (invariant I3 in docs/
 replace its predecessor, or start over as if the slot was empty. Starting over has two conditions:
 
 - The time `gap` (2 op_time + 4 max_skew) has passed since the predecessor was granted.
-- The predecessor has expired or is a delete. The checker requires this only if no node loses its state, and an
-  operation has returned or written the predecessor. Otherwise nodes may have forgotten it: they may drop a lock that
-  was never committed.
+- The predecessor has expired or is a delete. The checker requires this only while nodes lose their state one at a time,
+  and if an operation has returned or written the predecessor. Otherwise nodes may have forgotten it: they may drop a
+  lock that was never committed.
 """
 
 from __future__ import annotations
@@ -125,7 +125,8 @@ class Exactness(Checker):
 
     def _compare(self, slot: bytes, state: _Slot, at: int) -> None:
         for before, after in ((at - 1, at), (at, at + 1)):
-            if before >= 0 and after < len(state.line):
+            # Nodes drop a revoked writer's lock, so another header may replace the same entry, with a lower stamp too.
+            if before >= 0 and after < len(state.line) and not self._may_be_undone(state.line[after]):
                 fault = self._fault(state.line[before], state.line[after])
                 while fault and before and self._may_be_undone(state.line[before]):
                     before -= 1
@@ -157,7 +158,7 @@ class Exactness(Checker):
         gap_us = 2 * configuration.op_time_us + 4 * configuration.max_skew_us
         if header_time(after.header) <= before.granted_us + gap_us:
             return "starts over too soon after"
-        if self.view.keeps_state and before.is_told:
+        if self.view.now_us < self.view.exact_loss_us and before.is_told:
             ends_us = header_expires_at(before.header)
             over = header_is_delete(before.header) or 0 < ends_us <= self.view.now_us + configuration.max_skew_us
             if not over:

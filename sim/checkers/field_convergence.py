@@ -14,7 +14,7 @@ deleted key must be a miss. These results are also allowed:
 from __future__ import annotations
 
 from quorumcache.core import messages as m
-from quorumcache.core.model import STAMP_AT, header_expires_at, header_slot, stamp_time
+from quorumcache.core.model import STAMP_AT, header_expires_at, header_is_delete, header_slot, stamp_time
 from quorumcache.core.types.base import base_slot_of, generation_of, is_base_slot, rank_of
 from sim.checkers.base import Checker, View, describe
 from sim.world.nodes import NodeProcess
@@ -37,9 +37,14 @@ class ConvergedKeys(Checker):
         #: By base slot: the highest base that correct nodes have, or had before all of them dropped it.
         self.highest: dict[bytes, bytes] = {}
 
+    @property
+    def excuse(self) -> str:
+        """See `Checker.excuse`."""
+        return "a node cannot finish joining" if self.view.hampered else ""
+
     def ended(self, op: Op) -> None:
         """Record a write, or check that a read finds the last one."""
-        if op.phase != "final" or self.view.hampered:
+        if op.phase != "final" or self.excuse:
             return
         self._look(op.base)
         if op.kind != "read":
@@ -89,7 +94,10 @@ class ConvergedKeys(Checker):
         if len(full) + sum(node.is_byzantine for node in nodes) > configuration.n - configuration.q and full:
             return True
         evil = [raw for raw in self._bases(op.base) if raw in self.view.evil_headers]
-        if any(generation_of(raw) > generation for raw in evil) or self._is_over(op.base, generation):
+        is_ended = any(
+            generation_of(raw) > generation or (header_is_delete(raw) and raw[STAMP_AT] == generation) for raw in evil
+        )
+        if is_ended or self._is_over(op.base, generation):
             return True
         return any(node.is_byzantine for node in nodes) and any(
             op.base not in node.node.slots.keys and node.node.slots.shard(op.base).floor_us >= last_us

@@ -41,6 +41,9 @@ class Floors(Checker):
         slots = process.node.slots
         floor_us = slots.shard(op.slot).floor_us
         most_us = max(clock_us - 2 * skew_us - 1, self._start_us.get(process.number, 0))
+        if slots.instances is not None:
+            # The recovery of exact slots sets this floor (protocol 17, start, rule 5).
+            most_us = max(most_us, clock_us - self.view.op_time_us + skew_us)
         # A new epoch drops the entries of revoked writers, however young they are.
         if floor_us > most_us and not self.view.revoked:
             self.fail(

@@ -195,6 +195,11 @@ class Linearizability(Checker):
         self.finished()
         self._deleted.update(op.slot for op in leaving if op.kind == "delete" and op.outcome != FAILED)
 
+    @property
+    def excuse(self) -> str:
+        """See `Checker.excuse`."""
+        return "a history is too long" if self.undecided else ""
+
     def finished(self) -> None:
         """Check all slots, in the order of their first operation."""
         slots: dict[bytes, list[Op]] = {}

@@ -19,6 +19,16 @@ class NodeConvergence(Checker):
 
     name = "in step"
 
+    @property
+    def applies(self) -> bool:
+        """See `Checker.applies`."""
+        return "repair" in self.view.features
+
+    @property
+    def excuse(self) -> str:
+        """See `Checker.excuse`."""
+        return "" if self.view.compares else "nodes evict, or epochs change"
+
     def healed(self) -> None:
         """Compare all slots. Nodes had time for some rounds with each peer."""
         if not self.view.compares:

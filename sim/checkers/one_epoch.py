@@ -29,6 +29,11 @@ class OneEpoch(Checker):
         #: (node, digest of the configuration) for each seal that a node sent.
         self._sent: set[tuple[int, bytes]] = set()
 
+    @property
+    def applies(self) -> bool:
+        """See `Checker.applies`."""
+        return len(self.view.chain) > 1
+
     def served(self, node: NodeProcess, request: m.Request, reply: m.Reply) -> None:
         """Check that the request belongs to the node's epoch, and that the node has not sealed it."""
         if isinstance(request, _EPOCH_REQUESTS):

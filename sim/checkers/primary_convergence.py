@@ -31,6 +31,16 @@ class PrimaryConvergence(Checker):
         if op.kind == "delete" or (op.kind == "write" and "expire" in self.view.features):
             self._mortal.add(op.slot)
 
+    @property
+    def applies(self) -> bool:
+        """See `Checker.applies`."""
+        return "repair" in self.view.features
+
+    @property
+    def excuse(self) -> str:
+        """See `Checker.excuse`."""
+        return "" if self.view.compares else "nodes evict, or epochs change"
+
     def quieted(self) -> None:
         """Record the highest entry of each slot."""
         if not self.view.compares:

@@ -37,10 +37,15 @@ class PrimaryDurability(Checker):
         if op.kind == "delete" or op.expires_at_us or "expire" in self.view.features:
             self._mortal.add(op.slot)
 
+    @property
+    def excuse(self) -> str:
+        """See `Checker.excuse`."""
+        return "nodes evict, or a writer is revoked" if "evict" in self.view.features or self.view.revoked else ""
+
     def ended(self, op: Op) -> None:
         """Check that enough nodes hold an acknowledged write."""
         lost = self._lost.pop(op.id, None)
-        if op.outcome != OK or lost is None or "evict" in self.view.features or self.view.revoked:
+        if op.outcome != OK or lost is None or self.excuse:
             return
         # Use the client's epoch. A Byzantine node may have acknowledged the write, and left the group in the next
         # epoch. It still has to count among the `liars`.
@@ -58,7 +63,7 @@ class PrimaryDurability(Checker):
 
     def healed(self) -> None:
         """Check that the nodes that held each write still hold it, or a higher one."""
-        if self.view.revoked or "evict" in self.view.features:
+        if self.excuse:
             return
         for op, holders in self._kept:
             if self._is_mortal(op.slot):

@@ -48,10 +48,14 @@ class Forwarded(Checker):
         if op.kind != "read" and op.outcome == OK and (op.slot, op.stamp) not in self._promised:
             self.fail(f"{describe(op)} was acknowledged, and nobody was asked to pass it on")
 
+    @property
+    def excuse(self) -> str:
+        """See `Checker.excuse`."""
+        return next((f"the feature {name}" for name in ("evict", "cold", "revoke") if name in self.view.features), "")
+
     def healed(self) -> None:
         """Check that all correct nodes have the forwarded writes, or higher ones."""
-        excuses = ("evict", "cold", "revoke")
-        if any(name in self.view.features for name in excuses):
+        if self.excuse:
             return
         nodes = {node.number: node for node in self.view.nodes if not node.is_byzantine}
         for (slot, stamp), takers in self._promised.items():

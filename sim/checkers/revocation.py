@@ -27,6 +27,11 @@ class Revocation(Checker):
         """Remember the slots of these operations, so that `finished` still checks them."""
         self.slots.update(dict.fromkeys(op.slot for op in leaving))
 
+    @property
+    def applies(self) -> bool:
+        """See `Checker.applies`."""
+        return bool(self.view.revoked)
+
     def ended(self, op: Op) -> None:
         """Check the writer of the operation's value, and the nodes that hold the slot."""
         self._check_nodes(op.slot)

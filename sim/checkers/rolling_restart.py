@@ -21,9 +21,14 @@ class Lasting(Checker):
         super().__init__(view)
         self._written: dict[bytes, str] = {}
 
+    @property
+    def excuse(self) -> str:
+        """See `Checker.excuse`."""
+        return "" if self.view.lossless else "liars, faults or deletions"
+
     def ended(self, op: Op) -> None:
         """Record a write, or check that a read finds the slot."""
-        if not self.view.lossless:
+        if self.excuse:
             return
         if op.kind == "write" and op.outcome == OK:
             self._written.setdefault(op.slot, describe(op))
@@ -50,10 +55,16 @@ class LastingKeys(Checker):
         super().__init__(view)
         self._begun: dict[bytes, tuple[bytes, str]] = {}
 
+    @property
+    def excuse(self) -> str:
+        """See `Checker.excuse`."""
+        is_judged = self.view.lossless and not {"loss", "lateness"} & set(self.view.features)
+        return "" if is_judged else "liars, faults or deletions"
+
     def ended(self, op: Op) -> None:
         """Check that the operation is in the key's first generation."""
         view = self.view
-        if not view.lossless or op.outcome != OK or not op.generation or {"loss", "lateness"} & set(view.features):
+        if self.excuse or op.outcome != OK or not op.generation:
             return
         generation, first = self._begun.setdefault(op.base, (op.generation, describe(op)))
         if op.generation == generation or view.revoked or self._are_many_new(op.base):

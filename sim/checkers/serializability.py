@@ -1,7 +1,8 @@
 """Checks that transactions, plain reads and plain writes of the same keys are strictly serialisable (protocol 18).
 
 There has to be one order of all of them in which each read sees the latest write, and which agrees with real time. The
-search is that of Wing and Gong (1993), over all keys at once. Runs that may lose exact entries are not judged.
+search is that of Wing and Gong (1993), over all keys at once. If a run may lose exact entries, the history is
+judged up to that moment.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
+from quorumcache.core.model import TIME_US_MAX
 from sim.checkers.base import Checker
 from sim.world.record import Access
 
@@ -70,10 +72,29 @@ class Serializability(Checker):
     name = "transactions"
     seen_by_clients = True
 
-    def finished(self) -> None:
-        """Check the whole history."""
+    @property
+    def applies(self) -> bool:
+        """See `Checker.applies`."""
+        return "transactions" in self.view.features
+
+    @property
+    def excuse(self) -> str:
+        """See `Checker.excuse`."""
+        return "" if self._end_us == TIME_US_MAX else "judged only until entries could be lost"
+
+    @property
+    def _end_us(self) -> int:
         view = self.view
-        if not view.keeps_state or not view.evil_writers.issuperset(view.revoked):
-            return
-        if not is_serializable(view.accesses, {}, Expiries(view.expiries_us, 2 * view.configuration.max_skew_us)):
-            self.fail(f"no serial order explains the {len(view.accesses)} transactions, reads and writes")
+        revoked_us = [view.retired[writer] for writer in view.revoked if writer not in view.evil_writers]
+        return min([view.exact_loss_us, *revoked_us])
+
+    def finished(self) -> None:
+        """Check the history. An access that is open when entries may get lost counts as one with an unknown outcome."""
+        view, end_us = self.view, self._end_us
+        history = [
+            each if (each.end_us or 0) < end_us else Access(each.reads, each.writes, each.start_us)
+            for each in view.accesses
+            if each.start_us < end_us
+        ]
+        if not is_serializable(history, {}, Expiries(view.expiries_us, 2 * view.configuration.max_skew_us)):
+            self.fail(f"no serial order explains the {len(history)} transactions, reads and writes")

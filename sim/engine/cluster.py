@@ -7,7 +7,7 @@ from typing import Any
 
 from quorumcache.core import messages as m
 from quorumcache.core.config import Configuration
-from quorumcache.core.model import DELETE, KIND_AT, header_slot, slot_of
+from quorumcache.core.model import DELETE, KIND_AT, TIME_US_MAX, header_slot, slot_of
 from quorumcache.core.node.state import NodeLimits
 from quorumcache.core.node.store.memory import BATCH_OVERHEAD_BYTES, ENTRY_OVERHEAD_BYTES, GRANT_OVERHEAD_BYTES
 from quorumcache.core.proofs.seals import Step
@@ -68,6 +68,7 @@ class Cluster:
         self.compares = compares(plan)
         self._is_lossless = lossless(plan)
         self.keeps_state = keeps_state(plan)
+        self.exact_loss_us = TIME_US_MAX
         self.features = plan.features
         self.phase = "faults"
         draw = self.world.random("world")
@@ -251,6 +252,24 @@ class Cluster:
             return False
         return any(node.joining and not node.is_byzantine for node in self.nodes)
 
+    def is_blocked(self, slot: bytes) -> bool:
+        """Return whether liars or lost state may keep everybody from writing the exact `slot` (protocol 17).
+
+        That is so unless q correct nodes vote there, and either all take the latest entry, or none has one.
+        """
+        members = [self.node_at(index) for index in self.configuration.group_of(slot).members]
+        if self.keeps_state and not any(node.is_byzantine for node in members):
+            return False
+        correct = [node.node.slots for node in members if not node.is_byzantine]
+        voting = [slots for slots in correct if slots.instances is not None and not slots.instances.is_silent(slot)]
+        latest_us = max((slots.current[slot].time_us for slots in correct if slot in slots.current), default=0)
+        able = [
+            slots
+            for slots in voting
+            if not latest_us or slot in slots.current or slots.shard(slot).floor_us < latest_us
+        ]
+        return len(able) < self.configuration.q
+
     def moves_since(self, client: int, time_us: int) -> int:
         """Return how often a client has moved to another epoch since `time_us`."""
         return sum(moved_us >= time_us for moved_us in self.clients[client].moved_us)
@@ -259,6 +278,18 @@ class Cluster:
     def ops(self) -> list[Op]:
         """All operations, except those that a long run has dropped."""
         return self.record.ops
+
+    @property
+    def excuses(self) -> dict[str, str]:
+        """For each checker that applies to the run, why it gave no verdict, or an empty string."""
+        used = {
+            "": True,
+            "registers": True,
+            "keys": self.keys,
+            "exact": self.exact_slots,
+            "primary": self.primary_slots,
+        }
+        return {each.name: each.excuse for each in self.checkers if used[each.about] and each.applies}
 
     def fail(self, checker: str, text: str) -> None:
         """End the run with a violation, unless the checker of that name does not judge this run."""
@@ -351,6 +382,8 @@ class Cluster:
 
     def restarted(self) -> None:
         """Called when a correct node has restarted. It can no longer report the shards that it left."""
+        if sum(node.lacks_exact_state and not node.is_byzantine for node in self.nodes) > 1:
+            self.exact_loss_us = min(self.exact_loss_us, self.now_us)
         if self.epochs is not None:
             self.epochs.is_hasty |= any(node.joining and not node.is_byzantine for node in self.nodes)
 

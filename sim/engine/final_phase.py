@@ -20,9 +20,7 @@ def play(cluster: Cluster) -> None:
     barred = cluster.barred.union(cluster.revoked)
     able = [c for c in cluster.clients if c.key is not None and c.key.public not in barred]
     for number, slot in enumerate(cluster.slots[:8]):
-        if cluster.plan.entries_max:
-            # A node may refuse a write while it is full of young entries. Wait until it can evict them.
-            cluster.world.run_until(cluster.world.now_us + 3 * cluster.plan.max_skew_us)
+        _wait_for_room(cluster)
         reader = cluster.clients[number % len(cluster.clients)]
         cluster.wait_for_all([reader.start("read", slot, phase="final", full=True)])
         for turn in range(2 if able else 0):
@@ -32,35 +30,61 @@ def play(cluster: Cluster) -> None:
             cluster.wait_for_all([cluster.clients[r].start("read", slot, phase="final") for r in sorted(readers)])
     _primary_keys(cluster, able)
     list_all(cluster)
-    # The first write after a deletion takes four round trips, which is too slow for the distant client.
+    # A compare-and-set, or the first write after a deletion, takes too many round trips for the distant client.
     near = [c for c in able if c.number or "far" not in cluster.plan.features]
     for number in range(len(cluster.keys)):
         _key(cluster, number, near)
-    roomy = not cluster.plan.entries_max and not cluster.plan.promises_max
-    if cluster.keeps_state and roomy and able and not cluster.plan.byzantine:
-        # If no node has lost its state and all nodes answer, a client without competitors always succeeds. Unfinished
-        # operations of others do not change that.
-        gap_us = 4 * cluster.plan.op_time_us + 8 * cluster.plan.max_skew_us
-        for number, slot in enumerate(cluster.exact_slots):
-            first = able[(number + 1) % len(able)].start_exact("set", slot, phase="healing")
-            cluster.wait_for_all([first])
-            if first.outcome != OK:
-                # Some nodes reap an expired or deleted entry earlier than others. Wait until all have reaped it.
-                cluster.world.run_until(cluster.world.now_us + gap_us)
-            for turn, word in enumerate(("set", "swap", "drop", "add")):
-                client = able[(number + turn) % len(able)]
-                cluster.wait_for_all([client.start_exact("read", slot, phase="final")])
-                cluster.wait_for_all([client.start_exact(word, slot, phase="final")])
+    if near and not cluster.plan.entries_max and not cluster.plan.promises_max:
+        for number in range(len(cluster.exact_slots)):
+            _exact_key(cluster, number, near)
     if len(able) > 1 and not cluster.plan.promises_max:
         # All clients write to one slot at the same time, and every write has to succeed.
         cluster.phase = "race"
+        _wait_for_room(cluster)
         cluster.wait_for_all([c.start("write", cluster.slots[0], phase="race") for c in able])
         for kind, base in cluster.keys:
+            _wait_for_room(cluster)
             what = {"counter": "add 1", "siblings": "blind"}.get(kind, "put ")
             texts = [f"{what}{i}" if what == "put " else what for i in range(len(near))]
             cluster.wait_for_all(
                 [c.start_keyed(text, kind, base, phase="race") for c, text in zip(near, texts, strict=True)]
             )
+    if near and "outage" in cluster.plan.features:
+        _with_fewer_nodes(cluster, near)
+
+
+def _wait_for_room(cluster: Cluster) -> None:
+    """Wait until small nodes can evict their entries. They may refuse a write while all of these are young."""
+    if cluster.plan.entries_max:
+        cluster.world.run_until(cluster.world.now_us + 3 * cluster.plan.max_skew_us)
+
+
+def _exact_key(cluster: Cluster, number: int, able: list[ClientProcess]) -> None:
+    """Change an exact key in every way. A client without competitors succeeds, whatever others left unfinished."""
+    slot = cluster.exact_slots[number]
+    first = able[(number + 1) % len(able)].start_exact("set", slot, phase="healing")
+    cluster.wait_for_all([first])
+    if first.outcome != OK:
+        # Some nodes reap an expired or deleted entry earlier than others. Wait until all have reaped it.
+        cluster.world.run_until(cluster.world.now_us + 4 * cluster.plan.op_time_us + 8 * cluster.plan.max_skew_us)
+    if cluster.is_blocked(slot):
+        return
+    for turn, word in enumerate(("set", "swap", "drop", "add")):
+        client = able[(number + turn) % len(able)]
+        cluster.wait_for_all([client.start_exact("read", slot, phase="final")])
+        cluster.wait_for_all([client.start_exact(word, slot, phase="final")])
+
+
+def _with_fewer_nodes(cluster: Cluster, able: list[ClientProcess]) -> None:
+    """Stop as many nodes as may still fail, and write each exact key again."""
+    plan = cluster.plan
+    if plan.byzantine or plan.entries_max or plan.promises_max or not cluster.keeps_state:
+        return
+    cluster.phase = "final"
+    for node in cluster.world.random("fewer nodes").sample(cluster.nodes, cluster.config.f):
+        node.crash()
+    for number, slot in enumerate(cluster.exact_slots):
+        cluster.wait_for_all([able[number % len(able)].start_exact("set", slot, phase="final")])
 
 
 def _key(cluster: Cluster, number: int, able: list[ClientProcess]) -> None:
@@ -71,8 +95,7 @@ def _key(cluster: Cluster, number: int, able: list[ClientProcess]) -> None:
     first = {"counter": "add 2", "siblings": "blind"}.get(kind, "put 1")
     second = {"counter": "add -1", "siblings": "resolve"}.get(kind, "remove 1")
     for turn, what in enumerate((first, second, "touch", "drop", first) if able else ()):
-        if cluster.plan.entries_max:
-            cluster.world.run_until(cluster.world.now_us + 3 * cluster.plan.max_skew_us)
+        _wait_for_room(cluster)
         writer = able[(number + turn) % len(able)]
         if what == "resolve":
             cluster.wait_for_all([writer.start_keyed("read", kind, base, phase="final")])
@@ -88,8 +111,7 @@ def _primary_keys(cluster: Cluster, able: list[ClientProcess]) -> None:
     """Run the final phase for some keys: read each key, write it, and read it with other clients."""
     clients = cluster.clients
     for number, slot in enumerate(cluster.primary_slots[:_PRIMARY_KEYS_MAX]):
-        if cluster.plan.entries_max:
-            cluster.world.run_until(cluster.world.now_us + 3 * cluster.plan.max_skew_us)
+        _wait_for_room(cluster)
         waiting = [clients[number % len(clients)].start("read", slot, phase="final", full=True)]
         cluster.wait_for_all(waiting)
         for turn in range(2 if able else 0):

@@ -64,6 +64,8 @@ FIRST_EXACT_KEY: Final = 2000
 FIRST_PRIMARY_KEY: Final = 3000
 _TYPES_CHANCE: Final = 0.5
 _UPKEEP_CHANCE: Final = {"large": 0.25, "repair": 0.3, "cold": 0.3, "rolling": 0.1, "exact": 0.3, "primary": 0.2}
+#: Features that only seeds with "exact" draw.
+_EXACT_CHANCE: Final = {"transactions": 0.4, "outage": 0.2}
 _EPOCHS_CHANCE: Final = 0.25
 #: Features that a seed does not combine with "epochs":
 #: - "revoke" orders an epoch by itself.
@@ -240,6 +242,11 @@ def plan_of(config: SimConfig, seed: int) -> Plan:
         if "revoke" in features or "types" in features:
             # "revoke" cannot handle exact keys, and a plan has either exact keys or keys with fields.
             features = tuple(name for name in features if name != "exact")
+        if "exact" in features and not script:
+            # Use separate random numbers, as above.
+            adding = random.Random(f"{seed} more of exact")
+            more = tuple(name for name, chance in _EXACT_CHANCE.items() if adding.random() < chance)
+            features += tuple(name for name in _with_implied(more) if name not in features)
     if needs.epochs:
         features = tuple(name for name in FEATURES if name == "epochs" or (name in features and name not in _NO_EPOCHS))
     elif script:

@@ -117,7 +117,6 @@ def revoked_lock(director: Director) -> Iterator[int]:
     yield from director.ended(
         director.start_exact(director.reader, "read")
     )  # The client is in the new epoch after this read.
-    # The lock must not block this write, so it has to succeed.
-    yield from director.ended(
-        director.reader.start_exact("set", director.exact_slot, phase="final", lane=LANE, ttl_us=0)
-    )
+    # The lock must not block this write, so it has to succeed unless other faults disturb it.
+    phase = "final" if set(director.cluster.features) <= {"epochs"} else "faults"
+    yield from director.ended(director.reader.start_exact("set", director.exact_slot, phase=phase, lane=LANE, ttl_us=0))

@@ -183,6 +183,12 @@ class NodeProcess:
         """Return whether the node is recovering entries, or with `ExactRecovery` votes and locks."""
         return self.lifecycle is not None and any(type(job.machine) is kind for job in self.lifecycle.jobs)
 
+    @property
+    def lacks_exact_state(self) -> bool:
+        """True if the node has lost or not yet fetched some votes, locks and exact entries."""
+        instances = self.node.slots.instances
+        return self.wiped or (instances is not None and bool(instances.silent or instances.doubtful))
+
     def serves(self, slot: bytes) -> bool:
         """Return whether the node is a member of the group of `slot`."""
         return not self.is_waiting and self.index in self.configuration.group_of(slot).members
