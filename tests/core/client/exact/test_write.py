@@ -493,7 +493,7 @@ def test_a_floor_that_only_a_liar_claims_does_not_move_the_clients_stamps() -> N
     def far_floor(request: m.Request, reply: m.Reply) -> m.Reply | None:
         if isinstance(request, m.ReadFull):
             return m.ReadFullReply(request.id, cluster.now_us, [m.FullAnswer(None, 1 << 61)])
-        return None
+        return m.ReadReply(request.id, cluster.now_us, bytes(32), []) if isinstance(request, m.Read) else None
 
     cluster.lies[3], cluster.down = far_floor, {2}
     late = cluster.client("w2")
