@@ -231,6 +231,10 @@ def plan_of(config: SimConfig, seed: int) -> Plan:
         )
         if not calm and random.Random(f"{seed} epochs or not").random() < _EPOCHS_CHANCE:
             features += ("epochs",) if not any(name in features for name in _NO_EPOCHS) else ()
+        if "exact" in features and "revoke" not in features and "types" not in features:
+            adding = random.Random(f"{seed} more of exact")
+            more = tuple(name for name, chance in _EXACT_CHANCE.items() if adding.random() < chance)
+            features += tuple(name for name in _with_implied(more) if name not in features)
         if config.also:
             features, calm = (
                 _add_features(features, config.also),
@@ -242,15 +246,12 @@ def plan_of(config: SimConfig, seed: int) -> Plan:
         if "revoke" in features or "types" in features:
             # "revoke" cannot handle exact keys, and a plan has either exact keys or keys with fields.
             features = tuple(name for name in features if name != "exact")
-        if "exact" in features and not script:
-            # Use separate random numbers, as above.
-            adding = random.Random(f"{seed} more of exact")
-            more = tuple(name for name, chance in _EXACT_CHANCE.items() if adding.random() < chance)
-            features += tuple(name for name in _with_implied(more) if name not in features)
     if needs.epochs:
         features = tuple(name for name in FEATURES if name == "epochs" or (name in features and name not in _NO_EPOCHS))
     elif script:
         features = tuple(name for name in features if name != "epochs")  # These scripts need the same nodes throughout.
+    if "exact" not in features:
+        features = tuple(name for name in features if name not in _EXACT_CHANCE)
     topology = config.topology or draw.choices(("rack", "zones"), (3, 1))[0]
     wide = topology == "regions"
     op_time_us = 1000 * (config.op_time_ms or (3000 if wide else 500))
