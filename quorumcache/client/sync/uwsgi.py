@@ -31,7 +31,7 @@ class SleepingSelector(selectors.DefaultSelector):
 
     def __init__(self) -> None:
         super().__init__()
-        #: Set this to False before the loop has to run for good, or to its end.
+        #: Set this to False before the loop has to run to its end.
         self.may_sleep = True
         self._tasks: set[asyncio.Future[Any]] = set()
         self._woken = threading.Event()
