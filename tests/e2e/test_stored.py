@@ -18,6 +18,7 @@ from quorumcache.storage import SqliteStorage
 from quorumcache.wire.founding import node_key_path, read_cluster_file, writer_key_path
 from quorumcache.wire.keys import read_key_file, verify
 from quorumcache.wire.sealrecord import SealRecord, record_beside
+from tests.stored import redis_states
 from tests.support.stores import FakeStore
 
 SAMPLES = sorted((Path(__file__).parents[1] / "stored").glob("*.tar.xz"))
@@ -65,6 +66,8 @@ async def test_a_cluster_goes_on_with_what_an_earlier_version_stored(sample: Pat
         assert sorted(await client.set_("tags").members()) == expected["set"]
         assert {k: v.decode() for k, v in (await client.map_("user").items()).items()} == expected["map"]
         assert [value.decode() for value in await client.siblings("cart").values()] == expected["siblings"]
+        if expected.get("has_redis_states"):
+            await redis_states.check(place)
         store = FakeStore()
         async with WriteBehind(client, store, queue=place / "queue.db") as behind:
             await behind.flush(10)

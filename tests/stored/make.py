@@ -1,4 +1,4 @@
-"""Makes a sample of the data that the current version stores: `python tests/stored/make.py NAME` writes NAME.tar.xz.
+"""Makes a sample of the data that the current version stores: `python -m tests.stored.make NAME` writes NAME.tar.xz.
 
 tests/e2e/test_stored.py checks that later versions can read all samples. Each sample has two nodes that were stopped,
 and two that were killed.
@@ -6,6 +6,7 @@ and two that were killed.
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import json
 import signal
@@ -18,6 +19,7 @@ from pathlib import Path
 from typing import Any
 
 from quorumcache import Change, InvalidValue, Store, StoreFailed, SyncClient, SyncWriteBehind
+from tests.stored import redis_states
 
 #: The ports are stored in the sample, so no other test may use them. The samples are tested at the same time, so each
 #: gets its own: `PORTS_EACH` more than the previous one.
@@ -66,7 +68,9 @@ def fill(cluster: Path) -> dict[str, Any]:
         behind.delete("deleted")
         with contextlib.suppress(StoreFailed):
             behind.close(timeout=0.5)
+    asyncio.run(redis_states.store(cluster))
     return {
+        "has_redis_states": True,
         "registers": {f"key {i}": str(i) * i for i in range(20)} | {"ключ": "значение"},
         "exact": {"visits": "5", "swapped": "second"} | {f"together {i}": str(i) for i in range(5)},
         "counter": 7,

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from types import SimpleNamespace
 from typing import Any
 
+import pytest
+
 from quorumcache.client import Client
 from quorumcache.client.redis_data.database import DatabaseNames, databases_of
+from quorumcache.client.redis_data.executor import commits, moves
 from quorumcache.client.redis_data.executor.checks import pages_below
 from quorumcache.client.redis_data.executor.executor import Executor
 from quorumcache.client.redis_data.executor.job import Job
@@ -105,3 +108,37 @@ class Party:
             work.cancel()
         await self.client.close()
         await asyncio.gather(*works, return_exceptions=True)
+
+
+def before(
+    monkeypatch: pytest.MonkeyPatch, owner: object, name: str, meanwhile: Callable[[], Awaitable[object]]
+) -> None:
+    """Let the next caller of an async function sleep while `meanwhile` runs."""
+    function = getattr(owner, name)
+
+    async def late(*arguments: Any) -> Any:
+        monkeypatch.setattr(owner, name, function)
+        await meanwhile()
+        return await function(*arguments)
+
+    monkeypatch.setattr(owner, name, late)
+
+
+async def stop_in_move(party: Party, monkeypatch: pytest.MonkeyPatch, step: str, *words: object) -> None:
+    """Run a command, and let its gateway die before the step "merge" or "end" of the move."""
+    work = asyncio.ensure_future(party.run(*words))
+
+    async def stop() -> None:
+        party.is_stopped.set()
+        await asyncio.Event().wait()
+
+    if step != "nothing":
+        module = commits if words[0] == "del" else moves
+        before(monkeypatch, module, {"merge": "commit_view", "end": "end_generation"}[step], stop)
+    assert await party.until_stopped(work) == (step != "nothing")
+    await party.die(work)
+
+
+def thorough(*values: object) -> Any:
+    """Return a test's parameters with the mark `thorough`."""
+    return pytest.param(*values, marks=pytest.mark.thorough)

@@ -159,11 +159,11 @@ class Handle:
 
     async def _field(self, name: bytes) -> FieldEntry | None:
         """Return the field called `name`, or None if it does not exist."""
-        return _live_field(await self._read(field_slot(self._base, name_field(name))))
+        return live_field(await self._read(field_slot(self._base, name_field(name))))
 
     async def _read_fields(self, names: Sequence[bytes]) -> list[FieldEntry | None]:
         slots = [field_slot(self._base, name_field(name)) for name in names]
-        return [_live_field(found) for found in await self._read_many(slots)]
+        return [live_field(found) for found in await self._read_many(slots)]
 
     async def _change(self, changes: Sequence[FieldChange], names: Sequence[Name]) -> None:
         """Write fields in one batch. Raises as `Client.set_many` does, with `names` as the keys of `failed`."""
@@ -190,7 +190,7 @@ class Handle:
         return name_bytes(name, self.type)
 
 
-def _live_field(outcome: Outcome | None) -> FieldEntry | None:
+def live_field(outcome: Outcome | None) -> FieldEntry | None:
     """Return the field that a read found, unless it is deleted."""
     fields = outcome.fields if isinstance(outcome, Found) else None
     return next((entry for entry in fields or () if entry[0][KIND_AT] != DELETE), None)

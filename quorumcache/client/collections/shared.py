@@ -1,17 +1,21 @@
 """Keeps a map or set usable while and after a Redis gateway moves it to the exact namespace (docs/redis-storage.md).
 
 A root of the key's type in the exact namespace stands for the key, and hides its fields. So each read of the fields
-looks for such a root too. A write looks before and after it writes the fields, and is repeated if a move has begun.
+looks for such a root too. A write looks before and after it writes the fields, and is repeated if a merge missed it.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
-from quorumcache.client.collections.handle import FieldChange, Handle
+from quorumcache.client.collections.handle import FieldChange, Handle, live_field
 from quorumcache.client.redis_data.collection import RedisCollection
+from quorumcache.client.redis_data.executor.store import record_of
+from quorumcache.client.redis_data.homes import is_empty, stage_in
+from quorumcache.client.redis_data.records import Record
+from quorumcache.client.redis_data.salts import MERGED, NEW, names_generation
 from quorumcache.client.runtime.engine import now_us
 from quorumcache.client.values.envelope import ROOT_KINDS, ROOT_MARK
 from quorumcache.client.values.integers import integer_of
@@ -38,6 +42,25 @@ _MOVED_CURSOR: Final = re.compile("r(?:[0-9a-f]{2})*")
 _ATTEMPTS_MAX: Final = 16
 #: How often a write reads the exact slot if too few nodes vouch for a miss.
 _READS_MAX: Final = 4
+_PERHAPS_MOVED: Final = "written while a Redis gateway moved the key: the write may have taken effect or not"
+
+#: Names with their new values. None removes a name.
+_Items = dict[bytes, bytes | None]
+
+
+class _Write(NamedTuple):
+    """One write, for both homes of a key. `in_root` returns False if it finds no root."""
+
+    in_fields: Callable[[], Awaitable[list[Outcome]]]
+    in_root: Callable[[_Items], Awaitable[bool]]
+    #: None for a write of the whole key.
+    changes: Sequence[FieldChange] | None
+    deletes: bool = False
+
+    @property
+    def items(self) -> _Items:
+        changes = self.changes or ()
+        return {field_name(field_of(slot)): None if kind == DELETE else value for slot, kind, value, _ in changes}
 
 
 class _Moved(Exception):
@@ -123,61 +146,116 @@ class SharedHandle(Handle):
 
     async def _delete(self) -> None:
         async def in_fields() -> list[Outcome]:
+            generation = b"" if self._root_slot() is None else await self._generation()
             await super(SharedHandle, self)._delete()
-            return [Written(b"")]
+            return [Written(b"", generation=generation)]
 
-        await self._follow(in_fields, self._collection().delete, 1)
+        await self._follow(_Write(in_fields, lambda items: self._collection().delete(), None, deletes=True))
 
     async def _write(
         self, changes: Sequence[FieldChange], expires_at_us: int, base_expires_at_us: int
     ) -> list[Outcome]:
-        def in_root() -> Awaitable[bool]:
-            if changes[0][0] == self._base:
-                return self._collection().expire(expires_at_us)
-            return self._collection().change(
-                {field_name(field_of(slot)): None if kind == DELETE else value for slot, kind, value, _ in changes}
-            )
-
         def in_fields() -> Awaitable[list[Outcome]]:
             return super(SharedHandle, self)._write(changes, expires_at_us, base_expires_at_us)
 
-        return await self._follow(in_fields, in_root, len(changes))
+        if changes[0][0] == self._base:
+            return await self._follow(_Write(in_fields, lambda items: self._collection().expire(expires_at_us), None))
+        return await self._follow(_Write(in_fields, lambda items: self._collection().change(items), changes))
 
-    async def _follow(
-        self, in_fields: Callable[[], Awaitable[list[Outcome]]], in_root: Callable[[], Awaitable[bool]], count: int
-    ) -> list[Outcome]:
-        """Make a write of `count` parts where the key lives. `in_root` returns False if it finds no root."""
+    async def _follow(self, write: _Write) -> list[Outcome]:
+        """Make a write where the key lives."""
         if (root_slot := self._root_slot()) is None:
-            return await in_fields()
-        began_us, has_written = now_us(), False
+            return await write.in_fields()
+        began_us, outcomes = now_us(), list[Outcome]()
+        done: list[Outcome] = [Written(b"")] * len(write.changes or [None])
         root = await self._read_root(root_slot)
         try:
             for _ in range(_ATTEMPTS_MAX):
                 if self._is_root(root):
-                    if has_written:
+                    assert isinstance(root, Found)
+                    items = write.items
+                    if outcomes:
+                        missed = await self._missed_by(record_of(root.header, root.salted), write, outcomes)
                         await self._collection().finish_move()
-                    if await in_root():
-                        return [Written(b"")] * count
-                outcomes, has_written = await in_fields(), True
+                        if missed is None:
+                            return outcomes
+                        items = missed
+                    if await write.in_root(items):
+                        return done
+                outcomes = await write.in_fields()
                 if all(isinstance(outcome, Failed) for outcome in outcomes):
                     return outcomes
                 before, root = root, await self._read_root(root_slot, fences=True)
                 # A move would have left a tombstone at least, which nodes keep for longer than op_time.
                 is_recent = now_us() < began_us + self._operations.configuration.op_time_us
-                is_untouched = is_recent and root.header == before.header
-                if not self._is_root(root) and (is_untouched or await self._stand(outcomes)):
-                    return outcomes
+                if not self._is_root(root):
+                    if (is_recent and root.header == before.header) or write.deletes or await self._stand(outcomes):
+                        return outcomes
+                    raise OutcomeUnknown(_PERHAPS_MOVED)
         except QuorumCacheError as error:
-            if not has_written or isinstance(error, OutcomeUnknown):
+            if not outcomes or isinstance(error, OutcomeUnknown):
                 raise
             raise OutcomeUnknown(f"written, but a Redis gateway may have moved the key without it: {error}") from None
         raise OutcomeUnknown("written, but Redis gateways moved the key again and again: it may take effect or not")
 
+    async def _missed_by(self, root: Record, write: _Write, outcomes: list[Outcome]) -> _Items | None:
+        """Return the items to write again in a root that was found after the fields were written, or None for no write.
+
+        A part that a merge has taken is never repeated, because later commands may have changed it. Raises
+        OutcomeUnknown if it is too late to tell.
+        """
+        collection, items, generations = self._collection(), write.items, _generations_of(outcomes)
+        if not generations or (write.changes is None and not write.deletes):
+            return items  # There were no fields, or the write is an expiry time, which no merge takes after the claim.
+        for _ in range(_ATTEMPTS_MAX):
+            if stage_in(root) != NEW:
+                break
+            if write.deletes and not is_empty(root):
+                return None  # A command has created this root. It counts as coming after the deletion.
+            if not write.deletes and not await self._stand(outcomes):
+                break
+            if await collection.renew(root):
+                await collection.finish_move()
+                # A new root hides fields that may not move (`may_move_fields` in homes.py).
+                return items if not is_empty(root) and await self._stand(outcomes) else None
+            again = await self._read_root(self._root_slot() or b"")
+            if not isinstance(again, Found) or not self._is_root(again):
+                raise OutcomeUnknown(_PERHAPS_MOVED)
+            root = record_of(again.header, again.salted)
+        is_merge = stage_in(root) == MERGED and all(names_generation(root.salt, each) for each in generations)
+        if is_merge and is_empty(root):
+            return None  # The write counts as coming before this deletion.
+        if write.deletes:
+            if is_merge:
+                return items
+        elif not is_merge and stage_in(root) != NEW and await self._stand(outcomes):
+            return items  # The root has always hidden these fields.
+        elif (values := await collection.values_in(root, list(items))) is not None:
+            others = {name: value for name, value in zip(items, values, strict=True) if value != items[name]}
+            if not others:
+                return None
+            if is_merge:
+                return {name: items[name] for name in await self._unlike_fields(others, generations)} or None
+        raise OutcomeUnknown(_PERHAPS_MOVED)
+
+    async def _unlike_fields(self, merged: _Items, generations: set[bytes]) -> list[bytes]:
+        """Return the names in `merged`, except those for which a later write has stored that value in the field."""
+        slots, names = [field_slot(self._base, name_field(name)) for name in merged], []
+        for name, found in zip(merged, await super()._read_many(slots), strict=True):
+            entry = live_field(found)
+            value = None if entry is None else entry[1][SALT_BYTES:]
+            if found is None or generation_of(found.header) not in generations or value != merged[name]:
+                names.append(name)
+        return names
+
     async def _stand(self, outcomes: list[Outcome]) -> bool:
         """Return whether no move can have ended the generation that `outcomes` were written in."""
-        generations = {outcome.generation for outcome in outcomes if isinstance(outcome, Written)} - {b""}
+        generations = _generations_of(outcomes)
+        return not generations or generations == {await self._generation()}
+
+    async def _generation(self) -> bytes:
         (found,) = await super()._read_many([self._probe_slot()])
-        return generations <= ({generation_of(found.header)} if found else set())
+        return generation_of(found.header) if found else b""
 
     async def _read_root(self, slot: bytes, *, fences: bool = False) -> Found | Missed:
         """Read the exact slot. With `fences`, make sure that an expired root does not return."""
@@ -225,3 +303,7 @@ class SharedHandle(Handle):
             return None
         slot = slot_of(first["exact"].encode(), key)
         return slot if operations.configuration.rights_table.may_read(operations.writer or b"", slot) else None
+
+
+def _generations_of(outcomes: list[Outcome]) -> set[bytes]:
+    return {outcome.generation for outcome in outcomes if isinstance(outcome, Written)} - {b""}

@@ -11,7 +11,7 @@ from weakref import WeakKeyDictionary
 from quorumcache.client.namespace.operations import Operations
 from quorumcache.client.redis_data.database import databases_of
 from quorumcache.client.redis_data.errors import Fault, error_in
-from quorumcache.client.redis_data.executor.checks import Checks
+from quorumcache.client.redis_data.executor.checks import Checks, load_pages
 from quorumcache.client.redis_data.executor.executor import Executor
 from quorumcache.client.redis_data.executor.job import Job
 from quorumcache.client.redis_data.executor.memory import ReplyBudget, ReplyMemory
@@ -20,12 +20,16 @@ from quorumcache.client.redis_data.keyspace.hashes import open_hash
 from quorumcache.client.redis_data.keyspace.items import read_items
 from quorumcache.client.redis_data.keyspace.keys import Keys
 from quorumcache.client.redis_data.keyspace.trees import members_in, store
-from quorumcache.client.redis_data.keyspace.view import Name, names_of
+from quorumcache.client.redis_data.keyspace.view import Name, NotLoaded, Snapshot, View, names_of
+from quorumcache.client.redis_data.records import Record
+from quorumcache.client.redis_data.salts import renewed
 from quorumcache.client.redis_data.structures.section import Section
 from quorumcache.client.redis_data.structures.tree import PagedMap
 from quorumcache.client.redis_data.whole_values import HASH
 from quorumcache.client.runtime.engine import Engine
 from quorumcache.client.values.durations import seconds_of
+from quorumcache.core.client.exact.draft import Change
+from quorumcache.core.model import PUT
 from quorumcache.errors import DeadlineExceeded, OutcomeUnknown, QuorumCacheError
 
 T = TypeVar("T")
@@ -129,6 +133,34 @@ class RedisCollection:
             return embedded.executor.moves.finish(database.string_slot(self._key), Name(database, self._key))
 
         await self._use(finish, is_write=True)
+
+    async def renew(self, claim: Record) -> bool:
+        """Give a claim another version, so that its merge has to read the fields again. Return False if it is gone."""
+
+        async def write(embedded: _Embedded) -> bool:
+            database, salt = embedded.database, renewed(claim.salt)
+            change = Change(PUT, claim.data or b"", claim.expires_at_us, salt)
+            slot = database.string_slot(self._key)
+            now = await change_record(database, slot, lambda now: change if now.version == claim.version else None)
+            return now.salt == salt
+
+        return await self._use(write, is_write=True)
+
+    async def values_in(self, root: Record, names: Sequence[bytes]) -> list[bytes | None] | None:
+        """Do the same as `values` for a root that may have been replaced. Return None if its pages are gone."""
+
+        async def read(embedded: _Embedded) -> list[bytes | None] | None:
+            database, snapshot = embedded.database, Snapshot(lambda slot: None)
+            snapshot.roots[database.string_slot(self._key)] = root
+            while True:
+                view = View(snapshot, self._operations.cluster_us())
+                try:
+                    return read_items(Keys(view, database, 0, 0), self._key, self._kind).values(names)
+                except NotLoaded:
+                    if not await load_pages(database, view):
+                        return None
+
+        return await self._use(read, is_write=False)
 
     async def fence(self) -> bool:
         """Make sure that no unfinished write brings an expired root back. Return False if the key has a value."""

@@ -20,7 +20,10 @@ from quorumcache.client.redis_data.records import BODY_AT, Head, Record, head_of
 from quorumcache.client.redis_data.salts import MERGED, NEW, SETTLED, root_salt, stage_of
 from quorumcache.client.redis_data.whole_values import HASH, SET
 from quorumcache.core.client.exact.draft import Change
-from quorumcache.core.model import PUT
+from quorumcache.core.config import Configuration
+from quorumcache.core.config.rights import DELETE_ROLE, WRITE
+from quorumcache.core.model import PUT, header_slot, slot_parts, stamp_parts
+from quorumcache.core.types.base import generation_of
 
 #: The types that have two homes.
 MOVING_KINDS: Final = (HASH, SET)
@@ -33,7 +36,7 @@ class FieldsKey(NamedTuple):
     expires_at_us: int
     #: The number of its fields. They are counted only if they may be part of the value (`needs_count`).
     size: int = 0
-    #: Whether the writer that created the key may read its exact slot. Otherwise it could not follow a move.
+    #: Whether the writers of the key may read its exact slot. Otherwise they could not follow a move.
     may_move: bool = True
 
 
@@ -98,6 +101,22 @@ def is_in_move(record: Record) -> bool:
 def needs_count(record: Record) -> bool:
     """Return whether fields under the same key as this record may be part of the value."""
     return record.data is None or stage_in(record) == NEW
+
+
+def may_move_fields(configuration: Configuration, slot: bytes, record: Record, base_header: bytes) -> bool:
+    """Return whether a move may end the fields with this base. `slot` is their key's exact slot, and has `record`."""
+    rights = configuration.rights_table
+    if rights.may_read(b"", slot):
+        return True
+    if stage_in(record) == NEW and not is_empty(record):
+        # Such a root cannot be taken back, and would hide these fields from all who may read it.
+        return rights.may_read(stamp_parts(generation_of(base_header))[1], slot)
+    namespace, key, _ = slot_parts(header_slot(base_header))
+    return all(
+        rights.may_read(writer.key, slot)
+        for writer in configuration.writers
+        if rights.may(writer.key, WRITE, namespace, key) or rights.may(writer.key, DELETE_ROLE, namespace, key)
+    )
 
 
 def claim(kind: str, key: FieldsKey, losses: bytes) -> Change:

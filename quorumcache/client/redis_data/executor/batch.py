@@ -104,11 +104,13 @@ class Batch:
         "_claimed",
         "_ended",
         "_has_proposed",
+        "_is_probing",
         "_is_write",
         "_jobs",
         "_names",
         "_outcomes",
         "_priority",
+        "_probed",
         "_services",
         "_snapshot",
     )
@@ -126,7 +128,10 @@ class Batch:
         self._attempt: Attempt | None = None
         self._has_proposed = False
         #: The outcomes of the operations that `start` has sent, with None for those that are still in flight.
-        self._outcomes: list[Outcome | None] | None = None
+        self._outcomes: list[Outcome | None] = []
+        self._is_probing = False
+        #: The outcomes of probes that ended before the exact slot was read. That order cannot miss a move.
+        self._probed: Sequence[Outcome] = ()
         self._priority = b""
 
     def start(self) -> None:
@@ -134,14 +139,20 @@ class Batch:
         services = self._services
         if len(self._names) == 1:
             ((slot, (database, key)),) = self._names.items()
-            first = ChangeSlot(slot, Unconditional(self._change)) if self._is_write else ReadSlot(slot)
             # A recently used key is probably in the exact namespace, so do not look in those of type map and set.
-            probes = () if services.eviction.was_used(slot) else database.probes(key)
-            self._outcomes = line_up_pipeline(services.space, [first, *probes], self)
-        if self._outcomes is None:
-            services.spawn(self._run(()))
+            probes = [] if services.eviction.was_used(slot) else database.probes(key)
+            # A write may create the key only after the probes, so they go first.
+            self._is_probing = self._is_write and database.adopts and bool(probes)
+            parts = probes if self._is_probing else [self._operation(slot), *probes]
+            if (outcomes := line_up_pipeline(services.space, parts, self)) is not None:
+                self._outcomes = outcomes
+                return
+        services.spawn(self._run(()))
 
     # --- one key, without a task ---
+
+    def _operation(self, slot: bytes) -> ChangeSlot | ReadSlot:
+        return ChangeSlot(slot, Unconditional(self._change)) if self._is_write else ReadSlot(slot)
 
     def _change(self, header: bytes, salted: bytes, now_us: int) -> Change | None:
         view = self._try_alone(record_of(header, salted), now_us)
@@ -167,7 +178,7 @@ class Batch:
             self._attempt = None
             return None
         if record.data is None:
-            may_be_outside = bool(database.collections) and slot in view.read
+            may_be_outside = database.adopts or (bool(database.collections) and slot in view.read)
         else:  # Outdated fields have to go before the root that hides them.
             may_be_outside = database.adopts and view.root(slot).data is None and kind_in(record.data) in MOVING_KINDS
         if may_be_outside and not self._probes_found_nothing():
@@ -177,10 +188,9 @@ class Batch:
     def _probes_found_nothing(self) -> bool:
         """Return whether the probes of `start` have shown already that no namespace of type map or set has the key.
 
-        A compare-and-set often waits for earlier ones before it is sent, so the probes end first. It can then create
-        the key. Otherwise `_run` creates it, which takes a task and one more read.
+        A compare-and-set can then create the key. Otherwise `_run` creates it, which takes a task and one more read.
         """
-        probed = (self._outcomes or [])[1:]
+        probed = self._probed or self._outcomes[1:]
         return bool(probed) and are_all_absent(self._services.space, probed)
 
     def _may_keep_attempt(self) -> bool:
@@ -202,8 +212,12 @@ class Batch:
 
     def set_result(self, outcomes: list[Outcome], /) -> None:
         """Take the outcomes of `start`. End the batch if nothing is left to do."""
-        first, *probed = outcomes
         ((slot, name),), space = self._names.items(), self._services.space
+        if self._is_probing:
+            self._is_probing, self._probed = False, outcomes
+            is_sent = line_up_pipeline(space, [self._operation(slot)], self) is not None
+            return None if is_sent else self._services.spawn(self._run(()))
+        first, *probed = outcomes = [*outcomes, *self._probed]
         if (record := record_in(space, first)) is not None:
             self._try_alone(record, space.cluster_us())
         if self._attempt is not None and type(first) is not Failed:
@@ -214,9 +228,12 @@ class Batch:
                 is_inside = self._snapshot.roots[slot].data is not None and view.root(slot).data is not None
             if is_inside and type(first) is Decided:
                 return self._succeed({slot: version_after(first)})
-            is_sure = not (self._is_write and may_have_missed_move(view))
-            if is_inside and is_sure and view.is_complete and not changes_of(view):
-                return self._succeed({})
+            if is_inside and view.is_complete and not changes_of(view):
+                if self._probed or not may_have_missed_move(view):
+                    return self._succeed({})
+                self._probed = probed
+                if probed and line_up_pipeline(space, [ReadSlot(slot)], self) is not None:
+                    return None
         return self._services.spawn(self._run(outcomes))
 
     # --- any jobs ---
@@ -293,7 +310,7 @@ class Batch:
                 loader.forget_roots()
                 continue
             if services.priority.yielded.isdisjoint(view.roots):
-                versions = await commit_view(view, services.sweeper, is_rename=is_rename, is_write=is_write)
+                versions = await commit_view(view, services.sweeper, is_rename=is_rename)
                 if versions is not None:
                     await write_outside(view, loader)
                     return versions

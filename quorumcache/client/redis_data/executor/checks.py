@@ -110,9 +110,16 @@ async def pages_below(database: Database, root: Record) -> list[bytes] | None:
         try:
             numbers = Pages(view, database, head).numbers(root.data[BODY_AT:])
         except NotLoaded:
-            async for slot, page in read_records(database, list(view.missing_pages)):
-                if page.data is None:
-                    return None
-                snapshot.pages[slot] = page.data
+            if not await load_pages(database, view):
+                return None
         else:
             return [database.page_slot(head.id, number) for number in numbers]
+
+
+async def load_pages(database: Database, view: View) -> bool:
+    """Add the pages that a view has missed to its snapshot. Return False if one is gone."""
+    async for slot, page in read_records(database, list(view.missing_pages)):
+        if page.data is None:
+            return False
+        view.snapshot.pages[slot] = page.data
+    return True

@@ -25,19 +25,19 @@ from quorumcache.core.model import DELETE, PUT, slot_parts
 from quorumcache.errors import InvalidValue, OutcomeUnknown, QuorumCacheError, Unavailable
 
 
-async def commit_view(
-    view: View, sweeper: Sweeper, *, is_rename: bool = False, is_write: bool = False
-) -> dict[bytes, bytes] | None:
+async def commit_view(view: View, sweeper: Sweeper, *, is_rename: bool = False) -> dict[bytes, bytes] | None:
     """Write the new pages, then commit the roots. Return their versions, or None after a conflict."""
     snapshot, changes = view.snapshot, changes_of(view)
     # A read of one root and its pages is consistent without a commit.
-    if not changes and len(view.read) <= 1 and not (is_write and may_have_missed_move(view)):
+    if not changes and len(view.read) <= 1 and not may_have_missed_move(view):
         return {}
     database, pages = database_of(view), view.new_pages()
     unused = [slot for slot, _ in pages]
     try:
         owners = await _stage(database, pages)
-        expected = {slot: snapshot.roots[slot].version for slot in view.read}
+        # A write that ignores the old value must still not replace the root of an unfinished move.
+        written = [slot for slot in changes if view.names[slot].database.adopts]
+        expected = {slot: snapshot.roots[slot].version for slot in (*view.read, *written)}
         expected |= {slot: owners[slot] for slot in _owners_of_new_keys(view)}
         result = await commit(database.strings, expected, changes)
     except InvalidValue as error:
@@ -56,8 +56,12 @@ async def commit_view(
 
 
 def may_have_missed_move(view: View) -> bool:
-    """Return whether a missing key may be a hash or set that moved between the reads of its two homes."""
-    return view.has_missed and any(name.database.adopts for name in view.names.values())
+    """Return whether a hash or set may have moved between the reads of its two homes.
+
+    It then seems to be missing, or to have only the fields of a late writer.
+    """
+    roots = view.snapshot.roots
+    return any(name.database.adopts and (view.has_missed or roots[slot].outside) for slot, name in view.names.items())
 
 
 def is_plain_deletion(view: View, slot: bytes) -> bool:

@@ -14,13 +14,13 @@ from quorumcache.client.redis_data.errors import Fault, shown
 from quorumcache.client.redis_data.executor.checks import Checks
 from quorumcache.client.redis_data.executor.memory import ReplyMemory
 from quorumcache.client.redis_data.executor.store import certain_record, change_record, read_record
-from quorumcache.client.redis_data.homes import FieldsKey, Place, needs_count, stage_in
+from quorumcache.client.redis_data.homes import FieldsKey, Place, may_move_fields, needs_count, stage_in
 from quorumcache.client.redis_data.keyspace.view import Name, Snapshot, View
 from quorumcache.client.redis_data.listings import all_keys
 from quorumcache.client.redis_data.records import Record, id_in, id_of_page
-from quorumcache.client.redis_data.salts import NEW
-from quorumcache.core.client.outcome import Found, Outcome
-from quorumcache.core.model import header_expires_at, slot_parts, stamp_parts
+from quorumcache.client.redis_data.salts import NEW, SETTLED
+from quorumcache.core.client.outcome import Found, Missed, Outcome
+from quorumcache.core.model import header_expires_at, slot_parts
 from quorumcache.core.types.base import NAME_BYTES_MAX, generation_of
 
 #: The limit for all records that one batch loads.
@@ -28,6 +28,8 @@ LOADED_BYTES_MAX: Final = 256 << 20
 _READS_MIN: Final = 16
 #: How often a loader checks the pages of a key whose root changes during the check.
 _CHECKS_MAX: Final = 8
+#: How often a loader looks for fields again. Fields that too many nodes have evicted may never miss for certain.
+_PROBES_MAX: Final = 4
 _LOG: Final = logging.getLogger(__name__)
 
 #: A slot, its key, its record, and the outcomes of its `Database.probes` or nothing if none were sent.
@@ -43,7 +45,7 @@ class Loader:
         self._limit = limit
         self._checks = checks
         self._loaded_bytes = 0
-        #: The versions of roots of which a page was gone. If such a root is still there, its value is lost.
+        #: The versions of roots of which a command missed a page. If such a root is still there, it needs a check.
         self._incomplete: set[bytes] = set()
 
     async def load_missing(self, view: View) -> None:
@@ -103,8 +105,13 @@ class Loader:
     async def place_of(self, name: Name, record: Record, probed: Sequence[Outcome]) -> Place:
         """Return all that is stored under a key, given its record and the outcomes of its `Database.probes`."""
         database, key = name
+        for _ in range(_PROBES_MAX if stage_in(record) != SETTLED else 0):
+            # A liar and a slow node can cause a miss that f+1 nodes vouch for. A move would then pass over the fields.
+            if all(type(probe) is not Missed or probe.vouchers >= self.space.configuration.q for probe in probed):
+                break
+            probed = await run_pipeline(self.space, database.probes(key))
         fields = {
-            kind: self._fields_key(name, probe)
+            kind: self._fields_key(name, record, probe)
             for kind, probe in zip(database.collections, probed, strict=True)
             if database.is_there(probe)
         }
@@ -124,10 +131,9 @@ class Loader:
         snapshot.losses = self._checks.losses(self.space)
         self._loaded_bytes = sum(map(len, snapshot.pages.values()))
 
-    def _fields_key(self, name: Name, base: Found) -> FieldsKey:
-        generation, rights = generation_of(base.header), self.space.configuration.rights_table
-        may_move = rights.may_read(stamp_parts(generation)[1], name.database.string_slot(name.key))
-        return FieldsKey(generation, header_expires_at(base.header), may_move=may_move)
+    def _fields_key(self, name: Name, record: Record, base: Found) -> FieldsKey:
+        may_move = may_move_fields(self.space.configuration, name.database.string_slot(name.key), record, base.header)
+        return FieldsKey(generation_of(base.header), header_expires_at(base.header), may_move=may_move)
 
     def _is_ready(self, name: Name, record: Record) -> bool:
         return record.version not in self._incomplete and self._checks.is_ready(name.database, record)
@@ -136,15 +142,14 @@ class Loader:
         """Return the record in `slot` if all its pages exist. Otherwise delete it, and return a missing key."""
         database, checks = name.database, self._checks
         for _ in range(_CHECKS_MAX):
-            if record.version in self._incomplete:
+            is_trusted = record.version not in self._incomplete and checks.is_whole(database, record)
+            if is_trusted or await checks.check_pages(database, slot, record):
+                return record
+            checked, record = record, await read_record(database, slot)
+            if record.version == checked.version:
                 if not database.may_write(slot):
                     return Record(None, 0, record.version)
                 record = await self._delete(slot, name, record.version)
-            elif checks.is_whole(database, record) or await checks.check_pages(database, slot, record):
-                return record
-            else:
-                self._incomplete.add(record.version)
-                record = await read_record(database, slot)
         raise Fault("UNAVAILABLE the key changed again and again while its pages were checked. Try again")
 
     async def _delete(self, slot: bytes, name: Name, version: bytes) -> Record:

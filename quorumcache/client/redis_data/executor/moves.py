@@ -167,7 +167,7 @@ class Moves:
             if not snapshot.places[slot].fields[kind].may_move:
                 raise Fault(
                     f"NOPERM this change would move the key to the namespace {name.database.strings.namespace!r}, "
-                    "which the writer that created the key may not read. Give it that right, or use a mixed database"
+                    "which some writers of the key may not read. Give them that right, or use a mixed database"
                 )
             while slot in snapshot.roots:
                 view = View(snapshot, self._space.cluster_us())
@@ -176,7 +176,12 @@ class Moves:
                 except NotLoaded:
                     await loader.load_missing(view)
                     continue
-                if (versions := await commit_view(view, self._sweeper)) is not None:
+                except Fault as fault:
+                    raise Fault(f"{fault}. So the key cannot move to the exact namespace: DEL still works") from None
+                if view.roots[slot].data is None:
+                    # A merged root without items would tell writers of fields that the key was deleted.
+                    await self._replace(slot, stored, name.database.removal(slot))
+                elif (versions := await commit_view(view, self._sweeper)) is not None:
                     self._sweeper.note(view)
                     self._committed([], versions)
                 return
@@ -242,12 +247,8 @@ def _must_move(view: View, slot: bytes, place: Place, *, is_write: bool) -> bool
         return not place.stored.version  # It needs a claim, or it could not tell that a rival has deleted the key.
     if place.is_moving and is_write:
         return True
-    kind, after = view.snapshot.roots[slot].outside, view.roots.get(slot)
-    if not kind:
-        return False
-    # A value of another type simply replaces the fields, unless the commands have used them.
-    is_changed = after is not None and (slot in view.read_outside or kind_in(after.data or b"") == kind)
-    return is_changed or slot in view.needs_root
+    # Fields move even if another type replaces them. If they ended after that commit, a crash would only hide them.
+    return bool(view.snapshot.roots[slot].outside) and (slot in view.roots or slot in view.needs_root)
 
 
 def _may_move(slot: bytes, name: Name) -> bool:

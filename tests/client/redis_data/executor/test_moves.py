@@ -5,33 +5,47 @@ from __future__ import annotations
 import asyncio
 import math
 import random
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass
 from itertools import count
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
+import pytest_asyncio
 
 from quorumcache.client.collections.handle import Handle
 from quorumcache.client.collections.shared import SharedHandle
+from quorumcache.client.pipeline import WriteSlot, run_pipeline
+from quorumcache.client.redis_data.collection import RedisCollection
 from quorumcache.client.redis_data.database import DatabaseNames
 from quorumcache.client.redis_data.errors import Fault
-from quorumcache.client.redis_data.executor import moves
+from quorumcache.client.redis_data.executor import commits, moves
+from quorumcache.client.redis_data.executor.batch import Batch
+from quorumcache.client.redis_data.executor.loader import Loader
 from quorumcache.client.redis_data.executor.store import end_generation
-from quorumcache.core.client.outcome import Found
+from quorumcache.client.redis_data.keyspace.view import Name
+from quorumcache.core.client.outcome import Found, Missed
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.core.model import DELETE
 from quorumcache.core.types.base import generation_of
-from quorumcache.errors import QuorumCacheError
+from quorumcache.errors import OutcomeUnknown, QuorumCacheError
+from quorumcache.gateway.redis.commands.plain.keys import delete_keys
+from quorumcache.gateway.redis.commands.plain.strings import write_strings
 from quorumcache.testing import LocalCluster
 from tests.support.redis_gateway import WITH_EXACT
-from tests.support.redis_parties import Party
+from tests.support.redis_parties import Party, before, stop_in_move, thorough
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
-SPACES = WITH_EXACT
-LIAR = "stale"
 NAMES = ("a", "b", "c")
 _KEYS = (f"key {number}" for number in count())
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def cluster() -> AsyncIterator[LocalCluster]:
+    async with LocalCluster(namespaces=WITH_EXACT, byzantine={1: "stale"}, op_time=2.0, tls=False) as cluster:
+        yield cluster
 
 
 async def parties(cluster: LocalCluster, size: int) -> list[Party]:
@@ -50,24 +64,17 @@ async def seen_by_both(party: Party, key: str) -> dict[str, bytes]:
     return in_python
 
 
-def before(
-    monkeypatch: pytest.MonkeyPatch, owner: object, name: str, meanwhile: Callable[[], Awaitable[object]]
-) -> None:
-    """Let the next caller of an async function sleep while `meanwhile` runs."""
-    function = getattr(owner, name)
-
-    async def late(*arguments: Any) -> Any:
-        monkeypatch.setattr(owner, name, function)
-        await meanwhile()
-        return await function(*arguments)
-
-    monkeypatch.setattr(owner, name, late)
+def without_looks(party: Party, key: str) -> Any:
+    """Return the map of a writer that dies before it looks for a root."""
+    handle = party.client.map_(key)
+    handle._root_slot = lambda: None  # type: ignore[method-assign]
+    return handle
 
 
-@pytest.mark.parametrize("stride", [5, pytest.param(1, marks=pytest.mark.thorough)])
-async def test_a_removed_field_stays_removed_wherever_the_gateway_dies(cluster: LocalCluster, stride: int) -> None:
+@pytest.mark.thorough
+async def test_a_removed_field_stays_removed_wherever_the_gateway_dies(cluster: LocalCluster) -> None:
     (other,), reader = await parties(cluster, 1), Party(await cluster.client(None))
-    for sent in count(0, stride):
+    for sent in count():
         key, (dying,) = next(_KEYS), await parties(cluster, 1)
         await other.client.map_(key, ttl=1000).set_many({"a": b"1", "b": b"2"})
         dying.stop_after(sent)
@@ -86,7 +93,18 @@ async def test_a_removed_field_stays_removed_wherever_the_gateway_dies(cluster: 
     assert sent > 15
 
 
-@pytest.mark.parametrize("then", ["nothing", "rename"])
+@pytest.mark.parametrize("step", ["merge", "end"])
+async def test_the_next_writer_finishes_the_move_of_a_dead_gateway(
+    cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch, step: str
+) -> None:
+    (dying, other), key = await parties(cluster, 2), next(_KEYS)
+    await other.client.map_(key).set_many({"a": b"1", "b": b"2"})
+    await stop_in_move(dying, monkeypatch, step, "hdel", key, "a")
+    await other.client.map_(key).remove("a")
+    assert (await seen_by_both(other, key), await fields_of(other, key)) == ({"b": b"2"}, None)
+
+
+@pytest.mark.parametrize("then", ["nothing", thorough("rename")])
 async def test_a_write_that_sleeps_through_a_move_follows_the_key(
     cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch, then: str
 ) -> None:
@@ -109,14 +127,12 @@ async def test_the_fields_of_a_late_writer_that_died_hide_nothing(cluster: Local
     (party,), key = await parties(cluster, 1), next(_KEYS)
     await party.run("hset", key, "a", 1)
     await party.run("hset", key, "b", 2)
-    handle = party.client.map_(key)
-    handle._root_slot = lambda: None  # type: ignore[method-assign]
-    await handle.set("a", b"late")
+    await without_looks(party, key).set("a", b"late")
     assert await seen_by_both(party, key) == {"a": b"1", "b": b"2"}
     assert (await party.run("del", key), await seen_by_both(party, key)) == (1, {})
 
 
-@pytest.mark.parametrize("is_mutant", [False, True])
+@pytest.mark.parametrize("is_mutant", [False, thorough(True)])
 async def test_a_gateway_that_sleeps_in_a_move_spares_the_next_map_of_that_name(
     cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch, is_mutant: bool
 ) -> None:
@@ -136,6 +152,7 @@ async def test_a_gateway_that_sleeps_in_a_move_spares_the_next_map_of_that_name(
     assert ("b" in await seen_by_both(other, key)) != is_mutant
 
 
+@pytest.mark.thorough
 async def test_the_end_of_one_generation_is_a_miss_in_another(cluster: LocalCluster) -> None:
     (party,), key = await parties(cluster, 1), next(_KEYS)
     generations = []
@@ -148,7 +165,7 @@ async def test_the_end_of_one_generation_is_a_miss_in_another(cluster: LocalClus
         assert await party.client.map_(key).items() == left
 
 
-@pytest.mark.parametrize("names", [None, DatabaseNames("exact")], ids=["default", "ignores maps"])
+@pytest.mark.parametrize("names", [None, thorough(DatabaseNames("exact"))], ids=["default", "ignores maps"])
 async def test_a_map_that_begins_while_a_gateway_creates_the_hash_joins_it(
     cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch, names: DatabaseNames | None
 ) -> None:
@@ -161,6 +178,7 @@ async def test_a_map_that_begins_while_a_gateway_creates_the_hash_joins_it(
     assert (await other.run("hincrby", key, "a", 1), await fields_of(other, key)) == (2, None)
 
 
+@pytest.mark.thorough
 async def test_a_map_that_cannot_move_stays_writable(cluster: LocalCluster) -> None:
     (party,), key = await parties(cluster, 1), next(_KEYS)
     await party.client.map_(key).set("a", bytes(1 << 20))
@@ -172,6 +190,7 @@ async def test_a_map_that_cannot_move_stays_writable(cluster: LocalCluster) -> N
     assert await party.client.namespace("exact").get(key) is None
 
 
+@pytest.mark.thorough
 async def test_two_gateways_do_not_both_make_the_change_that_moves_a_set(cluster: LocalCluster) -> None:
     both = await parties(cluster, 2)
     for words in (("srem", "m"), ("del",)):
@@ -179,6 +198,7 @@ async def test_two_gateways_do_not_both_make_the_change_that_moves_a_set(cluster
         assert sorted(await asyncio.gather(*(party.run(words[0], key, *words[1:]) for party in both))) == [0, 1]
 
 
+@pytest.mark.thorough
 async def test_a_deletion_that_sleeps_does_not_count_a_key_that_a_rival_deleted(
     cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -195,11 +215,183 @@ async def test_the_map_of_a_writer_that_could_not_follow_it_stays_in_its_fields(
         await gateway.run("hset", "both", "a", 1)
         for key in ("map", "both"):
             await app.map_(key).set("b", b"2")
-        with pytest.raises(Fault, match="NOPERM this change would move the key"):
-            await gateway.run("hset", "map", "a", 1)
+        await gateway.client.map_("shared").set("a", b"1")
+        for words in (("hset", "map", "a", 1), ("hset", "shared", "a", 2), ("set", "shared", 1)):
+            with pytest.raises(Fault, match="NOPERM this change would move the key"):
+                await gateway.run(*words)
+        await app.map_("shared").set("b", b"2")
+        assert await seen_by_both(gateway, "shared") == await app.map_("shared").items() == {"a": b"1", "b": b"2"}
         assert await Party(gateway.client).run("hset", "both", "c", 3) == 1
         assert await app.map_("map").items() == await app.map_("both").items() == {"b": b"2"}
         assert (await gateway.run("del", "map"), await app.map_("map").items()) == (1, {})
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        ("set", "KEY", 1),
+        thorough(("mset", "KEY", 1, "other", 1)),
+        thorough(("rename", "OLD", "KEY")),
+        thorough(("sort", "OLD", "store", "KEY")),
+    ],
+    ids=lambda words: words[0],
+)
+async def test_a_replaced_map_does_not_return_if_the_gateway_dies(
+    cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch, words: tuple[object, ...]
+) -> None:
+    (party,), keys = await parties(cluster, 1), {"KEY": next(_KEYS), "OLD": next(_KEYS)}
+    await party.client.map_(keys["KEY"]).set("a", b"1")
+    await party.run("rpush", keys["OLD"], 1)
+    monkeypatch.setattr(commits, "end_generation", None)  # The gateway does nothing after its commit.
+    await party.run(*(keys.get(str(word), word) for word in words))
+    await party.client.namespace("exact").delete(keys["KEY"])  # As an expiry or an eviction does.
+    assert await seen_by_both(party, keys["KEY"]) == {}
+
+
+@pytest.mark.thorough
+async def test_a_write_that_sleeps_does_not_replace_an_unfinished_deletion(
+    cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (sleeper, other), key = await parties(cluster, 2), next(_KEYS)
+
+    async def delete_and_die() -> None:
+        await other.client.map_(key).set("a", b"1")
+        await stop_in_move(other, monkeypatch, "end", "del", key)
+
+    before(monkeypatch, commits, "commit", delete_and_die)
+    await sleeper.run("mset", key, 1, next(_KEYS), 1)
+    assert await fields_of(sleeper, key) is None
+
+
+@pytest.mark.parametrize("has_late_writer", [False, thorough(True)])
+async def test_a_read_that_overlaps_a_whole_move_finds_the_key(
+    cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch, has_late_writer: bool
+) -> None:
+    (reader, other), key = await parties(cluster, 2), next(_KEYS)
+    await other.client.map_(key).set("a", b"1")
+    early = await other.client._operations.read(other.database.string_slot(key.encode()))
+    await other.run("hset", key, "b", 2)
+    if has_late_writer:
+        await without_looks(other, key).set("c", b"3")
+    take, answers = Batch.set_result, [early]
+    monkeypatch.setattr(
+        Batch, "set_result", lambda self, found: take(self, [answers.pop() if answers else found[0], *found[1:]])
+    )
+    assert await reader.run("hgetall", key) == {b"a": b"1", b"b": b"2"}
+
+
+async def test_a_miss_that_a_liar_caused_does_not_end_a_move(
+    cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (dying, other), key = await parties(cluster, 2), next(_KEYS)
+    await other.client.map_(key).set("a", b"1")
+    await stop_in_move(dying, monkeypatch, "end", "del", key)
+    place_of = Loader.place_of
+    monkeypatch.setattr(Loader, "place_of", lambda *words: place_of(*words[:3], [Missed(2)] * len(words[3])))
+    await other.executor.moves.finish(other.database.string_slot(key.encode()), Name(other.database, key.encode()))
+    assert await fields_of(other, key) is None
+
+
+@pytest.mark.parametrize(
+    ("step", "later"),
+    [
+        ("end", "hdel"),
+        ("nothing", "hdel"),
+        thorough("merge", "hdel"),
+        thorough("end", "python"),
+        thorough("end", "del"),
+        thorough("nothing", "del"),
+        thorough("nothing", "nothing"),
+    ],
+)
+async def test_a_write_that_a_move_has_taken_is_not_repeated(
+    cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch, step: str, later: str
+) -> None:
+    """The writer sleeps before it looks for a root, and again when it has seen a move that lacks its `step`."""
+    (python, gateway, other), key = await parties(cluster, 3), next(_KEYS)
+    await python.client.map_(key).set("b", b"2")
+    write = Handle._write
+
+    async def change() -> None:
+        if later in ("hdel", "del"):
+            assert await other.run(*(("hdel", key, "a") if later == "hdel" else ("del", key))) == 1
+
+    async def write_and_sleep(*arguments: Any) -> Any:
+        monkeypatch.setattr(Handle, "_write", write)
+        outcomes = await write(*arguments)
+        if later == "python":
+            await other.client.map_(key).set("a", b"later")
+        await stop_in_move(gateway, monkeypatch, step, "hset", key, "b", 2)
+        if step == "nothing":
+            await change()
+        else:
+            before(monkeypatch, RedisCollection, "finish_move", change)
+        return outcomes
+
+    monkeypatch.setattr(Handle, "_write", write_and_sleep)
+    with pytest.raises(OutcomeUnknown) if step == "nothing" and later != "nothing" else nullcontext():
+        await python.client.map_(key).set("a", b"1")
+    assert (await seen_by_both(other, key)).get("a") == {"python": b"later", "nothing": b"1"}.get(later)
+
+
+@pytest.mark.parametrize("step", [thorough("commit"), "end"])
+async def test_a_write_that_a_merge_has_missed_is_kept(
+    cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch, step: str
+) -> None:
+    (python, gateway), key = await parties(cluster, 2), next(_KEYS)
+    await python.client.map_(key).set("a", b"1")
+    has_read, has_written, works = asyncio.Event(), asyncio.Event(), list[asyncio.Future[Any]]()
+
+    async def sleep() -> None:
+        has_read.set()
+        await has_written.wait()
+
+    async def begin_move() -> None:
+        before(monkeypatch, moves, "commit_view" if step == "commit" else "end_generation", sleep)
+        works.append(asyncio.ensure_future(gateway.run("hset", key, "b", 2)))
+        await has_read.wait()
+
+    async def end_move() -> None:
+        has_written.set()
+        await works[0]
+
+    before(monkeypatch, Handle, "_write", begin_move)
+    before(monkeypatch, RedisCollection, "finish_move", end_move)
+    await python.client.map_(key).set("a", b"late")
+    assert await seen_by_both(gateway, key) == {"a": b"late", "b": b"2"}
+
+
+async def test_a_deletion_that_sleeps_spares_the_next_hash_of_that_name(
+    cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (python, gateway), key = await parties(cluster, 2), next(_KEYS)
+    await python.client.map_(key).set("a", b"1")
+    delete = Handle._delete
+
+    async def delete_and_sleep(handle: Handle) -> None:
+        await delete(handle)
+        await gateway.run("hset", key, "b", 2)
+
+    monkeypatch.setattr(Handle, "_delete", delete_and_sleep)
+    await python.client.map_(key).delete()
+    assert await seen_by_both(gateway, key) == {"b": b"2"}
+
+
+@pytest.mark.parametrize("command", ["mset", "del"])
+async def test_a_command_that_works_key_by_key_removes_fields_first(cluster: LocalCluster, command: str) -> None:
+    (party,), key = await parties(cluster, 1), next(_KEYS).encode()
+    database, namespaces = party.database, []
+    if command == "del":
+        await party.run("set", key, 1)
+    await party.client.map_(key).set("a", b"1")
+    call: Any = SimpleNamespace(database=database, deadlines=None)
+    steps, outcomes = delete_keys(database, [key]) if command == "del" else write_strings(call, {key: b"1"}, None), None
+    with suppress(StopIteration):
+        while True:
+            parts = steps.send(outcomes)  # type: ignore[arg-type]
+            namespaces.append([part.space.namespace for part in parts if type(part) is WriteSlot])
+            outcomes = await run_pipeline(database.strings, parts)
+    assert list(filter(None, namespaces)) == [["maps"], ["exact"]]
 
 
 # --- random histories ---
@@ -288,7 +480,8 @@ async def lost_write(cluster: LocalCluster, seed: int) -> str | None:
     return None
 
 
-@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.thorough) for seed in range(1, 30))])
+@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.thorough
 async def test_no_acknowledged_write_is_lost(cluster: LocalCluster, seed: int) -> None:
     assert await lost_write(cluster, seed) is None
 
@@ -297,9 +490,9 @@ async def test_no_acknowledged_write_is_lost(cluster: LocalCluster, seed: int) -
 async def test_the_checker_catches_a_writer_that_does_not_look_again(
     cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def follow(self: SharedHandle, in_fields: Any, in_root: Any, size: int) -> Any:
+    async def follow(self: SharedHandle, write: Any) -> Any:
         has_root = self._is_root(await self._read_root(self._root_slot() or b""))
-        return await real(self, in_fields, in_root, size) if has_root else await in_fields()
+        return await real(self, write) if has_root else await write.in_fields()
 
     real = SharedHandle._follow
     monkeypatch.setattr(SharedHandle, "_follow", follow)

@@ -11,18 +11,20 @@ import pytest
 import pytest_asyncio
 
 from quorumcache.client import Client
+from quorumcache.client.pipeline import ReadSlot
 from quorumcache.client.redis_data.errors import Fault
-from quorumcache.client.redis_data.executor import checks, commits, store
+from quorumcache.client.redis_data.executor import checks, commits, loader, store
 from quorumcache.client.redis_data.executor.sweeper import Sweeper
 from quorumcache.client.redis_data.records import PAGE_PREFIX, id_in
 from quorumcache.core import messages as m
-from quorumcache.core.client.outcome import is_gone
+from quorumcache.core.client.outcome import Missed, is_gone
+from quorumcache.core.client.transaction import resolve
 from quorumcache.core.config import NamespaceInfo, amend
 from quorumcache.core.messages.exact import CommitAll
 from quorumcache.testing import LocalCluster
 from tests.support.changing_cluster import live
 from tests.support.redis_gateway import WITH_EXACT
-from tests.support.redis_parties import Party
+from tests.support.redis_parties import Party, thorough
 
 pytestmark = pytest.mark.asyncio
 ITEMS = [b"%04d" % number + bytes(3000) for number in range(8)]
@@ -30,7 +32,8 @@ NewParty = Callable[[], Awaitable[Party]]
 
 
 @pytest_asyncio.fixture
-async def new_party() -> AsyncIterator[NewParty]:
+async def new_party(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[NewParty]:
+    monkeypatch.setattr(resolve, "PATIENCE_PART", 100)  # Do not wait long for the transactions of stopped parties.
     async with LocalCluster(namespaces=WITH_EXACT, tls=False) as cluster:
 
         async def new() -> Party:
@@ -52,8 +55,8 @@ async def value_id(party: Party, key: bytes) -> bytes:
     return id_in(await store.read_record(party.database, party.database.string_slot(key)))
 
 
-@pytest.mark.parametrize("is_mutant", [False, pytest.param(True, marks=pytest.mark.thorough)])
-@pytest.mark.parametrize("how", ["sweep", pytest.param("own expiry", marks=pytest.mark.thorough)])
+@pytest.mark.parametrize("is_mutant", [False, thorough(True)])
+@pytest.mark.parametrize("how", ["sweep", thorough("own expiry")])
 async def test_an_unfinished_persist_does_not_revive_a_root_without_its_pages(
     new_party: NewParty, monkeypatch: pytest.MonkeyPatch, how: str, is_mutant: bool
 ) -> None:
@@ -97,8 +100,8 @@ LATE_ROOTS: dict[str, tuple[list[tuple[object, ...]], tuple[object, ...], list[b
 }
 
 
-@pytest.mark.parametrize("is_mutant", [False, pytest.param(True, marks=pytest.mark.thorough)])
-@pytest.mark.parametrize("case", LATE_ROOTS)
+@pytest.mark.parametrize("is_mutant", [False, thorough(True)])
+@pytest.mark.parametrize("case", [case if case in ("new key", "more pages") else thorough(case) for case in LATE_ROOTS])
 async def test_a_gateway_that_sleeps_between_pages_and_root_writes_its_pages_again(
     new_party: NewParty, monkeypatch: pytest.MonkeyPatch, case: str, is_mutant: bool
 ) -> None:
@@ -205,3 +208,44 @@ async def test_after_a_revocation_each_list_is_whole_or_missing(
             assert await Party(bob.client).run("llen", "rewritten") == len(ITEMS) + 1
         finally:
             await asyncio.gather(*(client.close() for client in clients))
+
+
+@pytest.mark.parametrize("loss", ["oldest_epoch", "accept-loss"])
+@pytest.mark.thorough
+async def test_after_other_losses_each_list_is_whole_or_missing(tmp_path: Path, loss: str) -> None:
+    async with (
+        live(tmp_path, namespaces=(NamespaceInfo("exact", "exact"),), is_new=True, op_time_us=5_000_000) as cluster,
+        await Client.connect(cluster.signed, key=cluster.founded.writers["alice"]) as client,
+    ):
+        party = Party(client)
+        await party.run("rpush", "lost", *ITEMS)
+        page = max(await stored_pages(party))
+        if loss == "oldest_epoch":
+            await cluster.change(amend.successor_of(cluster.configuration))
+            after = amend.set_cluster(cluster.configuration, oldest_epoch=2)
+        else:
+            await client.delete(page)  # As if too many nodes had forgotten it.
+            after = amend.accept_loss(cluster.configuration)
+        await party.run("rpush", "kept", *ITEMS)
+        assert await party.run("rpush", "lost", "last") == len(ITEMS) + 1
+        await cluster.change(after)
+        assert await client.get("lost") is not None
+        assert (await party.run("llen", "lost"), await party.run("lrange", "kept", 0, -1)) == (0, ITEMS)
+
+
+async def test_a_page_that_only_seems_missing_deletes_nothing(
+    new_party: NewParty, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    writer, reader = await new_party(), await new_party()
+    await writer.run("rpush", "k", *ITEMS)
+    exact, run = writer.client.namespace("exact"), store.run_pipeline
+    await exact.delete(PAGE_PREFIX + await value_id(writer, b"k") + bytes(6))
+
+    async def with_uncertain_misses(space: Any, parts: Any) -> list[Any]:
+        outcomes = zip(parts, await run(space, parts), strict=True)
+        return [Missed(2) if type(part) is ReadSlot and b"maps" not in part.slot else it for part, it in outcomes]
+
+    for module in (store, loader):
+        monkeypatch.setattr(module, "run_pipeline", with_uncertain_misses)
+    await reader.sweep(3)
+    assert await reader.run("lrange", "k", 0, -1) == ITEMS

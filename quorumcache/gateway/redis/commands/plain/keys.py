@@ -24,8 +24,14 @@ def delete_keys(database: Database, keys: Sequence[bytes]) -> Steps:
     """Delete keys. Return how many existed when they were read."""
     wanted = list(dict.fromkeys(keys))
     seen = yield from database.look_up(wanted)
-    outcomes = yield [WriteSlot(space, slot, DELETE) for each in seen for space, slot in each.slots]
-    check_written(outcomes)
+    writes = [WriteSlot(space, slot, DELETE) for each in seen for space, slot in each.slots]
+    outcomes = []
+    if database.adopts and (hidden := [write for write in writes if write.space is not database.strings]):
+        # Fields go first, because they would reappear if only their root went.
+        outcomes = yield hidden
+        check_written(outcomes)
+        writes = [write for write in writes if write.space is database.strings]
+    check_written(outcomes + (yield writes))
     return sum(each.kind is not None for each in seen)
 
 

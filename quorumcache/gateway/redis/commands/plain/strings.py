@@ -57,8 +57,13 @@ def write_strings(call: Call, items: dict[bytes, bytes], at_ms: int | None) -> S
         else:
             expires_at_us = database.expires_at_us(when_ms)
         parts.append(database.put_string(key, value, expires_at_us))
-    parts += [probe for key in items for probe in database.probes(key)]
-    outcomes = yield parts
+    probes = [probe for key in items for probe in database.probes(key)]
+    if database.adopts:
+        # Fields go first, because they would reappear when a string ends that only hides them.
+        yield from database.remove_others(list(items), (yield probes))
+        check_written((yield parts))
+        return OK
+    outcomes = yield [*parts, *probes]
     check_written(outcomes[: len(items)])
     yield from database.remove_others(list(items), outcomes[len(items) :])
     return OK
