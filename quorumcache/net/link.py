@@ -16,6 +16,7 @@ import logging
 import os
 import random
 import ssl
+import time
 from collections import deque
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
@@ -50,6 +51,8 @@ class _Session:
     pin: NodePin | None
     channel: Channel
     welcome: Welcome
+    #: When the hello was sent, on the monotonic clock.
+    asked_s: float
     #: Whether the first attempt of its dialing opened it.
     is_first: bool = True
 
@@ -344,6 +347,7 @@ class Link:
                 client=self._key.public if self._key is not None else b"",
                 binding=binding,
             )
+            asked_s = time.monotonic()
             await websocket.send_bytes(opening.hello)
             message = await Pings().next(websocket)
             if message.type is not aiohttp.WSMsgType.BINARY:
@@ -369,7 +373,7 @@ class Link:
             raise
         # aiohttp has no public way to read the headers of the response.
         self.protocols = protocols_in(websocket._response.headers.get(PROTOCOLS_HEADER))
-        return _Session(websocket, pin, outcome[0], outcome[1])
+        return _Session(websocket, pin, outcome[0], outcome[1], asked_s)
 
     async def _serve(self, session: _Session) -> None:
         websocket, channel, answer = session.websocket, session.channel, session.welcome
@@ -385,7 +389,9 @@ class Link:
         self._backlog.extendleft(reversed(again))
         self._waiting.update(request_id for request_id, _ in again)
         self._backlog_bytes += sum(len(encoded) for _, encoded in again)
-        self._on_change(self.node.index, True, answer.clock_us)
+        # The welcome may have waited, as during a pause of this process. Our own clock says best for how long.
+        age_us = min(time.time_ns() // 1000 - answer.clock_us, round((time.monotonic() - session.asked_s) * 1e6))
+        self._on_change(self.node.index, True, answer.clock_us + max(0, age_us))
         if websocket._conn is not None and websocket._conn.protocol is not None:
             # A part of a large message ends the silence too. aiohttp has no public way to see such a part.
             websocket._conn.protocol._data_received_cb = self._hear

@@ -16,12 +16,18 @@ class ClusterClock:
 
     It adds `guess_us` to that clock until `q` nodes have reported theirs. Only `restart` can make the result run
     backwards.
+
+    A reply that has waited, as during a pause of the client, looks like a clock that is behind. So a report that lowers
+    a node's offset by more than `late_us` counts only as far as a later request proves it.
     """
 
-    __slots__ = ("_last_us", "_offsets", "_q", "is_known", "offset_us")
+    __slots__ = ("_doubts", "_last_us", "_late_us", "_offsets", "_q", "is_known", "offset_us")
 
-    def __init__(self, q: int, guess_us: int) -> None:
+    def __init__(self, q: int, guess_us: int, late_us: int = 1 << 62) -> None:
         self._q = q
+        self._late_us = late_us
+        #: Node -> when such a report came, and the id of the client's last request at that time.
+        self._doubts: dict[int, tuple[int, int]] = {}
         #: Whether q nodes have reported their clocks.
         self.is_known = False
         self._offsets: dict[int, int] = {}
@@ -29,12 +35,22 @@ class ClusterClock:
         #: Cluster time minus the client's clock, as of the last report.
         self.offset_us = guess_us
 
-    def report(self, node: int, clock_us: int, now_us: int) -> None:
-        """Note the clock of `node`, received at `now_us` on the client's clock."""
+    def report(self, node: int, clock_us: int, now_us: int, request_id: int = 0, last_id: int = 0) -> None:
+        """Note the clock of `node`, received at `now_us` on the client's clock.
+
+        `request_id` is the id of the request that the node answers, and `last_id` that of the client's last request.
+        """
         offset = clock_us - now_us
         before = self._offsets.get(node)
         if before is not None and -500 < offset - before < 500:
             return  # This runs for each reply, and half a millisecond does not matter.
+        if before is not None and offset < before - self._late_us:
+            since_us, since_id = self._doubts.get(node, (now_us, 0))
+            is_later = 0 < since_id < request_id <= last_id
+            if is_later or not since_id:
+                self._doubts[node] = now_us, last_id
+            # The node has read its clock after `since_us`, so its offset cannot be above this.
+            offset = min(before, clock_us - since_us) if is_later else before
         self._offsets[node] = offset
         if len(self._offsets) >= self._q:
             self.is_known = True

@@ -48,7 +48,7 @@ class Context(WriteQueue):
         self.writer = writer
         self.nonce = nonce
         self.random_bytes = random_bytes
-        self.clock = ClusterClock(configuration.q, guess_us)
+        self.clock = ClusterClock(configuration.q, guess_us, configuration.max_skew_us // 2)
         #: The requests to send, each with its nodes. The driver empties the list.
         self.outbox: list[tuple[tuple[int, ...], m.Request]] = []
         #: An optional callback of the driver: `on_full(slot, size_bytes, node_count)`. It is called if nodes claim to

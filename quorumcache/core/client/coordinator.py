@@ -231,7 +231,7 @@ class Coordinator(Context):
         """Note the clock in a node's reply, and pass the reply to the operation that waits for it, if any."""
         clock = self.clock
         was_guessed = not clock.is_known
-        clock.report(node, reply.clock_us, now_us)
+        clock.report(node, reply.clock_us, now_us, reply.id & (m.HELD_IDS - 1), self._next_id)
         if was_guessed and clock.restart(now_us, 3 * self.configuration.max_skew_us):
             self._renew_nonce()
         operation = self._routes.get(reply.id)

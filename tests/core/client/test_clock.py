@@ -56,3 +56,21 @@ def test_a_wrong_guess_far_ahead_is_given_up(guess_us: int, restarts: bool) -> N
     clock.report(0, 100, 0)
     assert clock.restart(0, 3 * S) == restarts
     assert clock.time_us(0) == (100 if restarts else guess_us)
+
+
+def test_replies_that_waited_during_a_pause_do_not_hold_cluster_time_back() -> None:
+    clock = ClusterClock(1, 0, late_us=S)
+    clock.report(0, 100 * S, 0, 1, 1)
+    for request_id in (2, 3):  # Both were answered at once, but the client slept for a minute.
+        clock.report(0, 100 * S, 60 * S, request_id, 3)
+    assert clock.time_us(60 * S) == 160 * S
+    clock.report(0, 160 * S, 120 * S, 4, 4)  # And again.
+    assert clock.time_us(120 * S) == 220 * S
+
+
+def test_the_second_answer_proves_that_a_clock_was_set_back() -> None:
+    clock = ClusterClock(1, 0, late_us=S)
+    clock.report(0, 100 * S, 0, 1, 1)
+    clock.report(0, 50 * S, 10 * S, 2, 2)
+    clock.report(0, 50 * S + 500, 10 * S + 1000, 3, 3)
+    assert clock.offset_us == 40 * S + 500
