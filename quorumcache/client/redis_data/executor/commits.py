@@ -37,7 +37,7 @@ async def commit_view(view: View, sweeper: Sweeper, *, is_rename: bool = False) 
         owners = await _stage(database, pages)
         # A write that ignores the old value must still not replace the root of an unfinished move.
         written = [slot for slot in changes if view.names[slot].database.adopts]
-        expected = {slot: snapshot.roots[slot].version for slot in (*view.read, *written)}
+        expected = {slot: snapshot.roots[slot].version for slot in sorted({*view.read, *written})}
         expected |= {slot: owners[slot] for slot in _owners_of_new_keys(view)}
         result = await commit(database.strings, expected, changes)
     except InvalidValue as error:

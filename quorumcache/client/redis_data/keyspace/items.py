@@ -58,7 +58,7 @@ class _HashTree:
 
     def values(self, names: Sequence[bytes]) -> list[bytes | None]:
         self._hash.fields.prefetch(names)
-        values = {name: self._hash.get(name) for name in set(names)}
+        values = {name: self._hash.get(name) for name in dict.fromkeys(names)}
         return [values[name] for name in names]
 
     def all(self) -> dict[bytes, bytes]:
