@@ -12,13 +12,15 @@ import secrets
 import sys
 import time
 from collections.abc import Callable
+from functools import partial
 from hashlib import blake2b
 from types import ModuleType
 from typing import Any, Final
 
 from quorumcache.client.redis_data.executor import sweeper
 from quorumcache.client.redis_data.structures import tree
-from quorumcache.net import peers, pings, testimonies
+from quorumcache.net import background, peers, pings, testimonies
+from quorumcache.ops import stored_keys
 from quorumcache.wire import keys
 from sim.mutants.base import Patches
 from sim.product.network import Network, Socket
@@ -59,9 +61,11 @@ def simulate(patches: Patches, world: World, plan: Plan, network: Network) -> No
     async def post_nothing(*_arguments: object, **_options: object) -> None:
         """Testimonies travel over plain HTTP, and no stored data depends on them."""
 
+    clocks = _clocks(world)
     drawing = {name: getattr(draw, name) for name in random.__all__ if hasattr(draw, name)}
     pairs: list[tuple[object, object]] = [
-        (time, _clocks(world)),
+        (time, clocks),
+        (background.Background, partial(background.Background, vars(clocks)["monotonic"])),
         (os, _Module(os, urandom=draw.randbytes, getpid=_process_id)),
         (secrets, _Module(secrets, token_bytes=draw.randbytes, token_hex=lambda size: draw.randbytes(size).hex())),
         (random, _Module(random, Random=new_generator, SystemRandom=new_generator, **drawing)),
@@ -118,4 +122,6 @@ def _lower_limits(patches: Patches, plan: Plan) -> None:
     patches.set(tree, "PAGE_BYTES", plan.page_bytes)
     patches.set(tree, "TOP_BYTES", plan.page_bytes)
     patches.set(tree, "EDITS_MAX", plan.edits_max)
+    patches.set(stored_keys, "KEYS_AT_ONCE", 2)
+    patches.set(sweeper, "KEPT_S", plan.sweep_s / 3)
     patches.wrap(sweeper, "_repeat", sooner)

@@ -86,7 +86,6 @@ class History:
             reply = (await gateway.call(commands))[-1]
         except Died:
             return
-        report.event(f"{gateway.process.name} -> {reply!r} for the call of {(call.start_us - START_US) / 1e6:.6f}")
         if not isinstance(reply, Error) or reply == "ERR no such key":
             replies = reply if as_script or len(commands) > 1 else (reply,)
             call.replies = tuple(map(model.comparable, call.commands, replies))
@@ -96,6 +95,8 @@ class History:
             call.is_refused = True
         elif not reply.startswith(("OUTCOMEUNKNOWN", "OOM")):
             report.verdict("linearizable", f"{call}: the reply is {reply}")
+        sent_s = (call.start_us - START_US) / 1e6
+        report.event(f"{gateway.process.name} -> {call.replies or reply!r} for the call of {sent_s:.6f}")
 
     def check(self, checker: str = "linearizable", more: Sequence[Call] = ()) -> bool:
         """Give the verdict on the calls and `more`. Return whether an order explains them."""

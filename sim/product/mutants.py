@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import Any, Final
 
 from quorumcache.client.collections.handle import Handle
@@ -13,6 +14,7 @@ from quorumcache.client.redis_data.database import Database
 from quorumcache.client.redis_data.executor import batch, checks, commits, eviction, moves, sweeper
 from quorumcache.client.redis_data.executor.store import read_record
 from quorumcache.client.redis_data.records import Record
+from quorumcache.core.client.clock import ClusterClock
 from quorumcache.core.model import PUT
 from quorumcache.ops import backup
 from sim.mutants.base import Catalogue, Patches
@@ -30,7 +32,7 @@ async def _only_read(_sweeper: object, database: Database, slot: bytes, **_optio
     return await read_record(database, slot)
 
 
-@_mutant("redis-storage, pages 3: the pages of an expired key go without a fence", workload="collections")
+@_mutant("redis-storage, pages 3: the pages of an expired key go without a fence", workload="lifetimes")
 def _expired_pages_freed_without_fence(patches: Patches) -> None:
     def make(fence: Any) -> Any:
         return lambda *arguments, **options: (_only_read if options else fence)(*arguments, **options)
@@ -38,7 +40,7 @@ def _expired_pages_freed_without_fence(patches: Patches) -> None:
     patches.wrap(sweeper.Sweeper, "_fence", make)
 
 
-@_mutant("redis-storage, pages 4: a sweep writes no fence", workload="collections")
+@_mutant("redis-storage, pages 4: a sweep writes no fence", workload="lifetimes")
 def _sweep_without_fence(patches: Patches) -> None:
     def make(fence: Any) -> Any:
         return lambda *arguments, **options: (fence if options else _only_read)(*arguments, **options)
@@ -46,7 +48,7 @@ def _sweep_without_fence(patches: Patches) -> None:
     patches.wrap(sweeper.Sweeper, "_fence", make)
 
 
-@_mutant("redis-storage, pages 2: the root of a new key does not expect its owner record", workload="collections")
+@_mutant("redis-storage, pages 2: the root of a new key does not expect its owner record", workload="lifetimes")
 def _new_root_ignores_owner(patches: Patches) -> None:
     patches.set(commits, "_owners_of_new_keys", lambda view: [])
 
@@ -85,7 +87,7 @@ def _no_check_after_revocation(patches: Patches) -> None:
 @_mutant("redis-storage, move: nobody finishes the move of a dead gateway", workload="maps")
 def _move_left_unfinished(patches: Patches) -> None:
     def only_own(finish: Any) -> Any:
-        return lambda *arguments, begins=False: finish(*arguments, begins=True) if begins else _succeed()
+        return lambda *arguments, begins=False: finish(*arguments, begins=True) if begins else asyncio.sleep(0)
 
     def only_first(must_move: Any) -> Any:
         return lambda view, slot, place, is_write: must_move(view, slot, place, is_write=False)
@@ -160,3 +162,8 @@ def _loader_without_lease(patches: Patches) -> None:
 @_mutant("database: nobody takes over the queue file of a dead process", workload="behind")
 def _queue_file_orphaned(patches: Patches) -> None:
     patches.set(WriteBehind, "_adopt_all", _succeed)
+
+
+@_mutant("4, write 1: replies that waited during a pause set cluster time back", workload="locks")
+def _late_replies_set_time_back(patches: Patches) -> None:
+    patches.wrap(ClusterClock, "__init__", lambda init: lambda self, q, guess_us, late_us: init(self, q, guess_us))

@@ -45,7 +45,9 @@ class Process(asyncio.AbstractEventLoop):
         self._on_error = on_error
         self._ready: deque[asyncio.Handle] = deque()
         self._has_turn = False
-        self._tasks: dict[asyncio.Task[Any], None] = {}
+        #: All tasks, each with whether its code is above `net/`.
+        self._tasks: dict[asyncio.Task[Any], bool] = {}
+        self._only_awaits = False
         self._fuse = 0
         self._fault: Callable[[], None] | None = None
 
@@ -56,10 +58,14 @@ class Process(asyncio.AbstractEventLoop):
         """Whether the process is paused or dead."""
         return self.is_paused or self.is_dead
 
-    def after_callbacks(self, count: int, fault: Callable[[], None]) -> None:
-        """Call `fault` when the loop has run `count` more callbacks, unless another fault is waiting."""
+    def after_callbacks(self, count: int, fault: Callable[[], None], *, only_awaits: bool = False) -> None:
+        """Call `fault` when the loop has run `count` more callbacks, unless another fault is waiting.
+
+        With `only_awaits`, only the steps of tasks above `net/` count. The gap between two operations of a command is
+        then as likely as a whole operation.
+        """
         if self._fault is None:
-            self._fuse, self._fault = count, fault
+            self._fuse, self._fault, self._only_awaits = count, fault, only_awaits
 
     def pause(self, duration_us: int) -> None:
         """Run nothing for this time, as after SIGSTOP. Clocks go on, and messages wait."""
@@ -127,7 +133,8 @@ class Process(asyncio.AbstractEventLoop):
         self, coro: Coroutine[Any, Any, T], *, name: str | None = None, context: Context | None = None
     ) -> asyncio.Task[T]:
         task = asyncio.Task(coro, loop=self, name=name, context=context)
-        self._tasks[task] = None  # The garbage collector must not run the `finally` blocks of a dead process.
+        # Keep each task, because the garbage collector must not run the `finally` blocks of a dead process.
+        self._tasks[task] = not getattr(coro, "__qualname__", "").startswith("Link.")
         return task
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
@@ -170,13 +177,19 @@ class Process(asyncio.AbstractEventLoop):
                 if self.is_paused or self.is_dead:
                     break
                 if not (handle := ready.popleft()).cancelled():
+                    callback = None if self._fault is None else handle._callback  # type: ignore[attr-defined]
                     handle._run()
-                    self._fuse -= 1
-                    if self._fault is not None and self._fuse <= 0:
-                        fault, self._fault = self._fault, None
-                        fault()
+                    if callback is not None:
+                        self._burn_fuse(getattr(callback, "__self__", None))
         finally:
             asyncio._set_running_loop(None)
+
+    def _burn_fuse(self, owner: object) -> None:
+        if not self._only_awaits or (isinstance(owner, asyncio.Task) and self._tasks[owner]):
+            self._fuse -= 1
+        if self._fault is not None and self._fuse <= 0:
+            fault, self._fault = self._fault, None
+            fault()
 
 
 def current() -> Process:

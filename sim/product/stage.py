@@ -22,6 +22,8 @@ T = TypeVar("T")
 
 #: A fault comes after at most this many callbacks. A command that writes pages takes about half as many.
 _FUSE_MAX: Final = 300
+#: The same in steps of tasks.
+_AWAITS_MAX: Final = 14
 #: After the last fault, each call has to succeed within this time.
 HEALING_S_MAX: Final = 60.0
 #: After this time without a reply, a user makes the next call. The reply still counts when it comes.
@@ -133,7 +135,10 @@ class Stage:
                 self.pause(process, self.plan.duration_us(draw))
 
         if self.is_faulty and draw.random() < self.plan.stop_chance:
-            process.after_callbacks(round(log_uniform(draw, 4, _FUSE_MAX)), stop)
+            if draw.random() < 0.5:
+                process.after_callbacks(draw.randint(2, _AWAITS_MAX), stop, only_awaits=True)
+            else:
+                process.after_callbacks(round(log_uniform(draw, 8, _FUSE_MAX)), stop)
 
     def kill(self, process: Process) -> None:
         """Kill a process now."""

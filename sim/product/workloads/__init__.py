@@ -6,10 +6,11 @@ from collections.abc import Callable, Coroutine
 from typing import Any, Final
 
 from sim.product.stage import Stage
-from sim.product.workloads import backups, behind, cached, collections, full, locks, maps, queues, revocation
+from sim.product.workloads import backups, behind, cached, collections, full, lifetimes, locks, maps, queues, revocation
 
 WORKLOADS: Final[dict[str, Callable[[Stage], Coroutine[Any, Any, None]]]] = {
     "collections": collections.run,
+    "lifetimes": lifetimes.run,
     "queues": queues.run,
     "maps": maps.run,
     "revocation": revocation.run,

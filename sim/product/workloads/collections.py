@@ -63,7 +63,7 @@ class Group:
             case "delete":
                 return words("DEL", key)
             case "expire":
-                return words("PEXPIREAT", key, self._stage.world.now_us // 1000 + round(log_uniform(draw, 200, 3000)))
+                return words("PEXPIREAT", key, self._stage.world.now_us // 1000 + round(log_uniform(draw, 60, 2000)))
             case "persist":
                 return words("PERSIST", key)
             case "move" if len(keys) > 1:

@@ -108,7 +108,7 @@ class _Shared:
         start_us = self._stage.world.now_us
         reply = await self._send("HGETALL" if self._is_map else "SMEMBERS")
         pairs = zip(reply[::2], reply[1::2], strict=True) if self._is_map else ((name, _PRESENT) for name in reply)
-        self._registers.note_read(_NAMES, {name.decode(): value for name, value in pairs}, start_us, "Redis")
+        self._registers.note_read(_NAMES, {name.decode(): value for name, value in sorted(pairs)}, start_us, "Redis")
 
     async def _expire(self) -> None:
         with self._registers.writing(dict.fromkeys(_NAMES), "expiry"):
