@@ -10,6 +10,8 @@ import sys
 from collections.abc import Coroutine
 from typing import Any, Final, TypeVar
 
+from quorumcache.net.loop_errors import ignore_closed_connections
+
 T = TypeVar("T")
 
 PIPE_POLL_S: Final = 0.2
@@ -18,17 +20,6 @@ PIPE_POLL_S: Final = 0.2
 def words_of(problem: OSError) -> str:
     """Return the operating system's reason for an error, without the text that asyncio adds."""
     return os.strerror(problem.errno) if problem.errno is not None and problem.errno > 0 else str(problem)
-
-
-def ignore_closed_connections(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
-    """Handle the errors of an event loop, but ignore a harmless one of uvloop.
-
-    uvloop may still write to a TLS connection that was just closed, and reports that as a fatal error. Clients close
-    connections in this way when an epoch begins.
-    """
-    fault = context.get("exception")
-    if not (isinstance(fault, RuntimeError) and "the handler is closed" in str(fault)):
-        loop.default_exception_handler(context)
 
 
 def run_loop(main: Coroutine[Any, Any, T]) -> T:

@@ -17,6 +17,7 @@ from typing import Any, NamedTuple
 from quorumcache.core.config import Configuration, parse_toml
 from quorumcache.core.node.state import NodeLimits
 from quorumcache.errors import QuorumCacheError
+from quorumcache.net.loop_errors import ignore_closed_connections
 from quorumcache.node import RunningNode
 from quorumcache.node.garbage_collection import collect_seldom, freeze_existing_objects
 from quorumcache.storage import Storage, storage_of
@@ -43,6 +44,7 @@ def run(make: Callable[[Job], RunningNode]) -> None:
     import uvloop
 
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+        runner.get_loop().set_exception_handler(ignore_closed_connections)
         runner.run(_run(make))
 
 
