@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 CONNECT_S: Final = 5.0
 COUNT_S: Final = 20.0
 
-_WORDS: Final[dict[Result, str]] = {
+_REVOCATION_WORDS: Final[dict[Result, str]] = {
     "kept": "kept",
     "set back": "set back to the backup",
     "untrusted": "not trusted",
@@ -143,7 +143,9 @@ def _check_means(config: Configuration, names: list[str], secret: SigningKey | N
 
 def _show_report(report: Report, name: str, cluster: Path, *, writes: bool) -> None:
     for space, results in report.results.items():
-        counts = ", ".join(f"{results[result]:,} {words}" for result, words in _WORDS.items() if results[result])
+        counts = ", ".join(
+            f"{results[result]:,} {words}" for result, words in _REVOCATION_WORDS.items() if results[result]
+        )
         typer.echo(f"{space}: " + ((counts if writes else f"{results.total():,} keys") if results else "no keys"))
     if report.epochs:
         typer.echo(f"\nThe revocation will drop {report.epochs.total():,} keys of {name}. To keep them:")

@@ -32,7 +32,7 @@ from quorumcache.ops.stored_keys import KeyReader, Stored, open_source
 from quorumcache.wire.keys import SigningKey
 
 #: The default for how long a backup searches for the cut of one namespace.
-WAIT_S: Final = 120.0
+CUT_WAIT_S: Final = 120.0
 #: After this time, the search reads only the keys of transactions again. Shorter rounds find a cut more easily.
 ALL_CHANGES_S: Final = 10.0
 #: A round reads at most this many changed keys, besides those with marks.
@@ -52,7 +52,7 @@ async def back_up(
     writer: BackupWriter,
     *,
     timeout_s: float,
-    wait_s: float = WAIT_S,
+    wait_s: float = CUT_WAIT_S,
     directory: Path | None = None,
     show: Callable[[str], None] = lambda text: None,
 ) -> Contents:

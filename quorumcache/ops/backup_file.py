@@ -62,7 +62,7 @@ BACKUP_MAGIC: Final = BACKUP_PREFIX + b"2\n"
 _FIRST_MAGIC: Final = BACKUP_PREFIX + b"1\n"
 #: A report names this many keys at most.
 NAMED_MAX: Final = 10
-_SCHEMA: Final = """
+_INDEX_SCHEMA: Final = """
     CREATE TABLE keys (slot BLOB PRIMARY KEY, at INTEGER, size INTEGER, writer BLOB) WITHOUT ROWID;
     CREATE TABLE roots (at INTEGER PRIMARY KEY);
     CREATE TABLE decided (identity BLOB PRIMARY KEY) WITHOUT ROWID;
@@ -380,7 +380,7 @@ class Backup:
 @contextmanager
 def read_backup(file: IO[bytes]) -> Iterator[Backup]:
     """Yield the backup in an open file. Raises InvalidProof."""
-    with temporary_database(_SCHEMA) as index:
+    with temporary_database(_INDEX_SCHEMA) as index:
         yield Backup(file, index)
 
 

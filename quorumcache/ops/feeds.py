@@ -25,7 +25,7 @@ from quorumcache.net.peers import Peers
 from quorumcache.wire.keys import SigningKey
 
 #: Feeds are bounded, so the follower catches up at least this often.
-POLL_S: Final = 0.1
+FEED_POLL_S: Final = 0.1
 #: A request without an answer is repeated after this time.
 RESEND_S: Final = 1.0
 #: The follower begins this many headers back. A write that is under way at its start may be at some nodes already.
@@ -109,8 +109,8 @@ class Follower:
     async def keep_up(self) -> None:
         """Catch up regularly until the task is cancelled."""
         while True:
-            await asyncio.sleep(POLL_S)
-            if self._clock() > self._caught_up_s + POLL_S:
+            await asyncio.sleep(FEED_POLL_S)
+            if self._clock() > self._caught_up_s + FEED_POLL_S:
                 # The owner's next call of `catch_up` raises the error again, if it lasts.
                 with contextlib.suppress(Unavailable):
                     await self.catch_up()

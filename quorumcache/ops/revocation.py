@@ -49,7 +49,7 @@ from quorumcache.wire.keys import SigningKey
 from quorumcache.wire.sealing import DataKeys
 
 #: How often an exact key is read, if it keeps changing.
-LOOKS_MAX: Final = 8
+REVOCATION_LOOKS_MAX: Final = 8
 #: The types whose fields only their own writer may replace. Such a key has to be deleted, and written again.
 _OWNED_FIELDS: Final = ("counter", "siblings")
 
@@ -232,7 +232,7 @@ class Keeper:
         async for slots in _key_slots(reader):
             # A compare-and-set first finishes a write that the rotation has interrupted. So look again after each.
             kept: set[bytes] = set()
-            for _ in range(LOOKS_MAX):
+            for _ in range(REVOCATION_LOOKS_MAX):
                 if not (slots := await self._look_at(reader, slots, kept)):
                     break
             else:
@@ -264,7 +264,7 @@ class Keeper:
         """Sign the trusted pages of a key again, and return the `_doubts` about the others."""
         done: set[bytes] = set()
         doubts: list[int] = []
-        for _ in range(LOOKS_MAX):
+        for _ in range(REVOCATION_LOOKS_MAX):
             seen = stored.seen()
             contents = (seen.content,) if seen.mark is None else (seen.mark.old, seen.mark.new)
             try:

@@ -17,7 +17,7 @@ import msgspec
 from quorumcache.core.model import Entry
 from quorumcache.errors import DiskFailed
 
-_DECODER: Final = msgspec.msgpack.Decoder(list[Entry])
+_SPOOL_DECODER: Final = msgspec.msgpack.Decoder(list[Entry])
 _ROWS_AT_ONCE: Final = 1024
 
 
@@ -77,7 +77,7 @@ class Spool:
         if row is None:
             return []
         self._file.seek(row[0])
-        return _DECODER.decode(self._file.read(row[1]))
+        return _SPOOL_DECODER.decode(self._file.read(row[1]))
 
     def slots(self, namespace: str, *, unchecked: bool = False) -> Iterator[bytes]:
         """Yield the slots of a namespace's keys in order, or only the unchecked ones. Copies may change meanwhile."""
@@ -102,7 +102,7 @@ class Spool:
         return [slot for (slot,) in rows]
 
 
-_SCHEMA: Final = """
+_SPOOL_SCHEMA: Final = """
     CREATE TABLE copies (slot BLOB PRIMARY KEY, at INTEGER, size INTEGER, is_unchecked INTEGER) WITHOUT ROWID;
     CREATE INDEX unchecked ON copies (slot) WHERE is_unchecked;
     CREATE TABLE held (slot BLOB PRIMARY KEY, at INTEGER, size INTEGER, is_unchecked INTEGER) WITHOUT ROWID;
@@ -123,5 +123,5 @@ def slot_bounds(namespace: str) -> tuple[bytes, bytes]:
 @contextmanager
 def open_spool(directory: Path | None) -> Iterator[Spool]:
     """Yield an empty spool whose values are in `directory`."""
-    with tempfile.TemporaryFile(dir=directory) as file, temporary_database(_SCHEMA) as index:
+    with tempfile.TemporaryFile(dir=directory) as file, temporary_database(_SPOOL_SCHEMA) as index:
         yield Spool(file, index)

@@ -41,7 +41,7 @@ _MOVED_CURSOR: Final = re.compile("r(?:[0-9a-f]{2})*")
 #: How often a write follows a key that is moved and deleted again and again.
 _ATTEMPTS_MAX: Final = 16
 #: How often a write reads the exact slot if too few nodes vouch for a miss.
-_READS_MAX: Final = 4
+_ROOT_READS_MAX: Final = 4
 _PERHAPS_MOVED: Final = "written while a Redis gateway moved the key: the write may have taken effect or not"
 
 #: Names with their new values. None removes a name.
@@ -260,7 +260,7 @@ class SharedHandle(Handle):
     async def _read_root(self, slot: bytes, *, fences: bool = False) -> Found | Missed:
         """Read the exact slot. With `fences`, make sure that an expired root does not return."""
         operations = self._operations
-        for _ in range(_READS_MAX):
+        for _ in range(_ROOT_READS_MAX):
             outcome = await operations.read(slot)
             if isinstance(outcome, Found):
                 return outcome

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from io import BytesIO
 from typing import Final
 
-_HEADER_BYTES: Final = 12
+_CHUNK_HEADER_BYTES: Final = 12
 _CALL: Final = 28
 #: Instructions that call a function and always use its results: a tail call, and the step of a `for ... in`.
 _OTHER_CALLS: Final = (29, 33)
@@ -22,7 +22,7 @@ _CONSTANT_BYTES: Final = {0: 0, 1: 1, 3: 8}
 def lines_with_unused_results(bytecode: bytes) -> bytes:
     """Return a byte for each line, from line 1 on. It is 1 if the line has calls, and uses the results of none."""
     unused, used = set(), set()
-    for instruction, line in _instructions(BytesIO(bytecode[_HEADER_BYTES:])):
+    for instruction, line in _instructions(BytesIO(bytecode[_CHUNK_HEADER_BYTES:])):
         operation, results = instruction & 63, (instruction >> 14 & 511) - 1
         if operation == _CALL and results == 0:
             unused.add(line)

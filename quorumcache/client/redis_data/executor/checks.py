@@ -24,7 +24,7 @@ from quorumcache.core.model import PUT, slot_parts
 
 #: A gateway remembers the results of this many checks.
 CHECKS_MAX: Final = 100_000
-_ALONE: Final = b"alone"
+_CHECKED_ALONE: Final = b"alone"
 
 
 class Checks:
@@ -58,11 +58,11 @@ class Checks:
 
     def is_alone(self, database: Database, record: Record) -> bool:
         """Return whether a stored record is known to be the whole value of its key."""
-        return not database.adopts or stage_in(record) != NEW or self._has(_ALONE + record.version)
+        return not database.adopts or stage_in(record) != NEW or self._has(_CHECKED_ALONE + record.version)
 
     def note_alone(self, version: bytes) -> None:
         """Remember that a read found no fields. That read must have begun after the root existed."""
-        self._add(_ALONE + version)
+        self._add(_CHECKED_ALONE + version)
 
     async def check_pages(self, database: Database, slot: bytes, root: Record) -> bool:
         """Read all pages of a root, and return whether they exist. Pages may be gone because the root was replaced."""

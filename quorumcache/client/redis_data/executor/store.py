@@ -20,7 +20,7 @@ from quorumcache.core.model import DELETE, PUT, SALT_BYTES, header_expires_at, h
 from quorumcache.errors import OutcomeUnknown, Unavailable
 
 #: A record has up to 1 MiB, so this bounds the memory of `read_records`.
-_READS_MAX: Final = 64
+_RECORD_READS_MAX: Final = 64
 _WRITES_MAX: Final = 256
 
 
@@ -68,8 +68,8 @@ async def certain_record(database: Database, slot: bytes, outcome: Outcome) -> R
 
 async def read_records(database: Database, slots: Sequence[bytes]) -> AsyncIterator[tuple[bytes, Record]]:
     """Yield each slot with its record. A miss is certain, as in `read_record`."""
-    for at in range(0, len(slots), _READS_MAX):
-        some = slots[at : at + _READS_MAX]
+    for at in range(0, len(slots), _RECORD_READS_MAX):
+        some = slots[at : at + _RECORD_READS_MAX]
         for slot, outcome in zip(some, await run_pipeline(database.strings, [*map(ReadSlot, some)]), strict=True):
             yield slot, await certain_record(database, slot, outcome)
 

@@ -9,7 +9,7 @@ from quorumcache.client.redis_data.errors import Fault, shown
 
 NO_WRITES: Final = b"no-writes"
 #: The other flags have no effect here.
-_FLAGS: Final = (NO_WRITES, b"allow-oom", b"allow-stale", b"no-cluster", b"allow-cross-slot-keys")
+_SCRIPT_FLAGS: Final = (NO_WRITES, b"allow-oom", b"allow-stale", b"no-cluster", b"allow-cross-slot-keys")
 
 
 def flags_of(source: bytes) -> set[bytes] | None:
@@ -30,7 +30,7 @@ def flags_of(source: bytes) -> set[bytes] | None:
         if not option.startswith(b"flags="):
             raise Fault(f"ERR Unknown lua shebang option: {shown(option)}")
         for flag in option[6:].split(b",") if option[6:] else ():
-            if flag not in _FLAGS:
+            if flag not in _SCRIPT_FLAGS:
                 raise Fault(f"ERR Unexpected flag in script shebang: {shown(flag)}")
             flags.add(flag)
     return flags
