@@ -6,7 +6,7 @@ import argparse
 import sys
 from collections import Counter
 
-from sim.product.mutants import MUTANTS
+from sim.product.mutants import PRODUCT_MUTANTS
 from sim.product.report import Result
 from sim.product.runner import run_seed
 from sim.product.workloads import WORKLOADS
@@ -23,7 +23,7 @@ def main(arguments: list[str] | None = None) -> int:
         return int(bool(result.violations))
     seeds = range(options.first, options.first + options.count)
     if options.command == "mutants":
-        return int(not all([_hunt(name, seeds) for name in options.names or MUTANTS]))  # noqa: C419 - hunts them all
+        return int(not all([_hunt(name, seeds) for name in options.names or PRODUCT_MUTANTS]))  # noqa: C419 - hunts them all
     results: list[Result] = []
     for seed in seeds:
         if sys.stderr.isatty():
@@ -41,7 +41,7 @@ def _parser() -> argparse.ArgumentParser:
     run = commands.add_parser("run", help="run one seed")
     mutants = commands.add_parser("mutants", help="put known faults in, and run seeds until one finds each")
     run.add_argument("seed", type=int)
-    run.add_argument("--mutant", choices=MUTANTS, default="", metavar="NAME", help="put this fault in")
+    run.add_argument("--mutant", choices=PRODUCT_MUTANTS, default="", metavar="NAME", help="put this fault in")
     run.add_argument("--trace", action="store_true", help="print each call, reply and fault")
     mutants.add_argument("names", nargs="*", type=_mutant_name, metavar="NAME", help="default: all")
     for command, count in ((seeds, 50), (mutants, 300)):
@@ -53,8 +53,8 @@ def _parser() -> argparse.ArgumentParser:
 
 
 def _mutant_name(text: str) -> str:
-    if text not in MUTANTS:
-        raise argparse.ArgumentTypeError(f"there is no mutant {text!r}: choose from {', '.join(MUTANTS)}")
+    if text not in PRODUCT_MUTANTS:
+        raise argparse.ArgumentTypeError(f"there is no mutant {text!r}: choose from {', '.join(PRODUCT_MUTANTS)}")
     return text
 
 
@@ -66,7 +66,7 @@ def _count(text: str) -> int:
 
 def _hunt(name: str, seeds: range) -> bool:
     """Return whether one of the seeds fails with the mutant, and passes without it."""
-    workload = MUTANTS[name].aim["workload"]
+    workload = PRODUCT_MUTANTS[name].aim["workload"]
     for seed in seeds:
         result = run_seed(seed, workload, mutant=name)
         # A mutant that no longer fits the code raises an exception, which proves nothing about the checkers.

@@ -11,11 +11,11 @@ from quorumcache.core.node.state import NodeLimits
 from quorumcache.testing.byzantine import LIES
 from sim.product.environment import FastKey
 from sim.product.nodes import Machine, NodeProgram
-from sim.product.plan import MAX_SKEW_US, OP_TIME_US
+from sim.product.plan import CLOCK_SKEW_US, OP_TIME_US
 from sim.product.process import current
 from sim.product.stage import Stage
 
-WRITERS: Final = ("app", "leaked")
+_WRITER_NAMES: Final = ("app", "leaked")
 _NODES: Final = 4
 #: Few, because nodes look at each shard regularly.
 _SHARDS: Final = 2
@@ -38,7 +38,7 @@ class Cluster:
             cluster_id=name,
             f=1,
             shards=_SHARDS,
-            max_skew_us=MAX_SKEW_US,
+            max_skew_us=CLOCK_SKEW_US,
             op_time_us=OP_TIME_US,
             grace_us=OP_TIME_US // 25,
             tls=False,
@@ -51,7 +51,7 @@ class Cluster:
                 NamespaceInfo("maps", type="map"),
                 NamespaceInfo("sets", type="set"),
             ),
-            writers=tuple(WriterInfo(writer, FastKey(writer).public) for writer in WRITERS),
+            writers=tuple(WriterInfo(writer, FastKey(writer).public) for writer in _WRITER_NAMES),
         )
         #: The configuration that new clients start with.
         self.signed = signed_by_admin(configuration)

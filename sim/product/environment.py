@@ -14,7 +14,7 @@ import time
 from collections.abc import Callable
 from functools import partial
 from hashlib import blake2b
-from types import ModuleType
+from types import ModuleType, SimpleNamespace
 from typing import Any, Final
 
 from quorumcache.client.redis_data.executor import sweeper
@@ -58,6 +58,9 @@ def simulate(patches: Patches, world: World, plan: Plan, network: Network) -> No
     def new_generator(seed: Any = None) -> random.Random:
         return random.Random(draw.getrandbits(64) if seed is None else seed)
 
+    def random_hex(size: int) -> str:
+        return draw.randbytes(size).hex()
+
     async def post_nothing(*_arguments: object, **_options: object) -> None:
         """Testimonies travel over plain HTTP, and no stored data depends on them."""
 
@@ -67,7 +70,7 @@ def simulate(patches: Patches, world: World, plan: Plan, network: Network) -> No
         (time, clocks),
         (background.Background, partial(background.Background, vars(clocks)["monotonic"])),
         (os, _Module(os, urandom=draw.randbytes, getpid=_process_id)),
-        (secrets, _Module(secrets, token_bytes=draw.randbytes, token_hex=lambda size: draw.randbytes(size).hex())),
+        (secrets, SimpleNamespace(token_bytes=draw.randbytes, randbelow=draw.randrange, token_hex=random_hex)),
         (random, _Module(random, Random=new_generator, SystemRandom=new_generator, **drawing)),
         (random.random, draw.random),
         (random.Random, new_generator),

@@ -15,13 +15,13 @@ from typing import Any, Final
 
 from sim.product import model
 from sim.product.gateways import Error, Gateway, Gateways, Words, words
-from sim.product.plan import MAX_SKEW_US
-from sim.product.stage import HEALING_S_MAX, PATIENCE_S, Died, Stage
+from sim.product.plan import CLOCK_SKEW_US
+from sim.product.stage import HEALING_S_MAX, USER_PATIENCE_S, Died, Stage
 from sim.world.clock import START_US
 
 NEVER: Final = 1 << 62
 _STEPS_MAX: Final = 100_000
-_EXPIRY_MARGIN_US: Final = 2 * MAX_SKEW_US
+_EXPIRY_MARGIN_US: Final = 2 * CLOCK_SKEW_US
 #: Runs the commands in ARGV, each of which begins with the number of its words.
 _SCRIPT: Final = b"""local replies, at = {}, 1
 while ARGV[at] do
@@ -64,7 +64,7 @@ class History:
         """Send one command, or several as one transaction or script. Return when the reply is there or late."""
         call = Call(commands, self._stage.world.now_us)
         self.calls.append(call)
-        await asyncio.wait([self._stage.spawn(self._run(gateway, call, as_script))], timeout=PATIENCE_S)
+        await asyncio.wait([self._stage.spawn(self._run(gateway, call, as_script))], timeout=USER_PATIENCE_S)
         return call
 
     async def insist(self, gateways: Gateways, *commands: Words) -> tuple[Any, ...]:

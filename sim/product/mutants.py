@@ -21,7 +21,7 @@ from sim.mutants.base import Catalogue, Patches
 
 _CATALOGUE: Final = Catalogue()
 _mutant: Final = _CATALOGUE.add
-MUTANTS: Final = _CATALOGUE.mutants
+PRODUCT_MUTANTS: Final = _CATALOGUE.mutants
 
 
 async def _succeed(*_arguments: object) -> bool:

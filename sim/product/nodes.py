@@ -28,7 +28,7 @@ from sim.world.disk import StateOnDisk
 from sim.world.key_record import SealMemory
 
 #: Twice as long as in a real node, because most of a run is idle time.
-_TICK_S: Final = 0.1
+_NODE_TICK_S: Final = 0.1
 _CREDIT_BYTES: Final = 16 << 20
 
 _Session = tuple[Socket, handshake.Channel]
@@ -81,7 +81,7 @@ class NodeProgram:
         return self.process.world.now_us + self.process.offset_us
 
     def _tick(self) -> None:
-        self.process.call_later(_TICK_S, self._tick)
+        self.process.call_later(_NODE_TICK_S, self._tick)
         self.lifecycle.tick(self._clock_us())
         self._tasks.update()
         self._tasks.check()

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Final
 
 OP_TIME_US: Final = 500_000
-MAX_SKEW_US: Final = 20_000
+CLOCK_SKEW_US: Final = 20_000
 
 
 @dataclass(frozen=True)

@@ -10,7 +10,7 @@ from quorumcache.client import Client
 from quorumcache.errors import OutcomeUnknown, Unavailable
 from sim.product.cluster import Cluster
 from sim.product.process import Process
-from sim.product.stage import HEALING_S_MAX, PATIENCE_S, Died
+from sim.product.stage import HEALING_S_MAX, USER_PATIENCE_S, Died
 
 S = TypeVar("S")
 T = TypeVar("T")
@@ -30,7 +30,7 @@ class Programs(Generic[S]):
         self._started_count = 0
         self._running = [self._start() for _ in range(_COUNT)]
 
-    async def call(self, work: Callable[[S], Awaitable[object]], *, patience_s: float | None = PATIENCE_S) -> None:
+    async def call(self, work: Callable[[S], Awaitable[object]], *, patience_s: float | None = USER_PATIENCE_S) -> None:
         """Run `work` in any process, which may fail meanwhile. Return when `work` has ended or failed, or is late."""
 
         async def attempt() -> None:

@@ -12,7 +12,7 @@ from typing import Final
 from sim.mutants.base import Patches
 from sim.product.environment import simulate
 from sim.product.gateways import simulate_gateways
-from sim.product.mutants import MUTANTS
+from sim.product.mutants import PRODUCT_MUTANTS
 from sim.product.plan import plan_of
 from sim.product.report import Report, Result
 from sim.product.stage import HEALING_S_MAX, Stage
@@ -43,7 +43,7 @@ def run_seed(seed: int, workload: str = "", *, mutant: str = "", show: Callable[
         for name, value in (("handlers", [_Log(stage.report)]), ("propagate", False)):
             patches.set(logger, name, value)
         if mutant:
-            MUTANTS[mutant].patch(patches)
+            PRODUCT_MUTANTS[mutant].patch(patches)
         try:
             _play(stage, result.workload)
         finally:

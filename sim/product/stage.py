@@ -13,7 +13,7 @@ from typing import Any, Final, TypeVar
 
 from sim.mutants.base import Patches
 from sim.product.network import Network
-from sim.product.plan import MAX_SKEW_US, Plan, log_uniform
+from sim.product.plan import CLOCK_SKEW_US, Plan, log_uniform
 from sim.product.process import Process
 from sim.product.report import Report
 from sim.world.clock import World
@@ -27,7 +27,7 @@ _AWAITS_MAX: Final = 14
 #: After the last fault, each call has to succeed within this time.
 HEALING_S_MAX: Final = 60.0
 #: After this time without a reply, a user makes the next call. The reply still counts when it comes.
-PATIENCE_S: Final = 1.0
+USER_PATIENCE_S: Final = 1.0
 
 
 class Died(Exception):
@@ -51,7 +51,7 @@ class Stage:
 
     def clock_offset_us(self) -> int:
         """Return the error of a new machine's clock."""
-        return self._draw.randint(-MAX_SKEW_US // 2, MAX_SKEW_US // 2)
+        return self._draw.randint(-CLOCK_SKEW_US // 2, CLOCK_SKEW_US // 2)
 
     def process(self, name: str, offset_us: int | None = None) -> Process:
         """Return a new process."""

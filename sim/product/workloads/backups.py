@@ -18,7 +18,7 @@ from sim.product.gateways import Gateways, words
 from sim.product.history import Call, History
 from sim.product.pages import check_pages
 from sim.product.stage import HEALING_S_MAX, Died, Stage
-from sim.product.workloads.collections import KINDS, Group
+from sim.product.workloads.collections import COLLECTION_KINDS, Group
 
 _ACCOUNTS: Final = [b"account%d" % number for number in range(4)]
 _JOURNAL: Final = b"journal"
@@ -32,7 +32,9 @@ class _Backups:
         self._draw = draw = stage.world.random("workload")
         self._cluster = Cluster(stage)
         self._gateways = Gateways(self._cluster)
-        self._groups = [Group(stage, f"g{i}", draw.choice(KINDS), 1, add=6, delete=0.3, read=0) for i in range(2)]
+        self._groups = [
+            Group(stage, f"g{i}", draw.choice(COLLECTION_KINDS), 1, add=6, delete=0.3, read=0) for i in range(2)
+        ]
         self._bank = History(stage, [*_ACCOUNTS, _JOURNAL])
         self._numbers = count()
         self._file = stage.directory() / "backup"

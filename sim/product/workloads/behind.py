@@ -15,7 +15,7 @@ from quorumcache.client.database.store import Change, Store
 from quorumcache.client.values.keys import Key
 from quorumcache.errors import StoreFailed
 from sim.product.cluster import Cluster
-from sim.product.plan import MAX_SKEW_US, log_uniform
+from sim.product.plan import CLOCK_SKEW_US, log_uniform
 from sim.product.process import current
 from sim.product.programs import Programs
 from sim.product.registers import Registers
@@ -74,7 +74,7 @@ async def run(stage: Stage) -> None:
     cluster, draw, numbers = Cluster(stage), stage.world.random("workload"), count()
     database, file = _Database(stage), stage.directory() / "queue"
     # Between processes, the clocks decide which write is later.
-    registers = Registers(stage, "the database", margin_us=2 * MAX_SKEW_US)
+    registers = Registers(stage, "the database", margin_us=2 * CLOCK_SKEW_US)
     _simulate_files(stage)
 
     def setup(client: Client) -> WriteBehind:

@@ -13,7 +13,7 @@ from sim.product.pages import check_pages
 from sim.product.plan import log_uniform
 from sim.product.stage import Stage
 
-KINDS: Final = ("list", "hash", "set", "zset")
+COLLECTION_KINDS: Final = ("list", "hash", "set", "zset")
 _MEMBERS: Final = 30
 
 
@@ -95,7 +95,15 @@ async def run(stage: Stage) -> None:
     cluster, draw = Cluster(stage), stage.world.random("workload")
     gateways = Gateways(cluster)
     groups = [
-        Group(stage, f"g{i}", draw.choice(KINDS), draw.choice((1, 1, 2)), delete=1, expire=draw.choice((0, 3)), move=1)
+        Group(
+            stage,
+            f"g{i}",
+            draw.choice(COLLECTION_KINDS),
+            draw.choice((1, 1, 2)),
+            delete=1,
+            expire=draw.choice((0, 3)),
+            move=1,
+        )
         for i in range(5)
     ]
     stage.start_faults()

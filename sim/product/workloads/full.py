@@ -11,7 +11,7 @@ from sim.product.gateways import Gateways
 from sim.product.pages import check_pages
 from sim.product.programs import Programs
 from sim.product.stage import Stage
-from sim.product.workloads.collections import KINDS, Group
+from sim.product.workloads.collections import COLLECTION_KINDS, Group
 
 _QUOTAS_BYTES: Final = (70_000, 120_000)
 _KEPT: Final = b"kept" * 200
@@ -24,7 +24,7 @@ async def run(stage: Stage) -> None:
     gateways = Gateways(cluster)
     programs: Programs[Client] = Programs(cluster, lambda client: client.namespace("exact"))
     await programs.insist(lambda client: client.set("kept", _KEPT))
-    groups = [Group(stage, f"g{i}", draw.choice(KINDS), 2, add=12, expire=0.5) for i in range(5)]
+    groups = [Group(stage, f"g{i}", draw.choice(COLLECTION_KINDS), 2, add=12, expire=0.5) for i in range(5)]
     stage.start_faults(0.6)
     cluster.start_faults()
     await asyncio.gather(*(group.use(gateways) for group in groups))

@@ -11,7 +11,7 @@ from sim.product.cluster import Cluster
 from sim.product.gateways import Gateways
 from sim.product.pages import check_pages
 from sim.product.stage import Stage
-from sim.product.workloads.collections import KINDS, Group
+from sim.product.workloads.collections import COLLECTION_KINDS, Group
 
 
 async def run(stage: Stage) -> None:
@@ -33,7 +33,9 @@ async def run(stage: Stage) -> None:
 
     async def use() -> None:
         while stage.is_faulty:
-            groups.append(Group(stage, f"g{len(groups)}", draw.choice(KINDS), 1, add=1, remove=0, read=0.5, expire=8))
+            groups.append(
+                Group(stage, f"g{len(groups)}", draw.choice(COLLECTION_KINDS), 1, add=1, remove=0, read=0.5, expire=8)
+            )
             await live(groups[-1])
 
     stage.start_faults(0.7)

@@ -13,13 +13,13 @@ from quorumcache.client import Client
 from sim.product.cluster import Cluster
 from sim.product.gateways import Error, Gateways, words
 from sim.product.pages import check_pages
-from sim.product.plan import MAX_SKEW_US
+from sim.product.plan import CLOCK_SKEW_US
 from sim.product.process import current
 from sim.product.programs import Programs
 from sim.product.registers import Registers
-from sim.product.stage import HEALING_S_MAX, PATIENCE_S, Died, Stage
+from sim.product.stage import HEALING_S_MAX, USER_PATIENCE_S, Died, Stage
 
-_NAMES: Final = [f"name-{number:02}" for number in range(10)]
+_FIELD_NAMES: Final = [f"name-{number:02}" for number in range(10)]
 #: The value that stands for a member of a set.
 _PRESENT: Final = b"present"
 _TTL_MS: Final = 300
@@ -64,16 +64,16 @@ class _Shared:
         draw = self._draw
         for _ in range(4):
             await asyncio.sleep(draw.choice((0.01, 0.05, 0.5)) * draw.random())
-            removed: _Changes = dict.fromkeys(_NAMES if draw.random() < 0.15 else draw.sample(_NAMES, 2))
+            removed: _Changes = dict.fromkeys(_FIELD_NAMES if draw.random() < 0.15 else draw.sample(_FIELD_NAMES, 2))
             changes = draw.choice((self._values(1), self._values(2), removed, {}, {}))
             if is_redis:
                 work = self._write_in_redis(changes) if changes else self._read_in_redis()
-                await asyncio.wait([self._stage.spawn(_succeeds(work))], timeout=PATIENCE_S)
+                await asyncio.wait([self._stage.spawn(_succeeds(work))], timeout=USER_PATIENCE_S)
             else:
                 await self._programs.call(partial(self._write_in_python, changes) if changes else self._read_in_python)
 
     def _values(self, size: int) -> _Changes:
-        names = self._draw.sample(_NAMES, size)
+        names = self._draw.sample(_FIELD_NAMES, size)
         return {name: b"value-%010d" % next(self._numbers) if self._is_map else _PRESENT for name in names}
 
     async def _write_in_python(self, changes: _Changes, client: Client) -> None:
@@ -81,7 +81,7 @@ class _Shared:
         with self._registers.writing(changes, current().name):
             if all(changes.values()):
                 await (fields.set_many(dict(changes.items())) if self._is_map else members.add(*changes))
-            elif len(changes) == len(_NAMES):
+            elif len(changes) == len(_FIELD_NAMES):
                 await (fields if self._is_map else members).delete()
             else:
                 await (fields if self._is_map else members).remove(*changes)
@@ -92,14 +92,14 @@ class _Shared:
             found = await client.namespace("maps").map_(self._key).items()
         else:
             found = dict.fromkeys(sorted(await client.namespace("sets").set_(self._key).members()), _PRESENT)
-        self._registers.note_read(_NAMES, found, start_us, current().name)
+        self._registers.note_read(_FIELD_NAMES, found, start_us, current().name)
 
     async def _write_in_redis(self, changes: _Changes) -> None:
         with self._registers.writing(changes, "Redis"):
             if all(changes.values()):
                 pairs = [word for name, value in changes.items() for word in (name, value or b"")]
                 await (self._send("HSET", *pairs) if self._is_map else self._send("SADD", *changes))
-            elif len(changes) == len(_NAMES):
+            elif len(changes) == len(_FIELD_NAMES):
                 await self._send("DEL")
             else:
                 await self._send("HDEL" if self._is_map else "SREM", *changes)
@@ -108,12 +108,14 @@ class _Shared:
         start_us = self._stage.world.now_us
         reply = await self._send("HGETALL" if self._is_map else "SMEMBERS")
         pairs = zip(reply[::2], reply[1::2], strict=True) if self._is_map else ((name, _PRESENT) for name in reply)
-        self._registers.note_read(_NAMES, {name.decode(): value for name, value in sorted(pairs)}, start_us, "Redis")
+        self._registers.note_read(
+            _FIELD_NAMES, {name.decode(): value for name, value in sorted(pairs)}, start_us, "Redis"
+        )
 
     async def _expire(self) -> None:
-        with self._registers.writing(dict.fromkeys(_NAMES), "expiry"):
+        with self._registers.writing(dict.fromkeys(_FIELD_NAMES), "expiry"):
             await self._send("PEXPIRE", _TTL_MS)
-            await asyncio.sleep(_TTL_MS / 1e3 + 4 * MAX_SKEW_US / 1e6)
+            await asyncio.sleep(_TTL_MS / 1e3 + 4 * CLOCK_SKEW_US / 1e6)
 
     async def _send(self, name: str, *rest: bytes | str | int) -> Any:
         gateway = await self._gateways.pick()

@@ -16,14 +16,14 @@ from sim.product.gateways import Gateways, words
 from sim.product.history import Call
 from sim.product.pages import check_pages, open_database, read_stored
 from sim.product.stage import HEALING_S_MAX, Stage
-from sim.product.workloads.collections import KINDS, Group
+from sim.product.workloads.collections import COLLECTION_KINDS, Group
 
 
 async def run(stage: Stage) -> None:
     """Check that a key is whole or missing, and is lost only if the revoked writer wrote its root or a current page."""
     cluster, draw = Cluster(stage), stage.world.random("workload")
     gateways = Gateways(cluster, ("app", "app", "leaked"))
-    groups = [Group(stage, f"g{i}", draw.choice(KINDS), 1, add=8) for i in range(4)]
+    groups = [Group(stage, f"g{i}", draw.choice(COLLECTION_KINDS), 1, add=8) for i in range(4)]
     for group in groups:
         await group.history.send(await gateways.pick("leaked"), group.add(group.history.keys[0], 20))
     stage.start_faults(0.5)

@@ -1,0 +1,68 @@
+"""Runs of the whole product: they pass, one seed decides them, and they find known faults."""
+
+import os
+import shlex
+import subprocess
+import sys
+import time
+
+import pytest
+
+from quorumcache.client.runtime import engine
+from sim.product.__main__ import main
+from sim.product.mutants import PRODUCT_MUTANTS
+from sim.product.runner import run_seed
+from sim.product.workloads import WORKLOADS
+
+CHECKERS = {
+    "collections": {"linearizable", "pages-whole", "pages-freed"},
+    "lifetimes": {"linearizable", "pages-whole", "pages-freed"},
+    "queues": {"jobs", "linearizable"},
+    "maps": {"shared-maps"},
+    "revocation": {"revocation", "pages-whole"},
+    "backups": {"backup"},
+    "full": {"eviction"},
+    "locks": {"locks"},
+    "cached": {"cached"},
+    "behind": {"write-behind"},
+}
+QUICK = ("maps", "locks", "cached", "behind")
+
+
+@pytest.mark.parametrize(
+    "workload", [x if x in QUICK else pytest.param(x, marks=pytest.mark.thorough) for x in WORKLOADS]
+)
+def test_a_seed_passes_and_its_checkers_give_a_verdict(workload: str) -> None:
+    result = run_seed(127, workload)
+    assert not result.violations, result.replay
+    assert result.verdicts - result.undecided >= CHECKERS[workload] | {"no-crash", "progress"}
+    assert result.counts["kills"] + result.counts["pauses"] > 0
+    assert engine.time is time
+
+
+def test_a_seed_repeats_its_run_in_the_same_process() -> None:
+    first, other, again = (run_seed(seed, "locks").digest for seed in (116, 100, 116))
+    assert first == again != other
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("workload", WORKLOADS)
+def test_the_hash_seed_does_not_change_a_run(workload: str) -> None:
+    command = [sys.executable, "-m", "sim.product", "run", "123", "--workload", workload]
+    for hash_seed in ("1", "2"):
+        output = subprocess.check_output(command, env=os.environ | {"PYTHONHASHSEED": hash_seed}, text=True)
+        assert f"digest: {run_seed(123, workload).digest}" in output
+
+
+def test_a_failure_prints_the_command_that_replays_it(capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["mutants", "loader-without-lease"]) == 0
+    replay = shlex.split(capsys.readouterr().out.partition("python -m sim.product")[2])
+    assert main(replay) == 1
+    assert "VIOLATION cached" in capsys.readouterr().out
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(3600)
+@pytest.mark.parametrize("name", PRODUCT_MUTANTS)
+def test_random_seeds_catch_the_mutant(name: str) -> None:
+    assert main(["mutants", name]) == 0
