@@ -113,9 +113,9 @@ class Restorer:
             self._show_pages()
         return results
 
-    async def restore_one(self, key: Key) -> Result:
-        """Restore one key of the backup. Raises the client's errors."""
-        return await self._restore(*self._with_pages(key))
+    async def restore_one(self, key: Key, replaces: bytes = b"") -> Result:
+        """Restore one key of the backup. `replaces` is for `rewrite.write_exact`. Raises the client's errors."""
+        return await self._restore(*self._with_pages(key), replaces)
 
     def _client_of(self, name: str) -> Client:
         if name not in self._clients:
@@ -142,7 +142,7 @@ class Restorer:
                     keys, count, size = [], 0, 0
             yield keys
 
-    async def _restore(self, key: Key, pages: list[Page] | None) -> Result:
+    async def _restore(self, key: Key, pages: list[Page] | None, replaces: bytes = b"") -> Result:
         client = self._client_of(key.namespace)
         operations = client._operations
         fields = fields_slot(self._backup.configuration, key.slot, key.value) if operations.is_exact else None
@@ -167,7 +167,7 @@ class Restorer:
         if has_pages(key.value):
             is_written = await rewrite.write_collection(operations, key, self._read(pages), overwrite=self._overwrite)
         else:
-            is_written = await rewrite.write_exact(operations, key, overwrite=self._overwrite)
+            is_written = await rewrite.write_exact(operations, key, overwrite=self._overwrite, replaces=replaces)
         return "restored" if is_written else "exists"
 
     async def _has_other_fields(self, key: Key) -> bool:

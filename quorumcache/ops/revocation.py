@@ -38,11 +38,11 @@ from quorumcache.core.model import (
 )
 from quorumcache.core.types import FIELD_TYPES
 from quorumcache.core.types.base import base_slot_of, is_base_slot
-from quorumcache.errors import InvalidProof, Unavailable
+from quorumcache.errors import InvalidProof, QuorumCacheError, Unavailable
 from quorumcache.ops import rewrite
 from quorumcache.ops.backup_file import NAMED_MAX, Backup, Key, create_backup, name_of, open_backup
 from quorumcache.ops.feeds import follow
-from quorumcache.ops.paged_values import PagesMissing, is_tree_page
+from quorumcache.ops.paged_values import PagesMissing, has_pages, is_tree_page
 from quorumcache.ops.restore import Restorer, is_crowded, revoked_in
 from quorumcache.ops.stored_keys import KEYS_AT_ONCE, KeyReader, Source, Stored
 from quorumcache.wire.keys import SigningKey
@@ -208,19 +208,29 @@ class Keeper:
         if _is_visible(operations, slot):
             self._report.results[operations.namespace][result] += 1
 
-    async def _give_up(self, operations: Operations, slot: bytes, doubts: list[int]) -> None:
-        """Replace an untrusted key by the one in the backup, or count it."""
+    async def _give_up(self, operations: Operations, stored: Stored, doubts: list[int]) -> bool:
+        """Replace an untrusted key by the one in the backup, or count it. Return False if it has changed first.
+
+        Whoever finishes a transaction signs all its values. So only a swap may replace an untrusted mark.
+        """
+        slot, backup = stored.slot, self._trust.backup
         if not _is_visible(operations, slot):
-            return
-        backup = self._trust.backup
-        if backup is not None and (key := backup.key_in(slot)) is not None:
+            return True
+        is_mark = operations.is_exact and header_is_mark(stored.header)
+        replaces = b"" if is_mark and not self._doubts(stored.entries) else stored.header
+        key = None if backup is None else backup.key_in(slot)
+        # A transaction writes the root of a collection, and would finish the mark first.
+        if backup is not None and key is not None and not (is_mark and replaces and has_pages(key.value)):
             with self._spared(key) if operations.type in FIELD_TYPES else nullcontext():
-                result = await self._restorer(backup, overwrite=True).restore_one(key)
+                result = await self._restorer(backup, overwrite=True).restore_one(key, replaces)
+            if result == "exists":
+                return False
             if result in ("restored", "empty"):
                 self._note(operations, slot, "set back")
-                return
+                return True
         self._note(operations, slot, "untrusted")
         self._report.epochs[max(doubts) if all(doubts) else 0] += 1
+        return True
 
     def _restorer(self, backup: Backup, *, overwrite: bool) -> Restorer:
         distrusted = revoked_in(self._signed.configuration)
@@ -243,12 +253,13 @@ class Keeper:
 
     async def _look_at(self, reader: KeyReader, slots: list[bytes], kept: set[bytes]) -> list[bytes]:
         """Sign the trusted keys in `slots` again, and add them to `kept`. Return the slots to look at again."""
-        operations, plain, marked = reader.operations, list[Entry](), []
+        operations, plain, marked, changed = reader.operations, list[Entry](), [], []
         async for stored in reader.read(slots):
             pages_count, theirs = self._pages_count, self._theirs(stored.entries)
             if doubts := self._doubts(stored.entries) + await self._keep_pages(reader, stored):
                 kept.discard(stored.slot)
-                await self._give_up(operations, stored.slot, doubts)
+                if not await self._give_up(operations, stored, doubts):
+                    changed.append(stored.slot)
                 continue
             if theirs or self._pages_count > pages_count:
                 kept.add(stored.slot)
@@ -258,7 +269,7 @@ class Keeper:
                 plain += theirs
         if marked:  # The retired key cannot end its transactions. This read does, and signs the results.
             await read_versions(operations, marked)
-        return marked + await _sign_again(operations, plain)
+        return changed + marked + await _sign_again(operations, plain)
 
     async def _keep_pages(self, reader: KeyReader, stored: Stored) -> list[int]:
         """Sign the trusted pages of a key again, and return the `_doubts` about the others."""
@@ -312,7 +323,7 @@ class Keeper:
                 nonces, trusted = {core.nonce}, []
                 async for stored in reader.read(slots):
                     if doubts := self._doubts(stored.entries):
-                        await self._give_up(operations, stored.slot, doubts)
+                        await self._give_up(operations, stored, doubts)
                     elif self._theirs(stored.entries):
                         trusted.append(stored)
                 results = await asyncio.gather(*(self._rewrite(operations, stored) for stored in trusted))
@@ -361,8 +372,28 @@ class Keeper:
         with open_backup(self._spare) as spare:
             if not spare.is_from(list(self._source.verifier.chain.values())):
                 raise InvalidProof(f"{self._spare}: is not a backup of this cluster")
-            await self._restorer(spare, overwrite=False).run(list(spare.verify().counts))
+            names = list(spare.verify().counts)
+            for key in (key for name in names for key in spare.keys(name)):
+                if await self._was_written_again(key):
+                    raise QuorumCacheError(
+                        f"a program wrote {name_of(key.slot)} after an earlier run had stopped half way. Its earlier "
+                        f"value is in {self._spare}. Restore that file with --overwrite, or delete it. Then repeat "
+                        "the command"
+                    )
+            await self._restorer(spare, overwrite=False).run(names)
         self._spare.unlink()
+
+    async def _was_written_again(self, key: Key) -> bool:
+        """Return whether a key of the spare file was deleted, and has another value now that no `Keeper` wrote."""
+        reader = self._source.reader(key.namespace)
+        operations, entries = reader.operations, (await reader.read_one(key.slot)).entries
+        if not entries or self._theirs(entries) or operations.left_s(key.content.expires_at_us) is None:
+            return False
+        is_own = all(entry.certificate.writer == operations.writer for entry in entries)
+        if is_own and await rewrite.unfinished_fields(operations, key) is not None:
+            return False
+        now = rewrite.value_of_fields(operations, key._replace(entries=entries))
+        return now != rewrite.value_of_fields(operations, key)
 
 
 async def _sign_again(operations: Operations, entries: Sequence[Entry]) -> list[bytes]:

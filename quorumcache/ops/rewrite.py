@@ -35,7 +35,7 @@ from quorumcache.client.redis_data.salts import (
 )
 from quorumcache.client.runtime.engine import Token
 from quorumcache.client.runtime.outcomes import check_written, error_of
-from quorumcache.core.client.exact.draft import Change
+from quorumcache.core.client.exact.draft import Change, Changer, Swap
 from quorumcache.core.client.outcome import Committed, Decided, Failed, Found, Missed
 from quorumcache.core.client.transaction.marks import Content, version_of
 from quorumcache.core.model import PUT, SALT_BYTES, header_expires_at, slot_of, slot_parts
@@ -86,12 +86,18 @@ def _fresh_salt(key: Key) -> bytes:
     return evictable_salt() if is_evictable(salted) else b""
 
 
-async def write_exact(operations: Operations, key: Key, *, overwrite: bool) -> bool:
-    """Write an exact key without pages. Return False if it exists and stays."""
+async def write_exact(operations: Operations, key: Key, *, overwrite: bool, replaces: bytes = b"") -> bool:
+    """Write an exact key without pages. Return False if it exists and stays.
+
+    With `replaces`, only the entry with that header is replaced. If it is a mark, its transaction is not finished.
+    """
     change = Change(PUT, key.value, key.content.expires_at_us, _fresh_salt(key))
-    outcome = await operations.compare_and_set(
-        key.slot, lambda header, _value, _now: None if header and not overwrite else change
+    changer: Changer = (
+        Swap(replaces, change)
+        if replaces
+        else lambda header, _value, _now: None if header and not overwrite else change
     )
+    outcome = await operations.compare_and_set(key.slot, changer)
     if isinstance(outcome, Failed):
         raise error_of(outcome)
     return isinstance(outcome, Decided)

@@ -13,9 +13,10 @@ from quorumcache.client.exact.transaction import Transaction
 from quorumcache.client.redis_data.records import PAGE_PREFIX
 from quorumcache.core import messages as m
 from quorumcache.core.client.context import Context
+from quorumcache.core.client.transaction.marks import Content, Identity, Mark
 from quorumcache.core.config import NamespaceInfo, amend, to_toml
 from quorumcache.core.messages.exact import CommitAll
-from quorumcache.core.model import PUT, slot_of
+from quorumcache.core.model import PUT, SALT_BYTES, slot_of
 from quorumcache.errors import Unavailable
 from quorumcache.ops import rewrite
 from quorumcache.wire.keys import SigningKey, write_key_file
@@ -141,6 +142,54 @@ async def test_a_crash_loses_no_counter_and_an_undone_write_is_reported(
         assert "'key' in default\n" in await leak.keep("--until-epoch", 1, code=EXIT_OTHER)
         assert await bob.counter("key").value() == 5
     assert not list(leak.place.glob("keep-data*"))
+
+
+async def test_a_counter_that_was_written_after_a_crash_does_not_lose_its_spare_copy(
+    leak: Leak, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with leak.client("alice") as alice:
+        await alice.counter("key").add(5)
+    await leak.change(amend.set_limits, "bob", {"keys_max": 1000})
+    await leak.change(amend.rotate_key, "alice", leak.new.public)
+
+    async def crash(*_: object) -> None:
+        raise Unavailable("the network is gone")
+
+    words = ("--until-epoch", 1, "-n", "counter")
+    with monkeypatch.context() as patch:
+        patch.setattr(rewrite, "write_fields", crash)
+        await leak.keep(*words, code=EXIT_OTHER)
+    async with leak.client("bob") as bob:
+        await bob.counter("key").add(1)
+        assert "'key' in counter" in await leak.keep(*words, code=EXIT_OTHER)
+        (spare,) = leak.place.glob("keep-data*")
+        await run_beside("restore", spare, "--overwrite", "--cluster", leak.place, "--key", leak.place / "new.key")
+        await leak.keep(*words)
+        assert await bob.counter("key").value() == 5
+    assert not spare.exists()
+
+
+async def test_setting_a_key_back_does_not_finish_an_untrusted_transaction(leak: Leak) -> None:
+    """Whoever finishes a transaction signs all its values."""
+    async with leak.client("alice") as alice, redis_over(alice) as redis:
+        await alice.within("exact").set("string", b"good")
+        await redis.rpush("list", *ITEMS)
+    await run_beside("backup", leak.place / "backup", "--cluster", leak.place)
+    await leak.change(amend.set_limits, "bob", {"keys_max": 1000})
+    async with leak.client("alice") as thief:
+        operations, evil = thief.within("exact")._operations, Content(bytes(SALT_BYTES) + b"evil", 0)
+        for anchor in (b"string", b"list"):
+            identity, other = Identity(operations.writer or b"", anchor, 0, anchor, b""), b"beside-" + anchor
+            marks = {other: Mark(identity, None, evil), anchor: Mark(identity, None, evil, (other,), is_committed=True)}
+            for key, mark in marks.items():
+                await operations.compare_and_set(slot_of(b"exact", key), lambda *_, mark=mark: mark.change(0))
+    await leak.change(amend.rotate_key, "alice", leak.new.public)
+    report = await leak.keep("--backup", leak.place / "backup", "-n", "exact")
+    await leak.change(amend.revoke_writer, "alice.2")
+    async with leak.client("new") as new:
+        found = [await new.within("exact").get(key) for key in ("string", "list", "beside-string", "beside-list")]
+    assert found == [b"good", None, None, None]
+    assert "exact: 1 set back to the backup, 3 not trusted" in report
 
 
 @pytest.mark.thorough
