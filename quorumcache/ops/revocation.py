@@ -22,6 +22,7 @@ from quorumcache.core.client.exact.draft import Change, Swap
 from quorumcache.core.client.outcome import Decided, Failed, Found
 from quorumcache.core.client.transaction.marks import Content, seen_in
 from quorumcache.core.config import SignedConfiguration
+from quorumcache.core.config.model import EXACT
 from quorumcache.core.model import (
     DELETE,
     KIND_AT,
@@ -34,6 +35,7 @@ from quorumcache.core.model import (
     header_slot,
     header_stamp,
     header_writer,
+    slot_of,
     slot_parts,
 )
 from quorumcache.core.types import FIELD_TYPES
@@ -211,16 +213,15 @@ class Keeper:
     async def _give_up(self, operations: Operations, stored: Stored, doubts: list[int]) -> bool:
         """Replace an untrusted key by the one in the backup, or count it. Return False if it has changed first.
 
-        Whoever finishes a transaction signs all its values. So only a swap may replace an untrusted mark.
+        A client that finishes a transaction signs all its values. So only a swap may replace an untrusted mark.
         """
         slot, backup = stored.slot, self._trust.backup
         if not _is_visible(operations, slot):
             return True
-        is_mark = operations.is_exact and header_is_mark(stored.header)
-        replaces = b"" if is_mark and not self._doubts(stored.entries) else stored.header
         key = None if backup is None else backup.key_in(slot)
-        # A transaction writes the root of a collection, and would finish the mark first.
-        if backup is not None and key is not None and not (is_mark and replaces and has_pages(key.value)):
+        if backup is not None and key is not None and not await self._would_meet_mark(operations, stored, key):
+            is_busy = operations.is_exact and header_is_mark(stored.header) and not self._theirs(stored.entries)
+            replaces = b"" if is_busy else stored.header  # Another writer's transaction has to end first.
             with self._spared(key) if operations.type in FIELD_TYPES else nullcontext():
                 result = await self._restorer(backup, overwrite=True).restore_one(key, replaces)
             if result == "exists":
@@ -231,6 +232,18 @@ class Keeper:
         self._note(operations, slot, "untrusted")
         self._report.epochs[max(doubts) if all(doubts) else 0] += 1
         return True
+
+    async def _would_meet_mark(self, operations: Operations, stored: Stored, key: Key) -> bool:
+        """Return whether restoring `key` in place of `stored` would finish a transaction of the writer."""
+        exact = next((each.name for each in operations.configuration.namespaces if each.type == EXACT), None)
+        if exact is not None and operations.type in ("map", "set"):  # A gateway may have moved it there.
+            root = slot_of(exact.encode(), slot_parts(key.slot)[1])
+            if not operations.configuration.rights_table.may_read(operations.writer or b"", root):
+                return False
+            stored = await self._source.reader(exact).read_one(root)
+        elif not (operations.is_exact and has_pages(key.value)):
+            return False
+        return bool(self._theirs(stored.entries)) and header_is_mark(stored.header)
 
     def _restorer(self, backup: Backup, *, overwrite: bool) -> Restorer:
         distrusted = revoked_in(self._signed.configuration)
@@ -256,7 +269,8 @@ class Keeper:
         operations, plain, marked, changed = reader.operations, list[Entry](), [], []
         async for stored in reader.read(slots):
             pages_count, theirs = self._pages_count, self._theirs(stored.entries)
-            if doubts := self._doubts(stored.entries) + await self._keep_pages(reader, stored):
+            doubts = self._doubts(stored.entries) or await self._doubts_beside(reader, stored)
+            if doubts := doubts + await self._keep_pages(reader, stored):
                 kept.discard(stored.slot)
                 if not await self._give_up(operations, stored, doubts):
                     changed.append(stored.slot)
@@ -270,6 +284,16 @@ class Keeper:
         if marked:  # The retired key cannot end its transactions. This read does, and signs the results.
             await read_versions(operations, marked)
         return changed + marked + await _sign_again(operations, plain)
+
+    async def _doubts_beside(self, reader: KeyReader, stored: Stored) -> list[int]:
+        """Return the `_doubts` about the other marks that ending the writer's mark in `stored` would replace."""
+        if not self._theirs(stored.entries) or (mark := stored.seen().mark) is None:
+            return []
+        namespace, doubts = slot_parts(stored.slot)[0], []
+        async for other in reader.read([slot_of(namespace, key) for key in (mark.identity.anchor, *mark.others)]):
+            if (found := other.seen().mark) is not None and found.identity == mark.identity:
+                doubts += self._doubts(other.entries)
+        return doubts
 
     async def _keep_pages(self, reader: KeyReader, stored: Stored) -> list[int]:
         """Sign the trusted pages of a key again, and return the `_doubts` about the others."""
@@ -320,19 +344,21 @@ class Keeper:
         async with following as follower:
             async for slots in reader.slots():
                 heard.clear()
-                nonces, trusted = {core.nonce}, []
+                nonces, trusted, doubted = {core.nonce}, [], []
                 async for stored in reader.read(slots):
                     if doubts := self._doubts(stored.entries):
                         await self._give_up(operations, stored, doubts)
+                        doubted.append(stored)
                     elif self._theirs(stored.entries):
                         trusted.append(stored)
                 results = await asyncio.gather(*(self._rewrite(operations, stored) for stored in trusted))
-                if trusted:
+                if trusted or (doubted and self._trust.backup):
                     await follower.catch_up()
                 own = {(operations.writer or b"") + nonce.to_bytes(8) for nonce in (*nonces, core.nonce)}
                 for stored, result in zip(trusted, results, strict=True):
                     self._note(operations, stored.slot, result)
-                    if _was_raced(stored, heard, own, is_whole=operations.type in _OWNED_FIELDS):
+                for some, is_whole in ((trusted, operations.type in _OWNED_FIELDS), (doubted, True)):
+                    for stored in (each for each in some if _was_raced(each, heard, own, is_whole=is_whole)):
                         self._report.raced_count += 1
                         self._report.raced = [*self._report.raced, name_of(stored.slot)][:NAMED_MAX]
                 self._show_counts()

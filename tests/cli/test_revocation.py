@@ -169,27 +169,67 @@ async def test_a_counter_that_was_written_after_a_crash_does_not_lose_its_spare_
     assert not spare.exists()
 
 
+@pytest.mark.thorough
+async def test_a_write_that_setting_back_undoes_is_reported(leak: Leak, monkeypatch: pytest.MonkeyPatch) -> None:
+    async with leak.client("alice") as alice:
+        await alice.set("key", b"good")
+        await run_beside("backup", leak.place / "backup", "--cluster", leak.place)
+        await alice.set("key", b"evil")
+    await leak.change(amend.set_limits, "bob", {"keys_max": 1000})
+    await leak.change(amend.rotate_key, "alice", leak.new.public)
+    opened, loop = rewrite.opened, asyncio.get_running_loop()
+    async with leak.client("bob") as bob:
+
+        def open_beside_a_write(*arguments: Any) -> bytes:
+            asyncio.run_coroutine_threadsafe(bob.set("key", b"newer"), loop).result()
+            return opened(*arguments)
+
+        monkeypatch.setattr(rewrite, "opened", open_beside_a_write)
+        report = await leak.keep("--backup", leak.place / "backup", "-n", "default", code=EXIT_OTHER)
+    assert "'key' in default\n" in report
+
+
 async def test_setting_a_key_back_does_not_finish_an_untrusted_transaction(leak: Leak) -> None:
-    """Whoever finishes a transaction signs all its values."""
+    """A client that finishes a transaction signs all its values."""
     async with leak.client("alice") as alice, redis_over(alice) as redis:
         await alice.within("exact").set("string", b"good")
+        await alice.map_("map").set_many({"a": b"good"})
         await redis.rpush("list", *ITEMS)
     await run_beside("backup", leak.place / "backup", "--cluster", leak.place)
     await leak.change(amend.set_limits, "bob", {"keys_max": 1000})
     async with leak.client("alice") as thief:
         operations, evil = thief.within("exact")._operations, Content(bytes(SALT_BYTES) + b"evil", 0)
-        for anchor in (b"string", b"list"):
+        await thief.map_("map").set_many({"a": b"evil"})
+        for anchor in (b"string", b"list", b"map"):
             identity, other = Identity(operations.writer or b"", anchor, 0, anchor, b""), b"beside-" + anchor
             marks = {other: Mark(identity, None, evil), anchor: Mark(identity, None, evil, (other,), is_committed=True)}
             for key, mark in marks.items():
                 await operations.compare_and_set(slot_of(b"exact", key), lambda *_, mark=mark: mark.change(0))
     await leak.change(amend.rotate_key, "alice", leak.new.public)
-    report = await leak.keep("--backup", leak.place / "backup", "-n", "exact")
+    report = await leak.keep("--backup", leak.place / "backup", "-n", "map,exact")
     await leak.change(amend.revoke_writer, "alice.2")
     async with leak.client("new") as new:
-        found = [await new.within("exact").get(key) for key in ("string", "list", "beside-string", "beside-list")]
-    assert found == [b"good", None, None, None]
-    assert "exact: 1 set back to the backup, 3 not trusted" in report
+        assert (await new.within("exact").scan("beside-")).keys == []
+        assert await new.within("exact").get("string") == b"good"
+    assert "map: 1 not trusted\nexact: 1 set back to the backup, 5 not trusted" in report
+
+
+@pytest.mark.thorough
+async def test_a_trusted_mark_is_not_ended_if_its_anchor_is_untrusted(leak: Leak) -> None:
+    async def leave_mark(key: bytes, value: bytes) -> None:
+        async with leak.client("alice") as alice:
+            operations, content = alice.within("exact")._operations, Content(bytes(SALT_BYTES) + value, 0)
+            mark = Mark(Identity(operations.writer or b"", b"", 0, b"anchor", b""), content, content)
+            await operations.compare_and_set(slot_of(b"exact", key), lambda *_: mark.change(0))
+
+    await leave_mark(b"other", b"good")
+    await leak.change(amend.set_limits, "bob", {"keys_max": 1000})
+    await leave_mark(b"anchor", b"evil")
+    await leak.change(amend.rotate_key, "alice", leak.new.public)
+    assert "exact: 2 not trusted" in await leak.keep("--until-epoch", 1, "-n", "exact")
+    await leak.change(amend.revoke_writer, "alice.2")
+    async with leak.client("new") as new:
+        assert await new.within("exact").get("anchor") is None
 
 
 @pytest.mark.thorough
