@@ -86,6 +86,11 @@ class Party:
         left = iter(range(count))
         self.stop_at(lambda request: next(left, None) is None)
 
+    def stop_after_writes(self, count: int) -> None:
+        """Send only `count` more requests other than reads. A stop before a read leaves the same stored state."""
+        left = iter(range(count))
+        self.stop_at(lambda request: not isinstance(request, m.Read | m.ReadFull) and next(left, None) is None)
+
     def resume(self) -> None:
         """Send the requests that were held back, and all later ones."""
         engine = self.client._operations.engine

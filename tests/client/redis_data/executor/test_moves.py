@@ -77,7 +77,7 @@ async def test_a_removed_field_stays_removed_wherever_the_gateway_dies(cluster: 
     for sent in count():
         key, (dying,) = next(_KEYS), await parties(cluster, 1)
         await other.client.map_(key, ttl=1000).set_many({"a": b"1", "b": b"2"})
-        dying.stop_after(sent)
+        dying.stop_after_writes(sent)
         has_stopped = await dying.until_stopped(work := asyncio.ensure_future(dying.run("hdel", key, "a")))
         await dying.die(work)
         assert (await seen_by_both(reader, key))["b"] == b"2", sent
@@ -90,7 +90,7 @@ async def test_a_removed_field_stays_removed_wherever_the_gateway_dies(cluster: 
         assert await seen_by_both(reader, key) == {}, sent
         if not has_stopped:
             break
-    assert sent > 15
+    assert sent > 10
 
 
 @pytest.mark.parametrize("step", ["merge", "end"])

@@ -139,7 +139,7 @@ async def test_no_page_is_lost_or_left_wherever_a_gateway_stops(new_party: NewPa
         for words in earlier:
             await other.run(*words)
         party = await new_party()
-        party.stop_after(count)
+        party.stop_after_writes(count)
         has_stopped = await party.until_stopped(work := asyncio.ensure_future(party.run(*late)))
         await other.sweep()
         if has_stopped and not dies:
@@ -154,7 +154,7 @@ async def test_no_page_is_lost_or_left_wherever_a_gateway_stops(new_party: NewPa
         await other.run("del", "k", "old")
         if not has_stopped:
             break
-    assert count > 8
+    assert count >= 6
     await other.sweep(3)
     assert await stored_pages(other) == []
 
