@@ -21,6 +21,8 @@ from sim.product.stage import Died, Stage
 #: The words of one command.
 Words = tuple[bytes, ...]
 _TIMEOUT_S: Final = 3.0
+#: How long a gateway that was replaced during a pause goes on afterwards.
+_LAST_S: Final = 1.5
 
 
 class Error(str):
@@ -82,7 +84,7 @@ class Gateway:
 
 
 class Gateways:
-    """One gateway for each of `writers`. A dead one is replaced. The first never fails, so that sweeps go on."""
+    """One gateway for each of `writers`. A dead or paused one is replaced. The first never fails, so sweeps go on."""
 
     def __init__(self, cluster: Cluster, writers: Sequence[str] = ("app", "app", "app")) -> None:
         self._cluster = cluster
@@ -98,7 +100,7 @@ class Gateways:
     async def pick(self, writer: str = "") -> Gateway:
         """Return a gateway that works at the moment, if possible one of `writer`. It may be about to fail."""
         while True:
-            self.running = [self._start(each.writer) if each.process.is_dead else each for each in self.running]
+            self.running = [self._successor(each) if each.process.is_stopped else each for each in self.running]
             if ready := [each for each in self.running if each.server is not None and not each.process.is_stopped]:
                 gateway = self._draw.choice([each for each in ready if each.writer == writer] or ready)
                 if gateway is not self.running[0]:
@@ -108,9 +110,17 @@ class Gateways:
 
     def retire(self, writer: str) -> None:
         """Kill the gateways of `writer`, and do not replace them."""
-        for gateway in [each for each in self.running if each.writer == writer]:
-            self.running.remove(gateway)
-            gateway.stage.kill(gateway.process)
+        self.running = [each for each in self.running if each.writer != writer]
+        for gateway in self._started:
+            if gateway.writer == writer and not gateway.process.is_dead:
+                gateway.stage.kill(gateway.process)
+
+    def _successor(self, gateway: Gateway) -> Gateway:
+        """Start another gateway. A paused one wakes up later, works for a while, and is then shut down."""
+        process, stage = gateway.process, gateway.stage
+        if not process.is_dead:
+            stage.director.call_later((process.paused_until_us - stage.world.now_us) / 1e6 + _LAST_S, process.kill)
+        return self._start(gateway.writer)
 
     def _start(self, writer: str) -> Gateway:
         name = f"{self._cluster.signed.configuration.cluster_id}-g{len(self._started) + 1}"

@@ -38,6 +38,7 @@ class Process(asyncio.AbstractEventLoop):
         self.name = name
         self.offset_us = offset_us
         self.is_dead = self.is_paused = False
+        self.paused_until_us = 0
         #: Called when the process is killed, as the system closes its sockets.
         self.on_death: list[Callable[[], None]] = []
         #: Called after the run, to release whatever the process holds outside the simulation.
@@ -71,7 +72,8 @@ class Process(asyncio.AbstractEventLoop):
         """Run nothing for this time, as after SIGSTOP. Clocks go on, and messages wait."""
         if not self.is_stopped:
             self.is_paused = True
-            self.world.at(self.world.now_us + duration_us, self._resume)
+            self.paused_until_us = self.world.now_us + duration_us
+            self.world.at(self.paused_until_us, self._resume)
 
     def kill(self) -> None:
         """Run nothing any more, as after SIGKILL. No `finally` block runs."""

@@ -23,7 +23,7 @@ T = TypeVar("T")
 #: A fault comes after at most this many callbacks. A command that writes pages takes about half as many.
 _FUSE_MAX: Final = 300
 #: The same in steps of tasks.
-_AWAITS_MAX: Final = 14
+_AWAITS_MAX: Final = 10
 #: After the last fault, each call has to succeed within this time.
 HEALING_S_MAX: Final = 60.0
 #: After this time without a reply, a user makes the next call. The reply still counts when it comes.
