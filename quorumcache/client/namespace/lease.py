@@ -106,7 +106,7 @@ class Lease:
         )
         # After a longer gap between two reads, a delete may have come and gone unseen.
         is_gapless = operations.cluster_us() - self._checked_us < self._memory_us
-        found, failed = {}, None
+        found, failed, is_certain = {}, None, True
         for slot, outcome in zip(asked, outcomes, strict=True):
             header, fence = header_of(outcome), self._fences.get(slot)
             if type(outcome) is Failed:
@@ -117,12 +117,15 @@ class Lease:
                 self._fences.pop(slot).is_moving = False
             else:
                 found[slot] = header
-                fence.is_moving = is_gapless or bool(header)
+                # A liar can hide a tombstone in a miss that fewer than q nodes vouch for.
+                is_vouched = type(outcome) is Missed and outcome.vouchers >= operations.configuration.q
+                fence.is_moving = bool(header) or (is_gapless and is_vouched)
+                is_certain &= bool(header) or is_vouched
                 if fence.is_moving:
                     fence.latest_us = max(fence.latest_us, began_us - self._skew_us)
         if failed is not None:
             raise error_of(failed)
-        if is_gapless and len(found) == len(self._fences):
+        if is_gapless and is_certain and len(found) == len(self._fences):
             self._checked_us = max(self._checked_us, began_us)
         return found
 

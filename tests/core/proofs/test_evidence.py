@@ -10,6 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from quorumcache.core import messages as m
+from quorumcache.core.client.clock import STAMP_STEP_US
 from quorumcache.core.client.outcome import Written
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.core.model import DELETE, PUT, TIME_US_MAX, Malformed, header_slot, slot_of
@@ -424,10 +425,10 @@ def test_no_stamp_is_used_twice_if_a_client_forgets_a_slots_stamp_time_within_a_
         return [int.from_bytes(header[3:11], "big") for request in sent for header in request.headers]
 
     assert core.clock.offset_us == 0
-    core.note_ahead(slot("x"), then_us - 1, now_us)
+    core.note_ahead(slot("x"), then_us - STAMP_STEP_US, now_us)
     assert propose("x", now_us) == [then_us]
     core.note_ahead(slot("a"), then_us + 5, now_us)
-    assert propose("ax", then_us) == [then_us + 6, then_us + 1]
+    assert propose("ax", then_us) == [then_us + 5 + STAMP_STEP_US, then_us + STAMP_STEP_US]
 
 
 def test_at_the_end_of_time_stamps_still_differ() -> None:
