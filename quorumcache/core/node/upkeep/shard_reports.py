@@ -118,7 +118,10 @@ class ReportCollector(ABC, Generic[R, P]):
                 self._ask(other, active, now_us)
         complete = sum(each.complete for each in active.peers.values())
         has_quorum = complete >= self._needed(active.shard)
-        is_all = has_quorum and self._missing.issuperset(active.requests)
+        # With fewer than q reports, a peer that was late once may have the only copy. It gets the grace time.
+        is_all = has_quorum and (
+            not active.requests or (complete >= self._q and self._missing >= active.requests.keys())
+        )
         if is_all or (complete == len(active.peers) and not self._waits_for_quorum):
             self._end_round(active, now_us)
             self._advance(now_us)
