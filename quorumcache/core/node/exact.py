@@ -13,13 +13,22 @@ from quorumcache.core import merkle
 from quorumcache.core import messages as m
 from quorumcache.core.config.model import EXACT, Group
 from quorumcache.core.config.rights import WRITE
-from quorumcache.core.model import Grant, Header, Malformed, parse_header, slot_parts, stamp_parts, stamp_time
+from quorumcache.core.model import (
+    Grant,
+    Header,
+    Malformed,
+    header_stamp,
+    parse_header,
+    slot_parts,
+    stamp_parts,
+    stamp_time,
+)
 from quorumcache.core.node import admission, exact_room
 from quorumcache.core.node.state import NodeState
 from quorumcache.core.node.store.held import Held, Instance
 from quorumcache.core.node.store.instances import Instances
 from quorumcache.core.proofs.certificate import check_value, exact_grant_string, intent_string, vote_string
-from quorumcache.core.proofs.lineage import FIRST, check_lineage, is_ballot, successor_of
+from quorumcache.core.proofs.lineage import FIRST, check_lineage, is_ballot, passes_over, successor_of
 
 NOT_SIGNED: Final = "the header is not signed by its writer"
 #: A client may set a new header's time up to op_time / `_EARLY_PART` before cluster time (client/exact/draft.py).
@@ -279,19 +288,38 @@ def store(node: NodeState, header: Header, held: Held, now_us: int) -> int:
     """Continue `commit.store` for an entry of an exact namespace, and return a commit code."""
     slots, instances = node.slots, node.slots.instances
     assert instances is not None, "a certificate with a ballot is valid only in an exact namespace"
-    slot, stamp = header.slot, header.stamp
+    slot = header.slot
     before = slots.current.get(slot)
-    if before is not None:
-        if stamp <= before.stamp:
-            return m.OK
-    else:
+    if before is not None and header.stamp <= before.stamp:
+        return m.EVICTED if passes_over(before.header, header) else m.OK
+    if before is None:
         instances.untouched.discard(slot)
-        shard = slots.shard(slot)
-        if header.time_us <= shard.floor_us and not is_open(instances, header, now_us):
-            # EVICTED promises to take nothing older. A node that is behind may still take an older entry from reports.
-            is_behind = shard.recovering or shard.number in instances.joining
-            return m.RECOVERING if is_behind else m.EVICTED
+        if _keeps_out(node, instances, header, held, now_us):
+            return _refuse_entry(node, instances, header, now_us)
     return m.OK if put_entry(node, instances, header, held, now_us) else m.COMMIT_FULL
+
+
+def _keeps_out(node: NodeState, instances: Instances, header: Header, held: Held, now_us: int) -> bool:
+    """Return whether an empty slot refuses the entry of `header`."""
+    locked = instances.get(header.slot).locked
+    if locked is not None and header_stamp(locked.header) <= header.stamp:
+        return False  # The node has forgotten nothing in the slot that is later than its lock.
+    if locked is not None and locked.ballot > held.ballot and passes_over(locked.header, header):
+        return True
+    return header.time_us <= node.slots.shard(header.slot).floor_us and not is_open(instances, header, now_us)
+
+
+def _refuse_entry(node: NodeState, instances: Instances, header: Header, now_us: int) -> int:
+    """Return the commit code for an entry that an empty slot keeps out. EVICTED promises to take nothing older."""
+    shard, instance = node.slots.shard(header.slot), instances.get(header.slot)
+    if shard.recovering or shard.number in instances.joining:
+        return m.RECOVERING  # A node that is behind may still take an older entry from reports.
+    if instance.voted and header.time_us > now_us - instances.gap_us:
+        # The vote may be for an older header, which it would let pass the floor.
+        if node.slots.frozen:
+            return m.COMMIT_FULL
+        instances.put(header.slot, Instance(instance.promised, b"", instance.locked))
+    return m.EVICTED
 
 
 def put_entry(node: NodeState, instances: Instances, header: Header, held: Held, now_us: int) -> bool:

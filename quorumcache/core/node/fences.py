@@ -21,7 +21,7 @@ _UNKNOWN: Final = m.SlotFence(b"", 0, 0)
 def answer(node: NodeState, request: m.Fences, now_us: int) -> m.Reply:
     """Answer a `Fences` request. Raises Malformed."""
     instances = instances_of(node)
-    shards = _of_shards(node, instances, request.shards, now_us) if request.shards else []
+    shards = of_shards(node, instances, request.shards, now_us) if request.shards else []
     slots = [_of_slot(node, instances, slot, now_us) for slot in request.slots]
     return m.FencesReply(request.id, now_us, node.incarnation, shards, slots)
 
@@ -32,7 +32,7 @@ def reached_by(count: int, times_us: Iterable[int]) -> int:
     return ordered[count - 1] if 0 < count <= len(ordered) else 0
 
 
-def _of_shards(node: NodeState, instances: Instances, numbers: list[int], now_us: int) -> list[int]:
+def of_shards(node: NodeState, instances: Instances, numbers: list[int], now_us: int) -> list[int]:
     """Return the fence of each shard: the lowest fence of its empty slots."""
     configuration, current = node.configuration, node.slots.current
     limits_us = dict.fromkeys(instances.unsure, 0)

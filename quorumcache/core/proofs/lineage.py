@@ -22,6 +22,7 @@ from quorumcache.core.model import (
     Malformed,
     digest_of,
     header_metadata,
+    header_stamp,
     stamp_time,
 )
 
@@ -99,6 +100,15 @@ def check_lineage(header: Header) -> Lineage:
             raise Malformed("a line that does not go back in time")
         above_us = time_us
     return lineage
+
+
+def passes_over(later: bytes, header: Header) -> bool:
+    """Return whether the checked header `later` is later than `header`, and provably does not descend from it."""
+    if header_stamp(later) <= header.stamp:
+        return False
+    lineage = lineage_of(header_metadata(later))
+    is_named = (header.digest[:NAME_BYTES], header.time_us) in lineage.line
+    return not is_named and (lineage.is_whole or lineage.first_us <= header.time_us)
 
 
 def is_ballot(ballot: bytes) -> bool:

@@ -152,7 +152,7 @@ class AntiEntropy:
             self._leaves_out = False
             self._wanted_in.clear()
             if self.exact is not None:
-                self.exact.begin_round(peer)
+                self.exact.begin_round(peer, now_us)
             return
 
     def _end_round(self, now_us: int) -> None:

@@ -18,6 +18,7 @@ from quorumcache.core.node.node import Node
 from quorumcache.core.node.store.held import Held, Instance, Shard
 from quorumcache.core.node.store.instances import Instances
 from quorumcache.core.node.upkeep.shard_reports import PeerReport, ReportCollector, Round
+from quorumcache.core.proofs.lineage import passes_over
 
 EXACT_SHARDS_AT_ONCE_MAX: Final = 4
 #: A report with more slots of one shard does not count, because a lying peer could go on for ever.
@@ -263,6 +264,8 @@ class ExactRecovery(ReportCollector[_PeerReport, m.ExactReportReply]):
                 and (least_us is None or each.entry is not None or max(each.floor_us, floor_us) < least_us)
             ]
             if len(sure) == len(found):
+                if best is not None and lock is not None and passes_over(lock[0].raw, best[0]):
+                    return False  # Either of the two may have been reported to a client.
                 return self._keep(slot, best, lock, now_us)
             if len(sure) < self._q:
                 return False

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from quorumcache.core import messages as m
-from quorumcache.core.node.fences import reached_by
+from quorumcache.core.node.fences import of_shards, reached_by
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.store.instances import Instances
 from quorumcache.core.node.upkeep.disputes import Disputes
@@ -43,6 +43,8 @@ class ExactRepair:
         #: For each peer, the shards that its last round has compared. They count once it answers in that incarnation.
         self._compared: dict[int, list[int]] = {}
         self._peer = -1
+        #: For the present round, by shard: the lower of the peer's fence and this node's own.
+        self._round_fences_us: dict[int, int] = {}
         #: For each shard that is being listed, the exact slots in which both nodes have an entry.
         self._shared: dict[int, set[bytes]] = {}
         self._last_doubtful = b""
@@ -93,11 +95,14 @@ class ExactRepair:
 
     # --- the steps of a round ---
 
-    def begin_round(self, peer: int) -> None:
+    def begin_round(self, peer: int, now_us: int) -> None:
         """Begin to compare with `peer`, and ask the group again about doubtful slots."""
         self._peer, self._compared[peer] = peer, []
         self._asked[peer].clear()  # Fences count only if they arrive before the round, or are asked for after it.
         self._shared.clear()
+        named_us = self._fences_us[peer]
+        own_us = of_shards(self._node, self._instances, list(named_us), now_us)
+        self._round_fences_us = dict(zip(named_us, map(min, named_us.values(), own_us), strict=True))
         # If not all slots can wait at once, the next round continues after the last one that could.
         for slot in sorted(self._instances.doubtful, key=lambda slot: (slot <= self._last_doubtful, slot)):
             if not self.disputes.add(slot, self._node.index):
@@ -113,7 +118,7 @@ class ExactRepair:
 
     def equal(self, shard: int) -> None:
         """Note that the peer has the same checksum for `shard`."""
-        self._instances.comparisons.begin(shard, self._peer, self._fences_us[self._peer].get(shard, 0))
+        self._instances.comparisons.begin(shard, self._peer, self._round_fences_us.get(shard, 0))
         self._compared[self._peer].append(shard)
 
     def listed(self, request: m.ShardList, reply: m.ShardListReply) -> None:
@@ -121,7 +126,7 @@ class ExactRepair:
         instances, current, number = self._instances, self._node.slots.current, request.shard
         shard, fence_us = self._node.slots.shards[number], self._fences_us[self._peer].get(number, 0)
         if not request.after:
-            instances.comparisons.begin(number, self._peer, fence_us)
+            instances.comparisons.begin(number, self._peer, self._round_fences_us.get(number, 0))
             self._shared[number] = set()
         shared = self._shared[number]
         for item in reply.items:

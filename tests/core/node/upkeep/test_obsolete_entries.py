@@ -377,3 +377,38 @@ def test_a_comparison_with_too_many_exceptions_lowers_its_fence() -> None:
     for slot, time_us in ((b"a", 10), (b"b", 0), (b"young", 100), (b"c", 50)):
         comparison.limit(slot, time_us)
     assert [comparison.fence_in(slot) for slot in (b"a", b"b", b"c", b"d")] == [10, 0, 50, 50]
+
+
+@pytest.mark.parametrize("step", ["lock", "vote"])
+def test_a_node_that_confirmed_a_deletion_does_not_store_the_deleted_entry(step: str) -> None:
+    group = Group()
+    old = Hand(group.configuration, group.now_us)
+    deletion = Hand(group.configuration, group.now_us + 1, after=old.header, value=b"", kind=DELETE)
+    assert group.answer(C, getattr(old, step)()).code == m.OK
+    slots = group.nodes[C].slots
+    slots.raise_floor(slots.shards[0], group.now_us + S)
+    assert group.answer(C, deletion.commit()).codes[0] in (m.OK, m.EVICTED)
+    group.answer(C, old.commit())
+    assert slots.digest_at(lock_slot()) != old.digest
+
+
+@pytest.mark.parametrize("step", ["lock", "commit"])
+def test_a_node_does_not_confirm_a_forgotten_entry_after_the_slot_has_started_over(step: str) -> None:
+    """Otherwise a reader would report the first entry, although the second one's `add` succeeds."""
+    group = Group()
+    first = Hand(group.configuration, group.now_us, value=b"first")
+    group.now_us += 45 * S
+    group.answer(C, getattr(Hand(group.configuration, group.now_us, value=b"second"), step)())
+    assert group.answer(C, first.commit()).codes == bytes([m.EVICTED])
+
+
+def test_a_comparison_covers_nothing_above_the_nodes_own_fence_at_that_time() -> None:
+    group = Group()
+    for index in (A, B, Z):
+        slots = group.nodes[index].slots
+        slots.raise_floor(slots.shards[0], group.now_us)
+    group.live(40)
+    slots = group.nodes[C].slots
+    slots.raise_floor(slots.shards[0], group.now_us - 30 * S)
+    assert group.fence(C).fence_us
+    assert not group.fence(C).obsolete_us
