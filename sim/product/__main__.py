@@ -69,8 +69,8 @@ def _hunt(name: str, seeds: range) -> bool:
     workload = PRODUCT_MUTANTS[name].aim["workload"]
     for seed in seeds:
         result = run_seed(seed, workload, mutant=name)
-        # A mutant that no longer fits the code raises an exception, which proves nothing about the checkers.
-        checkers = [violation.checker for violation in result.violations if violation.checker != "no-crash"]
+        # A mutant that no longer fits the code crashes or hangs, which proves nothing about the checkers.
+        checkers = [each.checker for each in result.violations if each.checker not in ("no-crash", "progress")]
         if checkers and not run_seed(seed, workload).violations:
             print(f"{name}: caught by {checkers[0]}. {result.replay}", flush=True)
             return True

@@ -6,6 +6,7 @@ It does the work of node/running.py and net/server.py. A lying node uses the beh
 from __future__ import annotations
 
 import random
+from functools import partial
 from typing import Final
 
 from aiohttp import WSMsgType
@@ -17,12 +18,14 @@ from quorumcache.core.node.lifecycle import Lifecycle
 from quorumcache.core.node.membership import Moved
 from quorumcache.core.node.state import NodeLimits
 from quorumcache.core.node.stored_state import write_changes
+from quorumcache.core.node.upkeep.anti_entropy import AntiEntropy
 from quorumcache.net.pings import Pings
 from quorumcache.node.job_tasks import JobTasks
 from quorumcache.testing.byzantine import Behaviour
 from quorumcache.wire import codec, handshake, keys
 from sim.product.environment import FastKey
 from sim.product.network import Network, Socket
+from sim.product.plan import OP_TIME_US
 from sim.product.process import Process
 from sim.world.disk import StateOnDisk
 from sim.world.key_record import SealMemory
@@ -30,6 +33,8 @@ from sim.world.key_record import SealMemory
 #: Twice as long as in a real node, because most of a run is idle time.
 _NODE_TICK_S: Final = 0.1
 _CREDIT_BYTES: Final = 16 << 20
+#: Its times have the same ratio to `op_time` as in a real cluster.
+_ANTI_ENTROPY: Final = partial(AntiEntropy, interval_us=2 * OP_TIME_US // 5, patience_us=2 * OP_TIME_US)
 
 _Session = tuple[Socket, handshake.Channel]
 
@@ -68,6 +73,7 @@ class NodeProgram:
             now_us=now_us,
             is_unused=machine.is_unused,
             limits=machine.limits,
+            make_anti_entropy=_ANTI_ENTROPY,
         )
         machine.is_unused = False
         self.lifecycle.load(now_us)
