@@ -16,7 +16,7 @@ endif
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help demo up test test-thorough test-lowest test-postgres test-programs test-like-redis test-deploy attack fuzz check bench sim soak notebooks notebooks-save
+.PHONY: help demo up test test-thorough test-lowest test-postgres test-programs test-like-redis test-deploy attack fuzz check bench sim model soak notebooks notebooks-save
 
 help:  ## Show this list.
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  make \1\t\2/' | expand -t 22
@@ -84,6 +84,9 @@ sim: $(READY)  ## Run 500 seeds in the cluster simulator; make sim ARGS="--help"
 
 soak: $(READY)  ## Run fresh seeds of all scenarios, and kill real nodes under load: make soak MINUTES=60 for longer.
 	$(PY) -m tests.soak --minutes $(or $(MINUTES),10) $(ARGS)
+
+model:  ## Check compare-and-set and the freeing of pages in Spin, which is installed if it is missing.
+	$(PYTHON) sim/model/run.py $(ARGS)
 
 # The stamp is written last, so an installation that was cut short is done again.
 .venv/.installed: pyproject.toml constraints.txt

@@ -1,0 +1,225 @@
+/* Votes, locks, forgetting and recovery (docs/protocol-exact.md), with ballots that compete.
+
+   One slot, three correct nodes and a liar. The liar has no state: it signs and claims anything. So q nodes are
+   two correct nodes. Node 0 may lose its state. repair.pml has the rules for obsolete entries.
+
+   A ballot is a number, which is also its time. It proposes a new header of the same number, or finishes an earlier
+   header. Its requests may reach each node at any time, or never.
+   -DNO_<RULE> removes a rule. run.py lists the rules, and the property that each one protects. */
+
+#define BALLOTS 3
+
+#define MAX(a, b) ((a) > (b) -> (a) : (b))
+#define HAS(set, x) (((set) >> (x)) & 1)
+#define QUORUM 7
+
+/* Ballots. 0 means none. */
+byte last;                   /* the latest ballot */
+byte expired;                /* ballots up to this one are `life` old */
+byte header[BALLOTS + 1];    /* the header that the ballot proposes */
+byte shown[BALLOTS + 1];     /* the ballot of the lock certificate in its Vote */
+byte votes[BALLOTS + 1], grants[BALLOTS + 1];  /* sets of nodes, or QUORUM */
+byte after[BALLOTS + 1];     /* a header's predecessor */
+byte tombstones;             /* a set of headers */
+bool forgotten;              /* some node has forgotten an entry or a lock */
+
+/* Nodes. `certified` and `locked` are the ballots of the certificates of the entry and the lock. */
+byte certified[3], locked[3], promised[3], floor[3];
+bool silent, lost;           /* node 0 */
+
+/* Scratch values, which are not part of a state. */
+hidden byte i, j, entry, lock, time, accepting;
+hidden byte chain, writable;  /* the properties */
+
+#define SILENT(n) ((n) == 0 && silent)
+#define CURRENT(n) header[certified[n]]
+#define LATEST(n) MAX(certified[n], locked[n])
+#define LOCKABLE(b) (votes[b] == QUORUM)
+#define DECIDED(b) (grants[b] == QUORUM)
+#define DESCENDS(g, h) ((g) == (h) || after[g] == (h) || after[after[g]] == (h) || after[after[after[g]]] == (h))
+#define FIRST(g) (after[after[g]] -> after[after[g]] : (after[g] -> after[g] : (g)))
+
+/* Vote rules 1 to 5. */
+#ifdef NO_PREDECESSOR_CHECK
+#define FOLLOWS(n, h) true
+#else
+#define FOLLOWS(n, h) (after[h] == CURRENT(n))
+#endif
+#define ABOVE_FLOOR(n, h) (certified[n] -> (h) > CURRENT(n) : (h) > floor[n] || header[locked[n]] == (h))
+#define IN_TIME(n, b) ((b) <= last && (b) > expired && (b) > floor[n])
+#define ADMITS(n, b) (IN_TIME(n, b) && !SILENT(n) && FOLLOWS(n, header[b]) && ABOVE_FLOOR(n, header[b]))
+#if defined(NO_LOCKED_REFUSAL)
+#define UNLOCKED(n, h, proof) true
+#elif defined(NO_HIGHER_CERTIFICATE)
+#define UNLOCKED(n, h, proof) (!locked[n] || header[locked[n]] == (h) || (proof))
+#elif defined(NO_UNLOCKING)
+#define UNLOCKED(n, h, proof) (!locked[n] || header[locked[n]] == (h))
+#else
+#define UNLOCKED(n, h, proof) (!locked[n] || header[locked[n]] == (h) || (proof) > locked[n])
+#endif
+#define CAN_VOTE(n, b) (ADMITS(n, b) && (b) > promised[n] && UNLOCKED(n, header[b], shown[b]))
+#ifdef NO_PROMISE_AT_LOCK
+#define CAN_GRANT(n, b) (ADMITS(n, b) && LOCKABLE(b) && (b) > locked[n])
+#else
+#define CAN_GRANT(n, b) (ADMITS(n, b) && LOCKABLE(b) && (b) >= promised[n] && (b) != locked[n])
+#endif
+#define WITH(set, n) ((set) & ~(1 << (n)) -> QUORUM : 1 << (n))
+
+inline begin(h, d, deletes, proof) {
+    last++;
+    header[last] = h;
+    shown[last] = proof;
+    if
+    :: !proof -> after[last] = d; tombstones = tombstones | (deletes << last)
+    :: else
+    fi
+}
+
+inline vote(n, b) {
+    promised[n] = b;
+    votes[b] = WITH(votes[b], n)
+}
+
+inline grant(n, b) {
+    promised[n] = MAX(promised[n], b);
+    locked[n] = b;
+    grants[b] = WITH(grants[b], n)
+}
+
+#define STORES(n, b) (DECIDED(b) && header[b] > CURRENT(n) && ABOVE_FLOOR(n, header[b]))
+
+inline store(n, b) {
+    certified[n] = b;
+    promised[n] = (promised[n] -> MAX(promised[n], b) : 0);
+#ifdef NO_LATER_LOCK_STAYS
+    locked[n] = 0
+#else
+    locked[n] = (locked[n] > certified[n] && header[locked[n]] > CURRENT(n) -> locked[n] : 0)
+#endif
+}
+
+#define MAY_GO(n) (!certified[n] || HAS(tombstones, CURRENT(n)))
+#define CAN_FORGET(n) (LATEST(n) && LATEST(n) <= expired && !promised[n] && MAY_GO(n))
+
+inline forget(n) {
+    forgotten = true;
+    certified[n] = 0;
+    locked[n] = 0;
+#ifndef NO_FLOOR_AFTER_FORGETTING
+    floor[n] = MAX(floor[n], expired)
+#endif
+}
+
+/* The oldest ballot expires. Signatures short of a quorum, and promises, no longer matter. */
+inline tick() {
+    expired++;
+    shown[expired] = 0;
+    votes[expired] = (LOCKABLE(expired) -> QUORUM : 0);
+    grants[expired] = (DECIDED(expired) -> QUORUM : 0);
+    if
+    :: !LOCKABLE(expired) -> header[expired] = 0; after[expired] = 0; tombstones = tombstones & ~(1 << expired)
+    :: else
+    fi;
+    for (i : 0 .. 2) { promised[i] = (promised[i] > expired -> promised[i] : 0) }
+}
+
+inline lose_state() {
+    lost = true;
+    certified[0] = 0; locked[0] = 0; promised[0] = 0;
+    floor[0] = last;
+    silent = true
+}
+
+#ifdef NO_WAIT_BEFORE_REPORTS
+#define CAN_RECOVER silent
+#else
+#define CAN_RECOVER (silent && floor[0] <= expired)
+#endif
+#ifdef NO_2F_PLUS_1_REPORTS
+#define SECOND 1
+#else
+#define SECOND 2
+#endif
+#define HIGHER(a, b) (header[a] > header[b] -> (a) : (b))
+#define DOUBTS(p) (!certified[p] && floor[p] >= time)
+
+/* Recovery rules 3 to 5. The liar reports the entry of ballot e and the lock of ballot l. */
+inline recover(e, l) {
+    entry = HIGHER(certified[1], certified[SECOND]);
+    entry = HIGHER(e, entry);
+    entry = HIGHER(entry, certified[0]);
+    lock = MAX(locked[1], locked[SECOND]);
+    lock = MAX(lock, l);
+#ifdef NO_LOCKS_IN_REPORTS
+    lock = 0;
+#endif
+    lock = (lock > entry && header[lock] != header[entry] -> lock : 0);
+    time = MAX(header[entry], header[lock]);
+    if
+    :: time && (DOUBTS(1) || DOUBTS(SECOND))
+    :: else -> certified[0] = entry; locked[0] = lock; floor[0] = MAX(floor[0], expired); silent = false
+    fi
+}
+
+inline check() {
+    /* I1, and with it I2: a lock certificate above a decided ballot continues that header's line. Only after a node
+       has forgotten something may it belong to a later line. */
+    for (i : 1 .. BALLOTS) {
+        for (j : i + 1 .. BALLOTS) {
+            chain = !DECIDED(i) || !LOCKABLE(j) || DESCENDS(header[j], header[i]) ||
+                    forgotten && FIRST(header[j]) > i;
+            assert(chain)
+        }
+    }
+}
+
+/* Liveness: the liar is mute, and one client is left. It commits the highest entry at all nodes. Then it proposes the
+   header of the highest lock, or else a new one. All three correct nodes have to vote for it. Slots in which a node
+   has forgotten or lost something are left to repair.pml. */
+#define ENTRY_AT(n) (header[entry] > CURRENT(n))
+#define LOCK_STAYS(n) (locked[n] && (!ENTRY_AT(n) || locked[n] > entry && header[locked[n]] > header[entry]))
+
+inline check_progress() {
+    entry = HIGHER(certified[0], certified[1]);
+    entry = HIGHER(entry, certified[2]);
+    lock = 0;
+    for (i : 0 .. 2) { lock = (LOCK_STAYS(i) -> MAX(lock, locked[i]) : lock) }
+    accepting = 0;
+    for (i : 0 .. 2) { accepting = accepting + (!LOCK_STAYS(i) || UNLOCKED(i, header[lock], lock)) }
+    writable = forgotten || lost || accepting == 3 && (!lock || after[header[lock]] == header[entry]);
+    assert(writable)
+}
+
+/* Each step is atomic, and any enabled step may come next. Spin needs the `skip` after a loop. */
+#define STEP(guard, action) :: d_step { guard -> printf(#action); printf("\n"); action; skip }
+
+#define FOR_REQUEST(n, b) \
+    STEP(CAN_VOTE(n, b), vote(n, b)) \
+    STEP(CAN_GRANT(n, b), grant(n, b)) \
+    STEP(STORES(n, b), store(n, b))
+
+#define CAN_FOLLOW(b) (last < BALLOTS && (CURRENT(0) == b || CURRENT(1) == b || CURRENT(2) == b))
+#define CAN_REPORT(e, l) (CAN_RECOVER && (e == 0 || DECIDED(e)) && (l == 0 || LOCKABLE(l)))
+#define FOR_REPORT(e, l) STEP(CAN_REPORT(e, l), recover(e, l))
+
+#define FOR_BALLOT(b) \
+    FOR_REQUEST(0, b) FOR_REQUEST(1, b) FOR_REQUEST(2, b) \
+    STEP(CAN_FOLLOW(b), begin(last, b, 0, 0)) \
+    STEP(CAN_FOLLOW(b), begin(last, b, 1, 0)) \
+    STEP(last < BALLOTS && LOCKABLE(b), begin(header[b], 0, 0, b)) \
+    FOR_REPORT(b, 0) FOR_REPORT(0, b) FOR_REPORT(1, b) FOR_REPORT(2, b)
+
+active proctype cluster() {
+    do
+    :: atomic { if
+    FOR_BALLOT(1) FOR_BALLOT(2) FOR_BALLOT(3)
+    FOR_REPORT(0, 0)
+    STEP(last < BALLOTS, begin(last, 0, 0, 0))
+    STEP(CAN_FORGET(0), forget(0))
+    STEP(CAN_FORGET(1), forget(1))
+    STEP(CAN_FORGET(2), forget(2))
+    STEP(expired < last, tick())
+    STEP(!lost, lose_state())
+    fi; d_step { check(); check_progress(); skip } }
+    od
+}
