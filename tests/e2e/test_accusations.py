@@ -15,7 +15,7 @@ from quorumcache.dashboard.figures import client_figures
 from quorumcache.errors import Misuse
 from quorumcache.net.peers import open_http
 from quorumcache.net.testimonies import TESTIMONIES_PATH, post_testimony
-from quorumcache.node import peer_watch
+from quorumcache.node import peer_checks, peer_watch
 from quorumcache.ops.examination import Examination, examine
 from quorumcache.testing import LocalCluster
 from tests.support.changing_cluster import Load, live
@@ -79,6 +79,7 @@ async def test_writers_and_junk_accuse_nobody() -> None:
 
 async def test_a_closing_client_reports_the_lies_that_it_has_caught(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(witness, "LAST_POST_S_MAX", 10)
+    monkeypatch.setattr(peer_checks.PeerChecks, "round", lambda _self: None)  # Or the peers catch the liar too.
     async with LocalCluster(byzantine={0: "equivocating-grants"}, tls=False) as cluster:
         async with await cluster.client() as client:
             while not client.counts["lies_rejected"]:

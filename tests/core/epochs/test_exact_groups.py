@@ -220,7 +220,7 @@ def test_a_joining_node_answers_recovering_below_its_floor_until_it_has_its_repo
     world = moved()
     joining = Joining(world)
     joining.node.slots.activate(joining.node.slots.shards[0])
-    late = Hand(FIRST, world.now_us).commit()
+    late = Hand(FIRST, world.now_us, key="without a lock").commit()
     late.configuration = REPLACED.digest
     for told, code in ((False, m.RECOVERING), (True, m.EVICTED)):
         if told:
