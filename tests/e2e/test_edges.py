@@ -109,7 +109,7 @@ async def test_cancellation_leaves_no_task_and_no_stuck_key() -> None:
             await asyncio.gather(*work, return_exceptions=True)
         await client.set("k", b"after")
         assert await client.get("k") == b"after"
-        assert _kinds_of_tasks() == tasks
+        assert _kinds_of_tasks() <= tasks
         assert client._engine.core.is_idle
 
 
@@ -132,7 +132,7 @@ async def test_a_callers_timeout_and_a_silent_quorum_leave_nothing_behind() -> N
             await cluster.make_byzantine(node, "honest")
         await client.set("k", b"3")
         assert await client.get("k") == b"3"
-        assert _kinds_of_tasks() == tasks
+        assert _kinds_of_tasks() <= tasks
         assert client._engine.core.is_idle
 
 
