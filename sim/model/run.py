@@ -20,7 +20,7 @@ from typing import Final, NamedTuple
 
 HERE: Final = Path(__file__).resolve().parent
 MEMORY_MB: Final = 2000
-DEPTH_MAX: Final = 100_000
+SEARCH_DEPTH_MAX: Final = 100_000
 SECONDS_MAX: Final = 600
 PASSES: Final = "passes"
 
@@ -118,7 +118,7 @@ def search(check: Check, *, trace: bool) -> tuple[str, int, str]:
             _output(["spin", *switches, "-a", source], folder)
             _output(["gcc", "-w", level, "-DSAFETY", "-DNOFAIR", f"-DMEMLIM={MEMORY_MB}", "-o", "pan", "pan.c"], folder)
             # -E: a process may stop anywhere. -n: no list of unreached lines. -w: 2^22 buckets for the states.
-            output = _output(["./pan", "-E", "-n", "-w22", f"-m{DEPTH_MAX}"], folder)
+            output = _output(["./pan", "-E", "-n", "-w22", f"-m{SEARCH_DEPTH_MAX}"], folder)
             steps = ""
             if trace and Path(folder, f"{source}.trail").exists():
                 statements = ["-p"] if check.model == "pages" else []  # The other models print their steps.
