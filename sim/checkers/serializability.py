@@ -85,7 +85,8 @@ class Serializability(Checker):
     @property
     def _end_us(self) -> int:
         view = self.view
-        revoked_us = [view.retired[writer] for writer in view.revoked if writer not in view.evil_writers]
+        correct = view.revoked.keys() - view.evil_writers
+        revoked_us = [began_us for writer, began_us in view.retired.items() if writer in correct]
         return min([view.exact_loss_us, *revoked_us])
 
     def finished(self) -> None:
