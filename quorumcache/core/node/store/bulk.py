@@ -84,5 +84,6 @@ def store_all(slots: Slots, entries: Mapping[bytes, tuple[Held, Promise]]) -> bo
         settled.append(promise)
         raws.append(raw)
     slots.feed.note_all(raws)
+    slots.feed.note_slots(entries)
     memory.unpromised_all(settled)
     return True

@@ -1,12 +1,13 @@
-"""The headers of the entries that a node stored recently, for clients that watch.
+"""The recent changes of a node, in two lists.
 
-The feed is bounded. listing.py tells a client that changes are lost if it asks too late, or if the node has restarted.
+Watches get the headers of stored entries. Clients that keep copies get the slots whose entries changed in any way, also
+by a removal. Both lists are bounded. A client hears that changes are lost if it asks too late, or after a restart.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from itertools import islice
 from typing import Final
 
@@ -15,17 +16,24 @@ KEPT_MAX: Final = 1 << 14
 KEPT_BYTES_MAX: Final = 8 << 20
 #: The most headers that one request examines, including those of other keys.
 EXAMINED_HEADERS_MAX: Final = 8192
+#: The most changed slots that the feed keeps.
+CHANGED_SLOTS_MAX: Final = 1024
 
 
 class Feed:
-    """The latest changes of one node, numbered from 0. `head` is the number of the next."""
+    """The latest changes of one node, numbered from 0.
 
-    __slots__ = ("_bytes", "_kept", "head", "id")
+    `head` is the number of the next header, and `slots_head` that of the next changed slot.
+    """
+
+    __slots__ = ("_bytes", "_kept", "_slots", "head", "id", "slots_head")
 
     def __init__(self) -> None:
         self._kept: deque[bytes] = deque()
         self._bytes = 0
         self.head = 0
+        self._slots: deque[bytes] = deque(maxlen=CHANGED_SLOTS_MAX)
+        self.slots_head = 0
         #: Differs after each restart. It is the time of the first request for changes, and 0 until then.
         self.id = 0
 
@@ -54,5 +62,27 @@ class Feed:
 
     def since(self, after: int) -> list[bytes]:
         """Return a bounded number of headers, from number `after` on. `after` must not be below `tail`."""
+        if self.head - after <= EXAMINED_HEADERS_MAX:
+            return _last(self._kept, self.head - after)
         first = after - self.tail
         return list(islice(self._kept, first, first + EXAMINED_HEADERS_MAX))
+
+    def note_slot(self, slot: bytes) -> None:
+        """Note that `slot` got another entry, or lost its entry. Without this call, clients would read old copies."""
+        self._slots.append(slot)
+        self.slots_head += 1
+
+    def note_slots(self, slots: Collection[bytes]) -> None:
+        """Do `note_slot` for each of `slots`."""
+        self._slots.extend(slots)
+        self.slots_head += len(slots)
+
+    def slots_since(self, after: int) -> list[bytes] | None:
+        """Return the changed slots from number `after` on, or None if the feed does not have all of them."""
+        count = self.slots_head - after
+        return _last(self._slots, count) if 0 <= count <= len(self._slots) else None
+
+
+def _last(items: deque[bytes], count: int) -> list[bytes]:
+    """Return the last `count` items, without walking through the others."""
+    return list(islice(reversed(items), count))[::-1]
