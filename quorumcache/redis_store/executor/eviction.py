@@ -11,9 +11,9 @@ import logging
 import math
 import random
 import time
-from collections import OrderedDict
 from collections.abc import Callable, Coroutine, Sequence
 from functools import partial
+from itertools import repeat
 from typing import Any, Final, NamedTuple
 
 from quorumcache.core.client.exact.draft import Change
@@ -32,8 +32,8 @@ from quorumcache.redis_store.salts import is_evictable
 
 #: Which keys of exact databases are deleted when the nodes are full: any, those with a time to live, or none.
 POLICIES: Final = ("allkeys-lru", "volatile-lru", "noeviction")
-#: The gateway remembers the last use of this many keys.
-USED_MAX: Final = 200_000
+#: The gateway remembers the last use of at least this many keys, and at most twice as many.
+USED_MAX: Final = 160_000
 #: One round of eviction examines this many keys. It deletes at most 1 / `_VICTIMS_PART` of them.
 SAMPLE: Final = 1024
 _VICTIMS_PART: Final = 8
@@ -81,8 +81,9 @@ class Eviction:
         self._databases = databases
         self._sweeper = sweeper
         self._committed = committed
-        #: The hash of a slot -> its last use on the monotonic clock, the oldest first.
-        self._used: OrderedDict[int, float] = OrderedDict()
+        #: The hash of a slot -> its last use on the monotonic clock. When `_used` is full, it replaces `_used_before`.
+        self._used: dict[int, float] = {}
+        self._used_before: dict[int, float] = {}
         self._spawn = spawn
         self._is_evicting = False
         self._hopeless_until_s = self._next_probe_s = 0.0
@@ -92,27 +93,32 @@ class Eviction:
 
     def use(self, slot: bytes) -> None:
         """Note that a client has used an existing key."""
-        used, name = self._used, hash(slot)
-        used[name] = time.monotonic()
-        used.move_to_end(name)
-        if len(used) > USED_MAX:
-            used.popitem(last=False)
+        self._used[hash(slot)] = time.monotonic()
+        if len(self._used) > USED_MAX:
+            self._used, self._used_before = {}, self._used
+
+    def use_all(self, slots: Sequence[bytes]) -> None:
+        """Do the same as `use` for each of `slots`, but faster."""
+        self._used.update(zip(map(hash, slots), repeat(time.monotonic())))
+        if len(self._used) > USED_MAX:
+            self._used, self._used_before = {}, self._used
 
     def note(self, view: View) -> None:
         """Note the use of the keys in a committed view."""
         for slot in view.names:
             if view.root(slot).data is None:
                 self._used.pop(hash(slot), None)
+                self._used_before.pop(hash(slot), None)
             elif slot not in view.inspected:
                 self.use(slot)
 
     def was_used(self, slot: bytes) -> bool:
         """Return whether a client of this gateway has used the key recently. It then probably exists."""
-        return hash(slot) in self._used
+        return hash(slot) in self._used or hash(slot) in self._used_before
 
     def idle_s(self, slot: bytes) -> float | None:
         """Return how long ago a client of this gateway used a key, or None if that is unknown."""
-        used_s = self._used.get(hash(slot))
+        used_s = self._used.get(hash(slot), self._used_before.get(hash(slot)))
         return None if used_s is None else time.monotonic() - used_s
 
     @property

@@ -163,6 +163,7 @@ class Slots(Promises):
             memory.written_again(slot, cost)
             self._release(before, slot)
         self.current[slot] = held
+        self.feed.note_slot(slot)
         if self.allowances is not None:
             self.allowances.entered(slot, held.header, 1)
         if needs_reaping(held.header):
@@ -302,6 +303,7 @@ class Slots(Promises):
 
     def _remove(self, slot: bytes, *, evicted: bool = False) -> None:
         held = self.current.pop(slot)
+        self.feed.note_slot(slot)
         self.memory.forget(slot, evicted=evicted)
         self._release(held, slot)
         shard = self.shard(slot)
@@ -479,6 +481,7 @@ class Slots(Promises):
         """Make an entry current, and count it."""
         self.shard(slot).sum = b""
         self.current[slot] = held
+        self.feed.note_slot(slot)
         if self.allowances is not None:
             self.allowances.entered(slot, held.header, 1)
         if self.values is not None:
