@@ -9,11 +9,12 @@ import multiprocessing
 import os
 import tempfile
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from multiprocessing.synchronize import Event
 from pathlib import Path
 from typing import Any
 
+from bench.delays import Route, running_proxy
 from quorumcache.cli.event_loops import run_loop as run_loop
 from quorumcache.core.config import (
     Configuration,
@@ -96,11 +97,12 @@ def _node_process(
     stop: Event,
     directory: Path | None,
     durability: str,
+    port: int | None,
 ) -> None:
     async def main() -> None:
         collect_seldom()  # `quorumcache node` does the same.
         storage = storage_of("memory" if directory is None else "sqlite", directory, durability)
-        node = RunningNode(configuration, SigningKey(seed), limits=limits, storage=storage, is_unused=True)
+        node = RunningNode(configuration, SigningKey(seed), port=port, limits=limits, storage=storage, is_unused=True)
         await node.start()
         freeze_existing_objects()
         ready.set()
@@ -121,10 +123,12 @@ def running_cluster(
     shards: int = 1024,
     teams: bool = True,
     more: Sequence[NamespaceInfo] = (),
+    distances_ms: Sequence[int] = (),
 ) -> Iterator[tuple[SignedConfiguration, SigningKey, list[int]]]:
     """Run a cluster of node processes. Yields its signed configuration, a writer's key, and the process ids.
 
-    `storage` is one of `STORAGES`. Stored entries are deleted at the end.
+    `storage` is one of `STORAGES`. Stored entries are deleted at the end. `distances_ms` has a round trip for each
+    node. If it is given, a proxy listens at the nodes' addresses, and delays all connections to them.
     """
     signed, keys, writer = make_cluster(f, tls=tls, nodes=nodes, shards=shards, teams=teams, more=more)
     context = multiprocessing.get_context("spawn")
@@ -132,13 +136,17 @@ def running_cluster(
     processes = []
     place = tempfile.TemporaryDirectory(prefix="quorumcache-bench-", ignore_cleanup_errors=True)
     _, _, durability = storage.partition("-")
+    routes, proxy = _routes(signed.configuration, distances_ms), ExitStack()
     try:
+        if routes:
+            proxy.enter_context(running_proxy(routes))
         for number, key in enumerate(keys):
+            port = routes[number].target_port if routes else None
             ready = context.Event()
             directory = Path(place.name) / f"n{number}" if durability else None
             process = context.Process(
                 target=_node_process,
-                args=(signed.configuration, key.seed, limits, ready, stop, directory, durability or "process"),
+                args=(signed.configuration, key.seed, limits, ready, stop, directory, durability or "process", port),
                 daemon=True,
             )
             process.start()
@@ -153,7 +161,17 @@ def running_cluster(
             process.join(5)
             if process.is_alive():
                 process.kill()
+        proxy.close()
         place.cleanup()
+
+
+def _routes(configuration: Configuration, distances_ms: Sequence[int]) -> list[Route]:
+    """Return a route from each node's address to another free port, or none without `distances_ms`."""
+    if not distances_ms:
+        return []
+    listed = [int(node.address.rpartition(":")[2]) for node in configuration.nodes]
+    hidden = [port for port in free_ports(2 * len(listed)) if port not in listed][: len(listed)]
+    return [Route(*ports, ms / 1e3) for *ports, ms in zip(listed, hidden, distances_ms, strict=True)]
 
 
 def arguments(description: str) -> argparse.ArgumentParser:
