@@ -4,14 +4,21 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final
 
 if TYPE_CHECKING:
+    from quorumcache.testing.byzantine import run_liar
     from quorumcache.testing.calls import Call, steady
     from quorumcache.testing.local import LocalCluster
     from quorumcache.testing.playback import Played
 
-__all__ = ["Call", "LocalCluster", "Played", "steady"]
+__all__ = ["Call", "LocalCluster", "Played", "run_liar", "steady"]
 
 # Import each name when it is used, because the simulator uses this package and needs no sockets.
-_MODULES: Final = {"Call": "calls", "steady": "calls", "LocalCluster": "local", "Played": "playback"}
+_MODULES: Final = {
+    "Call": "calls",
+    "steady": "calls",
+    "LocalCluster": "local",
+    "Played": "playback",
+    "run_liar": "byzantine",
+}
 
 
 def __getattr__(name: str) -> Any:

@@ -6,11 +6,15 @@ Only this package can start such a node. No configuration turns a normal node in
 from __future__ import annotations
 
 import asyncio
+import os
+from pathlib import Path
 from typing import Final
 
 from quorumcache.core import messages as m
 from quorumcache.core.config import Configuration
 from quorumcache.errors import Misuse
+from quorumcache.files.founding import read_cluster_file
+from quorumcache.files.key_files import read_key_file
 from quorumcache.net.server import NodeServer
 from quorumcache.node import RunningNode
 from quorumcache.testing.behaviours import *  # noqa: F403 - users import the behaviours from this module
@@ -125,3 +129,24 @@ class LyingNode(RunningNode):
             await asyncio.sleep(self._change_s)
             turn += 1
             self._switch(LIES[turn % len(LIES)](self._sign))
+
+
+def run_liar(cluster: str | os.PathLike[str], *, key: str | os.PathLike[str], behaviour: str) -> None:
+    """Run a lying node in place of a node of your test cluster, until the process is interrupted or ended.
+
+    `cluster` is the cluster's directory or its cluster.toml, and `key` is the node's key file. `behaviour` is one of
+    `quorumcache.testing.byzantine.NAMES`. The node keeps no record of what it signs, so replace its key afterwards.
+    Raises ConfigurationError, KeyFileError, and Misuse for an unknown behaviour.
+    """
+    configuration = read_cluster_file(Path(cluster)).configuration
+    signing_key = read_key_file(key, role="node")
+
+    async def serve() -> None:
+        node = LyingNode(configuration, signing_key, behaviour, is_unused=True)
+        await node.start()
+        try:
+            await asyncio.Event().wait()
+        finally:
+            await node.stop()
+
+    asyncio.run(serve())

@@ -1,6 +1,6 @@
 """`python -m quorumcache.testing.byzantine_node`: runs one lying node in a process of its own.
 
-This is the only way to start such a process. node_process.py does the same for an honest node.
+`LocalCluster` starts it. node_process.py does the same for an honest node.
 """
 
 from quorumcache.testing.byzantine import LyingNode
