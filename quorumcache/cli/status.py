@@ -183,7 +183,8 @@ def _print_deep(configuration: Configuration, divergence: Divergence, sample: Sp
     if divergence.all_agree and not sample.problems:
         where = f"in all {divergence.compared} shards"
         if sample.keys_count:
-            console.print(f"[green]All nodes agree[/green] {where}, and answered {sample.keys_count} reads correctly.")
+            reads = "1 read" if sample.keys_count == 1 else f"{sample.keys_count} reads"
+            console.print(f"[green]All nodes agree[/green] {where}, and answered {reads} correctly.")
         elif sample.unreadable:
             console.print(f"The nodes report equal digests {where}.")
         else:
