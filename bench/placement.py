@@ -2,7 +2,7 @@
 
     python -m bench placement [--f F] [--zones Z] [--clusters C] [--json PATH]
 
-docs/operate/placement.md explains the columns. Each result is the mean of C clusters with different keys.
+docs/internals/placement.md explains the columns. Each result is the mean of C clusters with different keys.
 """
 
 from __future__ import annotations

@@ -10,6 +10,7 @@ import re
 import textwrap
 from collections.abc import Iterable, Iterator
 from enum import Enum
+from functools import cached_property
 from itertools import groupby
 from pathlib import Path
 from typing import Any, Final
@@ -17,7 +18,8 @@ from typing import Any, Final
 import typer
 
 import quorumcache
-from quorumcache import client, errors
+import sim
+from quorumcache import client, errors, testing
 from quorumcache.cli.app import SUBCOMMANDS, app
 from quorumcache.client.backing.behind import QueueStatus
 from quorumcache.client.backing.queue import DeadLetter
@@ -26,7 +28,6 @@ from quorumcache.client.loaders.cached import CachedFunction
 from quorumcache.client.sync import handles
 from quorumcache.client.sync.loaders import SyncCachedFunction
 from quorumcache.gateway.redis.execution.table import COMMANDS
-from quorumcache.testing import LocalCluster
 
 FOLDER: Final = Path(__file__).resolve().parents[1] / "reference"
 NOTICE: Final = "<!-- Generated from the code by `make reference`. Change the code, not this page. -->"
@@ -73,7 +74,14 @@ PYTHON_PAGES: Final[dict[str, tuple[str, tuple[Any, ...]]]] = {
             *(quorumcache.SqliteStore, quorumcache.PostgresStore, quorumcache.Store, quorumcache.Change),
         ),
     ),
-    "python-testing.md": ("Python: local clusters", (LocalCluster,)),
+    "python-testing.md": ("Python: local clusters", (testing.LocalCluster, testing.run_liar)),
+    "python-simulator.md": (
+        "Python: the simulator",
+        (
+            *(sim.run, sim.Study, sim.sweep, sim.replay, sim.save_table, sim.read_table),
+            *(sim.plot_latency, sim.plot_sweep, sim.mark_faults, sim.Call, sim.steady, sim.CacheTrace, sim.Stage),
+        ),
+    ),
     "python-errors.md": (
         "Python: errors",
         tuple(kind for name, kind in vars(errors).items() if name in quorumcache.__all__ and isinstance(kind, type)),
@@ -128,8 +136,8 @@ def _describe(thing: Any) -> Iterator[str]:
     """Yield the blocks of Markdown for a class or a function, and for the class's blocking form."""
     name = thing.__name__
     yield f"## {name}"
-    exporters = (module for module in (quorumcache, client) if getattr(module, name, None) is thing)
-    home = "quorumcache.testing" if thing is LocalCluster else next((each.__name__ for each in exporters), None)
+    exporters = (module for module in (quorumcache, client, sim, testing) if getattr(module, name, None) is thing)
+    home = next((module.__name__ for module in exporters), None)
     if home:
         yield f"`from {home} import {name}`"
     if not isinstance(thing, type):
@@ -138,7 +146,7 @@ def _describe(thing: Any) -> Iterator[str]:
     if issubclass(thing, Exception):
         yield from (f"A kind of `{thing.__bases__[0].__name__}`.", markdown(thing.__doc__))
         return
-    if home and thing not in (client.Lock, client.Transaction, client.Watch, client.Trace):
+    if home and thing not in (client.Lock, client.Transaction, client.Watch, client.Trace, sim.Study, sim.Stage):
         yield _signature(name, thing.__init__) if inspect.isfunction(thing.__init__) else ""
     yield markdown(thing.__doc__)
     if fields := getattr(thing, "_fields" if issubclass(thing, tuple) else "__struct_fields__", None):
@@ -159,7 +167,7 @@ def _members(kind: type) -> dict[str, Any]:
     return {
         name: member
         for name, member in found.items()
-        if isinstance(member, property) or inspect.isfunction(member) or inspect.ismethod(member)
+        if isinstance(member, property | cached_property) or inspect.isfunction(member) or inspect.ismethod(member)
     }
 
 
@@ -167,7 +175,7 @@ def _describe_members(kind: type, names: Iterable[str]) -> Iterator[str]:
     for name in sorted(names):
         member = getattr(kind, name)
         yield f"### `{kind.__name__}.{name}`"
-        if isinstance(member, property):
+        if isinstance(member, property | cached_property):
             yield f"Property. {markdown(inspect.getdoc(member))}".strip()
         else:
             yield from (_signature(name, member), markdown(inspect.getdoc(member)))

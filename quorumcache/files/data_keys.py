@@ -48,7 +48,7 @@ class DataKeys:
 
     `names` is a further secret. With it, a client can hide the keys of entries from nodes too.
 
-    docs/python/client.md says how to replace a data key. Never replace `names`: with another secret, clients no longer
+    docs/operate/keys.md says how to replace a data key. Never replace `names`: with another secret, clients no longer
     find the existing entries.
     """
 

@@ -1,7 +1,7 @@
 """Writes a run's history for the checkers Porcupine and Elle.
 
 Both forms have each operation as a small transaction: what it read, and what it wrote. They leave out what the
-protocol does not promise, so that a correct run passes. docs/simulator/replay.md describes them.
+protocol does not promise, so that a correct run passes. docs/internals/histories.md describes them.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Writes a run's operations as JSON lines, for other people's checkers.
 
-docs/simulator/replay.md describes the format: change both together.
+docs/internals/histories.md describes the format: change both together.
 """
 
 from __future__ import annotations

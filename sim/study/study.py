@@ -160,7 +160,7 @@ class Study:
         return plots.topology(self.raw, ax, **options)
 
     def save_history(self, path: str | PathLike[str], form: Literal["lines", "porcupine", "elle"] = "lines") -> int:
-        """Write the operations in a form of docs/simulator/replay.md, and return their number. Raises OSError."""
+        """Write the operations in a form of docs/internals/histories.md, and return their number. Raises OSError."""
         return history.save(self.raw, self.recipe, path, form)
 
     def save_page(self, path: str | PathLike[str], *, start_ms: float = 0, end_ms: float | None = None) -> None:

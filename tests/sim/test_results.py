@@ -147,7 +147,7 @@ def test_bad_arguments_get_a_clear_error(study: sim.Study) -> None:
 
 
 def test_the_history_file_is_as_documented(study: sim.Study, tmp_path: Path) -> None:
-    """The history file has the fields that docs/simulator/replay.md lists."""
+    """The history file has the fields that docs/internals/histories.md lists."""
     path = tmp_path / "history.jsonl"
     count = study.save_history(path)
     head, *rows = [json.loads(line) for line in path.read_text().splitlines()]
@@ -155,7 +155,7 @@ def test_the_history_file_is_as_documented(study: sim.Study, tmp_path: Path) -> 
     assert (head["seed"], head["digest"], head["operations"]) == (study.raw.seed, study.digest, count)
     assert len(rows) == count == len(study.raw.ops)
     fields = {"op", "process", "kind", "namespace", "key", "field", "stamp", "start", "end", "outcome"}
-    documented = set((ROOT / "docs" / "simulator/replay.md").read_text().split("`"))
+    documented = set((ROOT / "docs" / "internals/histories.md").read_text().split("`"))
     for row, op in zip(rows, study.raw.ops, strict=True):
         assert fields <= set(row) <= documented
         assert ("value" in row) != ("digest" in row)

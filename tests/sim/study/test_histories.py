@@ -44,7 +44,7 @@ def test_the_lines_have_compare_and_set_and_transactions(run: sim.Study, tmp_pat
     swaps = [row for row in rows if row["kind"] == "cas"]
     assert {row["outcome"] for row in swaps} == {"ok", "mismatch"}
     assert all(row["found"] != row["expected"] for row in swaps if row["outcome"] == "mismatch")
-    documented = set((Path(__file__).parents[3] / "docs" / "simulator/replay.md").read_text().split("`"))
+    documented = set((Path(__file__).parents[3] / "docs" / "internals/histories.md").read_text().split("`"))
     assert {name for row in (head, *rows) for name in row} <= documented
 
 

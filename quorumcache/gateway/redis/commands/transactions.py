@@ -95,7 +95,7 @@ async def exec_(call: Call) -> object:
         if watched:
             raise Fault(f"EXECABORT Transaction discarded because of: {reason}") from None
         # The transaction does not fit into one commit, so run its commands without atomicity. Libraries wrap large
-        # pipelines in MULTI, and those must not fail. docs/gateways/redis.md names the limits.
+        # pipelines in MULTI, and those must not fail. docs/reference/limits.md names the limits.
         return await dispatch.run_queue(session, queue)
     if replies is None:
         return NULL_ARRAY
