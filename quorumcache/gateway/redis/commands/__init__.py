@@ -8,8 +8,6 @@ from quorumcache.gateway.redis.commands import (
     clients,
     config,
     connection,
-    counters,
-    field_expiry,
     functions,
     generic,
     geo,
@@ -35,7 +33,7 @@ from quorumcache.gateway.redis.commands import (
 
 LOADED: Final = (
     *(admin, clients, config, introspection),
-    *(connection, counters, field_expiry, hashes, info, generic, listing, objects, plain),
+    *(connection, hashes, info, generic, listing, objects, plain),
     *(functions, pubsub, renaming, scripts, sets, strings, transactions),
     *(bitmaps, geo, hyperloglog, lists, sort, sorted_sets, streams, subsequences),
 )

@@ -8,7 +8,7 @@ from typing import Final
 from quorumcache.gateway.redis.execution.table import Call, command
 from quorumcache.gateway.redis.protocol.encoding import OK
 from quorumcache.gateway.redis.protocol.parsing import STRING_ARGUMENT_BYTES_MAX
-from quorumcache.gateway.redis.state.messaging.event_classes import parse_letters, show_letters
+from quorumcache.gateway.redis.state.messaging.notifications import parse_letters, show_letters
 from quorumcache.gateway.redis.state.shared import SharedState
 from quorumcache.redis_store.database import DATABASES
 from quorumcache.redis_store.errors import Fault, shown, unknown_subcommand, wrong_arguments

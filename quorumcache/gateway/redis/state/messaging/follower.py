@@ -1,8 +1,12 @@
-"""Follows one namespace: finds the changes by all clients of the cluster, and the keys that expire."""
+"""Follows one namespace: finds the changes by all clients of the cluster, and the keys that expire.
+
+Nodes do not report that a key has expired, so a gateway has to keep the expiry times itself.
+"""
 
 from __future__ import annotations
 
 import asyncio
+import heapq
 from collections.abc import Callable, Iterable
 from itertools import islice
 from typing import Final, NamedTuple, cast
@@ -13,8 +17,9 @@ from quorumcache.core.model import header_expires_at, header_time
 from quorumcache.driver.runtime.outcomes import error_of
 from quorumcache.errors import QuorumCacheError
 from quorumcache.gateway.redis.state.messaging.background import Background, wait_for
-from quorumcache.gateway.redis.state.messaging.expiries import EXPIRIES_MAX, Expiries
 from quorumcache.redis_store.database import STRING, Database
+
+EXPIRIES_MAX: Final = 1 << 19
 
 _FOLLOW_INTERVAL_S: Final = 0.02
 _TICK_S: Final = 0.05
@@ -24,6 +29,37 @@ _READ_TOGETHER: Final = 64
 _UNREAD_MAX: Final = 1 << 16
 #: Type -> the events for a field or member that is written, and for one that is removed.
 _FIELD_EVENTS: Final = {"hash": (b"hset", b"hdel"), "set": (b"sadd", b"srem")}
+
+
+class Expiries:
+    """Keeps the times of up to `EXPIRIES_MAX` keys."""
+
+    def __init__(self) -> None:
+        self.times_us: dict[bytes, int] = {}
+        #: The latest time that was not kept for lack of room, or 0.
+        self.dropped_us = 0
+        #: Pairs of a time and a key. A pair is outdated if `times_us` no longer agrees with it.
+        self._heap: list[tuple[int, bytes]] = []
+
+    def set(self, key: bytes, at_us: int) -> None:
+        """Note when `key` expires; 0 for never."""
+        self.times_us.pop(key, None)
+        if len(self.times_us) >= EXPIRIES_MAX:
+            self.dropped_us = max(self.dropped_us, at_us)
+        elif at_us:
+            self.times_us[key] = at_us
+            heapq.heappush(self._heap, (at_us, key))
+            if len(self._heap) > 2 * len(self.times_us) + 64:
+                self._heap = sorted((time_us, each) for each, time_us in self.times_us.items())
+
+    def take_due(self, now_us: int, count_max: int) -> dict[bytes, int]:
+        """Return keys whose time has come, with that time. They stay in `times_us` until they are set again."""
+        due: dict[bytes, int] = {}
+        while self._heap and self._heap[0][0] <= now_us and len(due) < count_max:
+            at_us, key = heapq.heappop(self._heap)
+            if self.times_us.get(key) == at_us:
+                due[key] = at_us
+        return due
 
 
 class Observed(NamedTuple):

@@ -25,12 +25,24 @@ from quorumcache.core.model import SALT_BYTES
 from quorumcache.gateway.redis.state.messaging.background import Background, wait_for
 from quorumcache.gateway.redis.state.messaging.channels import Channels
 from quorumcache.gateway.redis.state.messaging.directory import Interest
-from quorumcache.gateway.redis.state.messaging.event_classes import class_of, parse_letters
 from quorumcache.gateway.redis.state.messaging.follower import Follower, Observed
 from quorumcache.gateway.redis.state.messaging.relay import KeyEvents, News, Published, Relay
 from quorumcache.gateway.redis.state.messaging.tracking import Tracking
 from quorumcache.redis_store.database import STRING, Database
 from quorumcache.redis_store.records import head_of
+
+#: The classes that "A" stands for.
+_ALL_CLASSES: Final = "g$lshzxetd"
+_NAMED: Final = {
+    "g": b"del expire persist rename_from rename_to move_from move_to copy_to restore",
+    "$": b"set setrange setbit incrby incrbyfloat append pfadd",
+    "l": b"sortstore rpush rpop",
+    "z": b"georadiusstore geosearchstore",
+    "x": b"expired",
+    "e": b"evicted",
+    "n": b"new",
+}
+_CLASSES: Final = {event: letter for letter, events in _NAMED.items() for event in events.split()}
 
 #: The prefix of the channels for keyspace events, and of patterns for them.
 _MARK: Final = b"__key"
@@ -41,6 +53,24 @@ NAMING_S: Final = 0.5
 _SCAN_WAIT_S: Final = 1.0
 _HISTORIES_MAX: Final = 1 << 16
 _NAMED_VERSIONS_MAX: Final = 4
+
+
+def class_of(event: bytes) -> str:
+    """Return the letter of an event's class. Most events of a collection begin with that letter."""
+    return _CLASSES.get(event) or event[:1].decode("latin-1").replace("x", "t")
+
+
+def parse_letters(text: str) -> str:
+    """Return the chosen letters in Redis's order, with "A" spelled out. Raises ValueError."""
+    chosen, known = text.replace("A", _ALL_CLASSES), _ALL_CLASSES + "nKEm"
+    if set(chosen) - set(known):
+        raise ValueError("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.")
+    return "".join(letter for letter in known if letter in chosen)
+
+
+def show_letters(letters: str) -> str:
+    """Return the result of `parse_letters` as CONFIG GET shows it."""
+    return letters.replace(_ALL_CLASSES, "A")
 
 
 @dataclass(slots=True)
