@@ -135,7 +135,7 @@ def run_liar(cluster: str | os.PathLike[str], *, key: str | os.PathLike[str], be
     """Run a lying node in place of a node of your test cluster, until the process is interrupted or ended.
 
     `cluster` is the cluster's directory or its cluster.toml, and `key` is the node's key file. `behaviour` is one of
-    `quorumcache.testing.byzantine.NAMES`. The node keeps no record of what it signs, so replace its key afterwards.
+    `quorumcache.testing.byzantine.NAMES`. The node keeps no record of its signatures, so replace its key afterwards.
     Raises ConfigurationError, KeyFileError, and Misuse for an unknown behaviour.
     """
     configuration = read_cluster_file(Path(cluster)).configuration
