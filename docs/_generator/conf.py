@@ -7,6 +7,7 @@ the repository's root. A link that leaves docs/ thus leads to a page, such as th
 from __future__ import annotations
 
 import re
+from html import escape
 from pathlib import Path
 from typing import Final
 
@@ -27,6 +28,8 @@ PARTS: Final = {
     "reference": "Reference",
     "internals": "Internals",
 }
+#: On a phone, a table with three columns or more and a longer row shows each row as a card.
+ROW_LETTERS_MAX: Final = 120
 
 project = html_title = "quorumcache"
 root_doc = "docs/index"
@@ -83,6 +86,19 @@ def name_folders(app: Sphinx, page: nodes.document) -> None:
             link.replace_self([nodes.Text(before), nodes.literal(text=name), nodes.Text(" of the repository")])
 
 
+def mark_wide_tables(_: Sphinx, page: nodes.document) -> None:
+    """Give each cell of a wide table the name of its column, so that site.css can stack the cells on a phone."""
+    for table in page.findall(nodes.table):
+        head, *rows = table.findall(nodes.row)
+        if len(head) < 3 or all(len(row.astext()) <= ROW_LETTERS_MAX for row in rows):
+            continue
+        table["classes"].append("wide")
+        for row in rows:
+            for name, cell in zip(head[1:], row[1:], strict=True):
+                cell.insert(0, nodes.raw("", f'<span data-column="{escape(name.astext())}"></span>', format="html"))
+
+
 def setup(app: Sphinx) -> None:
     app.connect("source-read", add_navigation)
     app.connect("doctree-read", name_folders)
+    app.connect("doctree-read", mark_wide_tables)
