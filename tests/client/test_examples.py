@@ -23,6 +23,7 @@ from quorumcache.testing import LocalCluster
 DOCS = Path(__file__).resolve().parents[2] / "docs"
 MANUAL, DATABASES = DOCS / "python/client.md", DOCS / "python/database.md"
 START = "start"
+TYPES = {"counters": "counter", "sets": "set", "maps": "map", "siblings": "siblings", "exact": "exact"}
 #: A call in an example, and the comment after it.
 _CALL = re.compile(r"^( *)(\S.*?)  # (.*[^.\n])$", re.MULTILINE)
 
@@ -71,10 +72,9 @@ def _raises(name: str) -> Any:
 
 
 @pytest.fixture(scope="module")
-def directory(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
+def files(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     """A directory with the files that the manual names. Its cluster has a namespace of each type."""
-    types = {"counters": "counter", "sets": "set", "maps": "map", "siblings": "siblings", "exact": "exact"}
-    namespaces = [NamespaceInfo(name, kind) for name, kind in types.items()]
+    namespaces = [NamespaceInfo(name, kind) for name, kind in TYPES.items()]
     private = NamespaceInfo("private", encryption="client")
     cluster = LocalCluster(max_skew=0.02, op_time=30.0, grace=0.05, namespaces=[*namespaces, private])
     path = tmp_path_factory.mktemp("manual")
@@ -90,6 +90,15 @@ def directory(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
         yield path
     finally:
         thread.end(lambda: cluster.__aexit__(None, None, None))
+
+
+@pytest.fixture
+def directory(files: Path) -> Path:
+    """The same directory. Its cluster is empty, so that no example sees the keys of another."""
+    with SyncClient(files / "mycluster", key=files / "mycluster/keys/writer-default.key") as cache:
+        for name in ("default", *TYPES):
+            cache.namespace(name).clear()
+    return files
 
 
 @pytest.mark.parametrize("heading", dict.fromkeys(heading for heading, code in _lines(MANUAL) if code))
