@@ -6,6 +6,7 @@ import argparse
 import sys
 from collections import Counter
 
+from sim.product.hunt import hunt
 from sim.product.mutants import PRODUCT_MUTANTS
 from sim.product.report import Result
 from sim.product.runner import run_seed
@@ -65,17 +66,13 @@ def _count(text: str) -> int:
 
 
 def _hunt(name: str, seeds: range) -> bool:
-    """Return whether one of the seeds fails with the mutant, and passes without it."""
-    workload = PRODUCT_MUTANTS[name].aim["workload"]
-    for seed in seeds:
-        result = run_seed(seed, workload, mutant=name)
-        # A mutant that no longer fits the code crashes or hangs, which proves nothing about the checkers.
-        checkers = [each.checker for each in result.violations if each.checker not in ("no-crash", "progress")]
-        if checkers and not run_seed(seed, workload).violations:
-            print(f"{name}: caught by {checkers[0]}. {result.replay}", flush=True)
-            return True
-    print(f"{name}: NOT CAUGHT in {len(seeds)} seeds", flush=True)
-    return False
+    """Print and return whether a seed catches the mutant."""
+    if (caught := hunt(name, seeds.start, len(seeds))) is None:
+        print(f"{name}: NOT CAUGHT in {len(seeds)} seeds", flush=True)
+        return False
+    runs, result = caught
+    print(f"{name}: caught by {result.violations[0].checker} in run {runs}. {result.replay}", flush=True)
+    return True
 
 
 def _print_violations(result: Result) -> None:

@@ -130,5 +130,5 @@ def _lower_limits(patches: Patches, plan: Plan) -> None:
     # These waits for room depend on how long nodes keep tombstones, which is a tenth of the real time.
     patches.wrap(eviction, "_TOMBSTONE_S", lambda real_s: real_s / 10)
     patches.wrap(batch, "_ROOM_S_MAX", lambda real_s: real_s / 10)
-    patches.set(sweeper, "KEPT_S", plan.sweep_s / 3)
+    patches.set(sweeper, "KEPT_S", min(plan.sweep_s / 3, 0.5))
     patches.wrap(sweeper, "_repeat", sooner)

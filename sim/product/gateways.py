@@ -142,7 +142,7 @@ class _Transport(asyncio.Transport):
         self._data += data
         stream = BytesIO(self._data)
         try:
-            replies = [_reply_in(stream) for _ in range(self._count)]
+            replies = [reply_in(stream) for _ in range(self._count)]
         except EOFError:
             return
         self.replies.set_result(replies)
@@ -167,18 +167,18 @@ def _encoded(command: Words) -> bytes:
     return b"*%d\r\n" % len(command) + b"".join(b"$%d\r\n%b\r\n" % (len(word), word) for word in command)
 
 
-def _reply_in(stream: BytesIO) -> Any:
+def reply_in(stream: BytesIO) -> Any:
     """Return the next RESP2 reply, with tuples for arrays. Raises EOFError if it is incomplete."""
     if not (line := stream.readline()).endswith(b"\r\n"):
         raise EOFError
     kind, text = line[:1], line[1:-2]
     if kind in b"+-":
-        return text if kind == b"+" else Error(text.decode())
+        return text if kind == b"+" else Error(text.decode(errors="backslashreplace"))
     number = int(text)
     if kind == b":" or number < 0:
         return number if kind == b":" else None
     if kind == b"*":
-        return tuple(_reply_in(stream) for _ in range(number))
+        return tuple(reply_in(stream) for _ in range(number))
     if len(data := stream.read(number + 2)) < number + 2:
         raise EOFError
     return data[:-2]

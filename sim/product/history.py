@@ -46,7 +46,7 @@ class Call:
     is_refused: bool = False
 
     def __str__(self) -> str:
-        text = "; ".join(b" ".join(command).decode() for command in self.commands)
+        text = "; ".join(b" ".join(command).decode(errors="backslashreplace") for command in self.commands)
         return f"{text} (sent at {(self.start_us - START_US) / 1e6:.6f}) -> {self.replies}"
 
 

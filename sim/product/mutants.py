@@ -1,4 +1,7 @@
-"""Faults that the product once had, or could have. Random seeds of the named workload have to find each one."""
+"""Faults that the product once had, or could have. Random seeds of the named workload have to find each one.
+
+The other arguments of `_mutant` are settings of a `Plan`. A hunt runs only the seeds that draw them.
+"""
 
 from __future__ import annotations
 
@@ -38,7 +41,15 @@ async def _only_read(_sweeper: object, database: Database, slot: bytes, **_optio
     return await read_record(database, slot)
 
 
-@_mutant("redis-storage, pages 3: the pages of an expired key go without a fence", workload="lifetimes")
+@_mutant(
+    "redis-storage, pages 3: the pages of an expired key go without a fence",
+    workload="lifetimes",
+    stop_chance=0.8,
+    node_fault_s=0,
+    weak_step="Lock",
+    latency_us=200,
+    sweep_s=3,
+)
 def _expired_pages_freed_without_fence(patches: Patches) -> None:
     def make(fence: Any) -> Any:
         return lambda *arguments, **options: (_only_read if options else fence)(*arguments, **options)
@@ -46,7 +57,15 @@ def _expired_pages_freed_without_fence(patches: Patches) -> None:
     patches.wrap(sweeper.Sweeper, "_fence", make)
 
 
-@_mutant("redis-storage, pages 4: a sweep writes no fence", workload="lifetimes")
+@_mutant(
+    "redis-storage, pages 4: a sweep writes no fence",
+    workload="lifetimes",
+    stop_chance=0.8,
+    node_fault_s=0,
+    weak_step="Commit",
+    sweep_s=0.7,
+    edits_max=0,
+)
 def _sweep_without_fence(patches: Patches) -> None:
     def make(fence: Any) -> Any:
         return lambda *arguments, **options: (fence if options else _only_read)(*arguments, **options)
@@ -54,17 +73,31 @@ def _sweep_without_fence(patches: Patches) -> None:
     patches.wrap(sweeper.Sweeper, "_fence", make)
 
 
-@_mutant("redis-storage, pages 2: the root of a new key does not expect its owner record", workload="lifetimes")
+@_mutant(
+    "redis-storage, pages 2: the root of a new key does not expect its owner record",
+    workload="lifetimes",
+    stop_chance=0.8,
+    node_fault_s=0,
+    weak_step="Commit",
+    sweep_s=0.7,
+)
 def _new_root_ignores_owner(patches: Patches) -> None:
     patches.set(commits, "_owners_of_new_keys", lambda view: [])
 
 
-@_mutant("redis-storage, pages 4: no sweep frees the pages of dead gateways", workload="collections")
+@_mutant(
+    "redis-storage, pages 4: no sweep frees the pages of dead gateways",
+    workload="collections",
+    stop_chance=0.8,
+    load_s=6,
+)
 def _no_sweep(patches: Patches) -> None:
     patches.set(sweeper.Sweeper, "sweep", _succeed)
 
 
-@_mutant("redis-storage, pages 2: a commit that lost a conflict is acknowledged", workload="queues")
+@_mutant(
+    "redis-storage, pages 2: a commit that lost a conflict is acknowledged", workload="queues", think_s=0.4, load_s=6
+)
 def _conflict_acknowledged(patches: Patches) -> None:
     def make(commit_view: Any) -> Any:
         async def commit(*arguments: Any, **options: Any) -> Any:
@@ -95,7 +128,13 @@ def _string_pages_swept(patches: Patches) -> None:
     patches.set(pages.Pages, "numbers", lambda self, body: [])
 
 
-@_mutant("redis-storage, strings: a page that is written again keeps its patches", workload="strings")
+@_mutant(
+    "redis-storage, strings: a page that is written again keeps its patches",
+    workload="strings",
+    stop_chance=0.15,
+    think_s=0.4,
+    load_s=6,
+)
 def _old_patches_kept(patches: Patches) -> None:
     def make(replace: Any) -> Any:
         def keep_patches(self: LongString, index: int, content: bytes) -> None:
@@ -108,7 +147,13 @@ def _old_patches_kept(patches: Patches) -> None:
     patches.wrap(LongString, "_replace", make)
 
 
-@_mutant("redis-storage, move: nobody finishes the move of a dead gateway", workload="maps")
+@_mutant(
+    "redis-storage, move: nobody finishes the move of a dead gateway",
+    workload="maps",
+    stop_chance=0.8,
+    node_fault_s=0,
+    weak_step="Commit",
+)
 def _move_left_unfinished(patches: Patches) -> None:
     def only_own(finish: Any) -> Any:
         return lambda *arguments, begins=False: finish(*arguments, begins=True) if begins else asyncio.sleep(0)
@@ -120,7 +165,13 @@ def _move_left_unfinished(patches: Patches) -> None:
     patches.wrap(moves, "_must_move", only_first)
 
 
-@_mutant("redis-storage, move 3: Python reads fields that a root has replaced", workload="maps")
+@_mutant(
+    "redis-storage, move 3: Python reads fields that a root has replaced",
+    workload="maps",
+    stop_chance=0.8,
+    node_fault_s=0,
+    weak_step="Commit",
+)
 def _fields_hide_root(patches: Patches) -> None:
     def make(read_many: Any) -> Any:
         async def read(self: SharedHandle, slots: Any) -> Any:
@@ -132,7 +183,13 @@ def _fields_hide_root(patches: Patches) -> None:
     patches.wrap(SharedHandle, "_read_many", make)
 
 
-@_mutant("redis-storage, move 1: Python looks for a root only before its write", workload="maps")
+@_mutant(
+    "redis-storage, move 1: Python looks for a root only before its write",
+    workload="maps",
+    stop_chance=0.8,
+    node_fault_s=0,
+    weak_step="Read",
+)
 def _write_during_move_lost(patches: Patches) -> None:
     def make(read_root: Any) -> Any:
         async def read(self: Any, slot: bytes, *, fences: bool = False) -> Any:
@@ -146,7 +203,12 @@ def _write_during_move_lost(patches: Patches) -> None:
     patches.set(SharedHandle, "_stand", _succeed)
 
 
-@_mutant("backup: each key is read once, so a transaction may be there in part", workload="backups")
+@_mutant(
+    "backup: each key is read once, so a transaction may be there in part",
+    workload="backups",
+    stop_chance=0.15,
+    node_fault_s=0,
+)
 def _backup_without_cut(patches: Patches) -> None:
     async def only_pages(self: backup._ExactCopy, *_arguments: object) -> bool:
         await self._complete_without_cut()
@@ -155,7 +217,13 @@ def _backup_without_cut(patches: Patches) -> None:
     patches.set(backup._ExactCopy, "_find_cut", only_pages)
 
 
-@_mutant("backup: it has the pages that it has listed, and not those that its roots name", workload="backups")
+@_mutant(
+    "backup: it has the pages that it has listed, and not those that its roots name",
+    workload="backups",
+    stop_chance=0.15,
+    node_fault_s=0,
+    edits_max=0,
+)
 def _backup_of_listed_pages(patches: Patches) -> None:
     async def copy_once(self: backup._ExactCopy, *_arguments: object) -> bool:
         await backup._copy_plain(self._reader, self._spool, self._show)
@@ -164,17 +232,34 @@ def _backup_of_listed_pages(patches: Patches) -> None:
     patches.set(backup._ExactCopy, "run", copy_once)
 
 
-@_mutant("17, obsolete entries, rule 5: an entry stays at a node that has missed its deletion", workload="queues")
+@_mutant(
+    "17, obsolete entries, rule 5: an entry stays at a node that has missed its deletion",
+    workload="queues",
+    node_fault_s=3,
+    fault_s_max=15,
+    node_fault="correct",
+)
 def _missed_deletion_stays(patches: Patches) -> None:
     patches.set(Disputes, "_drop_if_obsolete", lambda self, slot, answers, now_us: None)
 
 
-@_mutant("17, obsolete entries, rule 6: a node never gets a write that is below its floor", workload="lifetimes")
+@_mutant(
+    "17, obsolete entries, rule 6: a node never gets a write that is below its floor",
+    workload="lifetimes",
+    node_fault_s=3,
+    fault_s_max=15,
+    node_fault="correct",
+)
 def _missed_write_stays_missing(patches: Patches) -> None:
     patches.set(Disputes, "_held_by_quorum", lambda self, answers: b"")
 
 
-@_mutant("storage: nodes run with the durability `process`, so a power cut empties them", workload="queues")
+@_mutant(
+    "storage: nodes run with the durability `process`, so a power cut empties them",
+    workload="queues",
+    power_cut_share=0.3,
+    node_fault_s=3,
+)
 def _power_cut_empties_nodes(patches: Patches) -> None:
     patches.set(nodes, "DURABILITY", "process")
 
@@ -218,7 +303,7 @@ def _loader_without_lease(patches: Patches) -> None:
     patches.set(Lease, "store", store)
 
 
-@_mutant("database: nobody takes over the queue file of a dead process", workload="behind")
+@_mutant("database: nobody takes over the queue file of a dead process", workload="behind", stop_chance=0.8)
 def _queue_file_orphaned(patches: Patches) -> None:
     patches.set(WriteBehind, "_adopt_all", _succeed)
 

@@ -65,7 +65,7 @@ class Network:
                 self.blocked_until_us = max(self.blocked_until_us, self.world.now_us + stall_us)
         delay_us += self._blocked_us(socket.process, socket.peer.process)
         socket.arrival_us = max(socket.arrival_us, self.world.now_us + delay_us)
-        self.world.at(socket.arrival_us, Socket.deliver, socket.peer, message)
+        self.world.at(socket.arrival_us, socket.peer.process.wake, socket.peer.deliver, message)
 
     async def ws_connect(self, url: str, **_options: Any) -> Socket:
         """Open a connection from the running process, as `aiohttp.ClientSession.ws_connect` does."""
@@ -110,7 +110,7 @@ class Socket:
         self._inbox: deque[WSMessage] = deque()
         self._waiter: asyncio.Future[None] | None = None
         self._response = SimpleNamespace(headers={PROTOCOLS_HEADER: OWN_PROTOCOLS})
-        self._conn = SimpleNamespace(protocol=SimpleNamespace(_data_received_cb=lambda: None))
+        self._conn = SimpleNamespace(protocol=SimpleNamespace(_data_received_cb=bool))
         process.on_death.append(self.cut)
 
     def deliver(self, message: WSMessage) -> None:
@@ -132,7 +132,7 @@ class Socket:
         while not self._inbox:
             if self._is_closed:
                 return _CLOSED
-            self._waiter = current().create_future()
+            self._waiter = asyncio.Future(loop=self.process)
             await self._waiter
         self._conn.protocol._data_received_cb()
         return self._inbox.popleft()

@@ -30,7 +30,7 @@ from quorumcache.testing.byzantine import Behaviour
 from quorumcache.wire import codec, handshake, keys
 from sim.product.environment import FastKey
 from sim.product.network import Network, Socket
-from sim.product.plan import OP_TIME_US
+from sim.product.plan import OP_TIME_US, step_of
 from sim.product.process import Process
 from sim.world.disk import StateOnDisk
 from sim.world.key_record import SealMemory
@@ -195,6 +195,7 @@ class NodeProgram:
         if self.machine.behaviour is None:
             lifecycle.ballots.gather()
         for request in requests:
+            session[0].peer.process.took(step_of(type(request)))
             reply = self._handle(request, client)
             if isinstance(request, m.Changes) and isinstance(reply, m.ChangesReply):
                 feed = lifecycle.membership.node.slots.feed

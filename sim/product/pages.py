@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from quorumcache.errors import Unavailable
 from quorumcache.redis_store.database import Database, databases_of
 from quorumcache.redis_store.executor.checks import pages_below
+from quorumcache.redis_store.executor.loader import Loader
 from quorumcache.redis_store.executor.store import read_record
+from quorumcache.redis_store.keyspace.view import Name
 from quorumcache.redis_store.listings import stored_keys
 from quorumcache.redis_store.records import HIDDEN, PAGE_PREFIX, id_in
+from quorumcache.redis_store.salts import NO_LOSSES, losses_of
 from sim.product.cluster import Cluster
-from sim.product.stage import HEALING_S_MAX
+from sim.product.stage import HEALING_S_MAX, Stage
 
 _LOOK_S: Final = 2.0
 
@@ -62,6 +65,20 @@ async def read_stored(database: Database) -> Stored:
             stored.keys[key] = None if pages is None else [slot, *pages]
             stored.owners.update([database.owner_slot(id_in(root))] if id_in(root) else [])
     return stored
+
+
+def forbid_damage(stage: Stage) -> None:
+    """Report each key that a gateway deletes because pages are gone, unless nodes were told to drop entries."""
+
+    def make(delete: Any) -> Any:
+        async def checked(loader: Loader, slot: bytes, name: Name, version: bytes) -> Any:
+            if losses_of(loader.space.configuration) == NO_LOSSES:
+                stage.report.verdict("pages-whole", f"the root of {name.key!r} names pages that are gone")
+            return await delete(loader, slot, name, version)
+
+        return checked
+
+    stage.patches.wrap(Loader, "_delete", make)
 
 
 async def check_pages(cluster: Cluster) -> None:

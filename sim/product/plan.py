@@ -5,12 +5,16 @@ from __future__ import annotations
 import math
 import random
 from dataclasses import dataclass, replace
+from functools import cache
 from typing import Final
 
 OP_TIME_US: Final = 500_000
 CLOCK_SKEW_US: Final = 20_000
 #: The longest timer of gateways: their time to write pages. Like `op_time`, it is a tenth of the real one.
 STAGING_S: Final = 12.0
+#: The requests at which a process may stop, by the beginnings of their names. Some node has the request then, and the
+#: process has not seen all replies.
+REQUEST_STEPS: Final = ("Read", "Prepare", "Vote", "Lock", "Commit")
 
 
 @dataclass(frozen=True)
@@ -38,6 +42,8 @@ class Plan:
     #: The limits of a page and of a root (structures/tree.py).
     page_bytes: int
     edits_max: int
+    #: One of REQUEST_STEPS. Half of the kills and pauses come at such a request.
+    weak_step: str
     #: The chance that a fault is *long*: three to four times the longest timer of gateways and nodes.
     long_chance: float = 0
     #: The share of the nodes' faults that cut the network, and the share that cut the power of all nodes.
@@ -51,6 +57,12 @@ class Plan:
         if draw.random() < 0.5:
             return round(draw.uniform(self.sweep_s, self.fault_s_max) * 1e6)
         return round(log_uniform(draw, 0.001, self.fault_s_max) * 1e6)
+
+
+@cache
+def step_of(request: type) -> str:
+    """Return the one of REQUEST_STEPS to which a type of request belongs, or an empty string."""
+    return next(filter(request.__name__.startswith, REQUEST_STEPS), "")
 
 
 def log_uniform(draw: random.Random, least: float, most: float) -> float:
@@ -70,9 +82,10 @@ def plan_of(seed: int) -> Plan:
         think_s=draw.choice((0.4, 0.8, 1.5)),
         node_fault=draw.choice(("correct", "lying", "lying", "wiped")),
         node_fault_s=draw.choice((0, 0, 3, 8)),
-        sweep_s=draw.choice((0.7, 1.5)),
+        sweep_s=draw.choice((0.7, 1.5, 3)),
         page_bytes=draw.choice((128, 192)),
         edits_max=draw.choice((0, 2, 6)),
+        weak_step=draw.choice((*REQUEST_STEPS, "Lock", "Commit")),
         long_chance=draw.choice((0, 0, 0, 0, 0, 0.5)),
         partition_share=draw.choice((0, 0.5)),
         power_cut_share=draw.choice((0, 0.3)),

@@ -20,6 +20,9 @@ T = TypeVar("T")
 _TURN_US: Final = 10
 #: A task may catch its cancellation and wait again. After a run, it is cancelled this often at most.
 _CANCELLATIONS_MAX: Final = 100
+#: Steps of a process: any callback of its loop, or a step of a task above `net/`.
+CALLBACK: Final[str] = "callback"
+AWAIT: Final[str] = "await"
 
 
 class Process(asyncio.AbstractEventLoop):
@@ -48,9 +51,10 @@ class Process(asyncio.AbstractEventLoop):
         self._has_turn = False
         #: All tasks, each with whether its code is above `net/`.
         self._tasks: dict[asyncio.Task[Any], bool] = {}
-        self._only_awaits = False
-        self._fuse = 0
+        #: The fault that comes after `_fuse` more steps of the kind `_step`.
         self._fault: Callable[[], None] | None = None
+        self._fuse = 0
+        self._step = CALLBACK
 
     # --- faults ---
 
@@ -59,14 +63,20 @@ class Process(asyncio.AbstractEventLoop):
         """Whether the process is paused or dead."""
         return self.is_paused or self.is_dead
 
-    def after_callbacks(self, count: int, fault: Callable[[], None], *, only_awaits: bool = False) -> None:
-        """Call `fault` when the loop has run `count` more callbacks, unless another fault is waiting.
+    def after(self, count: int, step: str, fault: Callable[[], None]) -> None:
+        """Call `fault` after `count` more steps of one kind, in place of any fault that is waiting.
 
-        With `only_awaits`, only the steps of tasks above `net/` count. The gap between two operations of a command is
-        then as likely as a whole operation.
+        `step` is CALLBACK, AWAIT, or any kind that others report to `took`.
         """
-        if self._fault is None:
-            self._fuse, self._fault, self._only_awaits = count, fault, only_awaits
+        self._fuse, self._step, self._fault = count, step, fault
+
+    def took(self, step: str) -> None:
+        """Count a step of this process."""
+        if self._fault is not None and step == self._step:
+            self._fuse -= 1
+            if self._fuse <= 0:
+                fault, self._fault = self._fault, None
+                fault()
 
     def pause(self, duration_us: int) -> None:
         """Run nothing for this time, as after SIGSTOP. Clocks go on, and messages wait."""
@@ -125,7 +135,8 @@ class Process(asyncio.AbstractEventLoop):
         self, when: float, callback: Callable[..., object], *args: Any, context: Context | None = None
     ) -> asyncio.TimerHandle:
         handle = asyncio.TimerHandle(when, callback, args, self, context)
-        self.world.at(max(self.world.now_us, START_US + round(when * 1e6)), self._enqueue, handle)
+        at_us = max(self.world.now_us + _TURN_US, START_US + round(when * 1e6))
+        self.world.at(at_us, self.wake, self._enqueue, handle)
         return handle
 
     def create_future(self) -> asyncio.Future[Any]:
@@ -142,8 +153,7 @@ class Process(asyncio.AbstractEventLoop):
     def call_exception_handler(self, context: dict[str, Any]) -> None:
         self._on_error(f"{self.name}: {context['message']}", context.get("exception"))
 
-    def get_debug(self) -> bool:
-        return False
+    get_debug = staticmethod(bool)  # Each handle and future calls it, and `bool()` is the fastest way to say False.
 
     def is_running(self) -> bool:
         return True
@@ -157,7 +167,16 @@ class Process(asyncio.AbstractEventLoop):
     def _timer_handle_cancelled(self, handle: asyncio.TimerHandle) -> None:
         """Do nothing: the timer stays in the queue, and is skipped."""
 
-    def _enqueue(self, handle: asyncio.Handle, _unused: None = None) -> None:
+    def wake(self, event: Callable[[T], None], argument: T) -> None:
+        """Call `event` from the world's queue. An idle loop then runs the resulting callbacks at once."""
+        if self._has_turn or self.is_paused or self.is_dead:
+            event(argument)
+        else:
+            self._has_turn = True
+            event(argument)
+            self._turn(None, None)
+
+    def _enqueue(self, handle: asyncio.Handle) -> None:
         if not handle.cancelled():
             self._ready.append(handle)
             self._ask_for_turn()
@@ -182,16 +201,14 @@ class Process(asyncio.AbstractEventLoop):
                     callback = None if self._fault is None else handle._callback  # type: ignore[attr-defined]
                     handle._run()
                     if callback is not None:
-                        self._burn_fuse(getattr(callback, "__self__", None))
+                        self.took(CALLBACK)
+                        if (
+                            isinstance(owner := getattr(callback, "__self__", None), asyncio.Task)
+                            and self._tasks[owner]
+                        ):
+                            self.took(AWAIT)
         finally:
             asyncio._set_running_loop(None)
-
-    def _burn_fuse(self, owner: object) -> None:
-        if not self._only_awaits or (isinstance(owner, asyncio.Task) and self._tasks[owner]):
-            self._fuse -= 1
-        if self._fault is not None and self._fuse <= 0:
-            fault, self._fault = self._fault, None
-            fault()
 
 
 def current() -> Process:

@@ -15,6 +15,7 @@ from sim.product.final_phase import check_writable
 from sim.product.gateways import simulate_gateways
 from sim.product.mutants import PRODUCT_MUTANTS
 from sim.product.operator import Operator
+from sim.product.pages import forbid_damage
 from sim.product.plan import plan_of
 from sim.product.report import Report, Result
 from sim.product.stage import HEALING_S_MAX, Stage
@@ -30,6 +31,7 @@ def run_seed(seed: int, workload: str = "", *, mutant: str = "", show: Callable[
     """Run one seed, and return its violations and verdicts. Call this outside any event loop.
 
     By default, the seed chooses the workload too. `mutant` names a fault to put in. `show` gets each event as a line.
+    The run ends soon after the first violation.
     """
     result = Result(seed, workload or list(WORKLOADS)[seed % len(WORKLOADS)], mutant)
     world, patches = World(seed), Patches()
@@ -41,6 +43,7 @@ def run_seed(seed: int, workload: str = "", *, mutant: str = "", show: Callable[
         stack.callback(patches.undo)
         simulate(patches, world, stage.plan, stage.network)
         simulate_gateways(stage)
+        forbid_damage(stage)
         logger = logging.getLogger("quorumcache")
         for name, value in (("handlers", [_Log(stage.report)]), ("propagate", False)):
             patches.set(logger, name, value)
@@ -60,6 +63,8 @@ def _play(stage: Stage, workload: str) -> None:
     main = stage.spawn(_work_and_check(stage, WORKLOADS[workload]))
     while not (main.done() or world.stuck or world.now_us > START_US + _RUN_US_MAX or world.event_count > _EVENTS_MAX):
         world.run_until(world.now_us + 100_000)
+        if report.result.violations:
+            return
     report.event(f"the run ends after {world.event_count} events")
     report.verdict("no-crash")
     if not main.done():

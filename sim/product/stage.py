@@ -14,7 +14,7 @@ from typing import Any, Final, TypeVar
 from sim.mutants.base import Patches
 from sim.product.network import Network
 from sim.product.plan import CLOCK_SKEW_US, Plan, log_uniform
-from sim.product.process import Process
+from sim.product.process import AWAIT, CALLBACK, Process
 from sim.product.report import Report
 from sim.world.clock import World
 
@@ -24,6 +24,8 @@ T = TypeVar("T")
 _FUSE_MAX: Final = 300
 #: The same in steps of tasks.
 _AWAITS_MAX: Final = 10
+#: The same in requests of one kind. A request counts once for each node that gets it.
+_REQUESTS_MAX: Final = 16
 #: After the last fault, each call has to succeed within this time.
 HEALING_S_MAX: Final = 60.0
 #: After this time without a reply, a user makes the next call. The reply still counts when it comes.
@@ -152,10 +154,12 @@ class Stage:
                 self.pause(process, self.plan.duration_us(draw))
 
         if self.is_faulty and draw.random() < self.plan.stop_chance:
-            if draw.random() < 0.5:
-                process.after_callbacks(draw.randint(2, _AWAITS_MAX), stop, only_awaits=True)
+            if (kind := draw.random()) < 0.5:
+                process.after(int(log_uniform(draw, 1, _REQUESTS_MAX)), self.plan.weak_step, stop)
+            elif kind < 0.75:
+                process.after(draw.randint(2, _AWAITS_MAX), AWAIT, stop)
             else:
-                process.after_callbacks(round(log_uniform(draw, 8, _FUSE_MAX)), stop)
+                process.after(round(log_uniform(draw, 8, _FUSE_MAX)), CALLBACK, stop)
 
     def kill(self, process: Process) -> None:
         """Kill a process now."""

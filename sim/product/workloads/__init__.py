@@ -13,6 +13,7 @@ from sim.product.workloads import (
     collections,
     commands,
     full,
+    journal,
     leak,
     lifetimes,
     locks,
@@ -38,4 +39,5 @@ WORKLOADS: Final[dict[str, Callable[[Stage], Coroutine[Any, Any, None]]]] = {
     "commands": commands.run,
     "plain": plain.run,
     "strings": strings.run,
+    "journal": journal.run,
 }

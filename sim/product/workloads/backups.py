@@ -22,8 +22,8 @@ from sim.product.workloads.collections import COLLECTION_KINDS, Group
 
 _ACCOUNTS: Final = [b"account%d" % number for number in range(4)]
 _JOURNAL: Final = b"journal"
-#: Users do not pause for this many round trips after a backup begins, so that keys change while it reads them.
-_RUSH_TRIPS: Final = 60
+#: Users make this many calls without a pause after a backup begins, so that keys change while it reads them.
+_RUSH_CALLS: Final = 40
 
 
 class _Backups:
@@ -38,7 +38,7 @@ class _Backups:
         self._bank = History(stage, [*_ACCOUNTS, _JOURNAL])
         self._numbers = count()
         self._file = stage.directory() / "backup"
-        self._began_us = self._ended_us = 0
+        self._began_us = self._ended_us = self._rush_calls = 0
 
     async def run(self) -> None:
         stage = self._stage
@@ -78,17 +78,15 @@ class _Backups:
             if call.replies is None:  # A refusal may take no time at all.
                 await asyncio.sleep(0.05)
             end_us = stage.world.now_us + draw.expovariate(1 / stage.plan.think_s) * 1e6
-            while stage.world.now_us < end_us and not self._is_rush:  # noqa: ASYNC110
+            while stage.world.now_us < end_us and self._rush_calls <= 0:  # noqa: ASYNC110
                 await asyncio.sleep(0.01)
-
-    @property
-    def _is_rush(self) -> bool:
-        return self._stage.world.now_us < self._began_us + 2 * _RUSH_TRIPS * self._stage.plan.latency_us
+            self._rush_calls -= 1
 
     async def _back_up(self) -> None:
         stage, signed = self._stage, self._cluster.signed
+        self._rush_calls = _RUSH_CALLS
+        await asyncio.sleep(0.01)
         self._began_us = stage.world.now_us
-        await asyncio.sleep(0.02 + 10 * stage.plan.latency_us / 1e6)
         stage.report.event("a backup begins")
         with create_backup(self._file) as writer:
             names = [space.name for space in signed.configuration.namespaces]

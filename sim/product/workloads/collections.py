@@ -23,6 +23,7 @@ class Group:
     def __init__(self, stage: Stage, name: str, kind: str, keys_count: int, **weights: float) -> None:
         self.kind = kind
         self.history = History(stage, [f"{name}-{kind}{number}".encode() for number in range(keys_count)])
+        self.ttl_ms_max = 2000
         self._stage = stage
         self._draw = stage.world.random(f"group {name}")
         self._numbers = count()
@@ -63,7 +64,8 @@ class Group:
             case "delete":
                 return words("DEL", key)
             case "expire":
-                return words("PEXPIREAT", key, self._stage.world.now_us // 1000 + round(log_uniform(draw, 60, 2000)))
+                ttl_ms = round(log_uniform(draw, 60, self.ttl_ms_max))
+                return words("PEXPIREAT", key, self._stage.world.now_us // 1000 + ttl_ms)
             case "persist":
                 return words("PERSIST", key)
             case "move" if len(keys) > 1:

@@ -10,6 +10,7 @@ import asyncio
 from sim.product.cluster import Cluster
 from sim.product.gateways import Gateways
 from sim.product.pages import check_pages
+from sim.product.plan import OP_TIME_US
 from sim.product.stage import Stage
 from sim.product.workloads.collections import COLLECTION_KINDS, Group
 
@@ -19,28 +20,47 @@ async def run(stage: Stage) -> None:
     cluster, draw = Cluster(stage), stage.world.random("workload")
     gateways = Gateways(cluster)
     groups: list[Group] = []
+    returns: list[asyncio.Task[None]] = []
 
     async def live(group: Group) -> None:
         history, key = group.history, group.history.keys[0]
         call = await history.send(await gateways.pick(), group.add(key, 12))
-        for _ in range(draw.randrange(8)):
+        for _ in range(draw.randrange(10)):
             if call.replies is None:
                 break
             call = await history.send(await gateways.pick(), group.command())
-        await asyncio.sleep(draw.uniform(0.5, 2))
-        if draw.random() < 0.7:
-            await history.send(await gateways.pick(), group.add(key, 1))
+        # Come back later. A call without a reply may have left a lock, which the next write finishes.
+        if draw.random() < (0.2 if call.replies else 0.8):
+            returns.append(stage.spawn(come_back(group)))
+        await asyncio.sleep(0.3)
+
+    async def come_back(group: Group) -> None:
+        # Nodes forget a lock after about 3 `op_time`.
+        await asyncio.sleep(draw.uniform(1.5, 3.5) * OP_TIME_US / 1e6)
+        await group.history.send(await gateways.pick(), group.add(group.history.keys[0], 1))
 
     async def use() -> None:
         while stage.is_faulty:
             groups.append(
                 Group(stage, f"g{len(groups)}", draw.choice(COLLECTION_KINDS), 1, add=1, remove=0, read=0.5, expire=8)
             )
+            groups[-1].ttl_ms_max = draw.choice((200, 200, 2000))
             await live(groups[-1])
+
+    async def grow() -> None:
+        """Write new pages of one key until a call has no reply. Only a fence then stops that call's root."""
+        group = None
+        while stage.is_faulty:
+            if group is None:
+                groups.append(group := Group(stage, f"g{len(groups)}", "hash", 1))
+            call = await group.history.send(await gateways.pick(), group.add(group.history.keys[0], 12))
+            group = group if call.replies else None
+            await asyncio.sleep(0.2)
 
     stage.start_faults(0.7)
     cluster.start_faults()
-    await asyncio.gather(*(use() for _ in range(4)))
+    await asyncio.gather(grow(), *(use() for _ in range(2)))
+    await asyncio.gather(*returns)
     await stage.healed()
     await check_pages(cluster)
     for group in groups:

@@ -2,7 +2,7 @@
 
 import asyncio
 
-from sim.product.process import Process
+from sim.product.process import CALLBACK, Process
 from sim.world.clock import START_US, World
 
 
@@ -23,7 +23,7 @@ def counting(world: World, seen: list[object]) -> Process:
 def test_a_paused_process_goes_on_at_a_later_time() -> None:
     world, seen = World(0), []
     process = counting(world, seen)
-    process.after_callbacks(3, lambda: process.pause(3600_000_000))
+    process.after(3, CALLBACK, lambda: process.pause(3600_000_000))
     world.run_until(START_US + 4000_000_000)
     assert seen == [1, 3601, 3602, "finally"]
 
@@ -31,7 +31,7 @@ def test_a_paused_process_goes_on_at_a_later_time() -> None:
 def test_a_killed_process_runs_no_finally_block() -> None:
     world, seen = World(0), []
     process = counting(world, seen)
-    process.after_callbacks(3, process.kill)
+    process.after(3, CALLBACK, process.kill)
     world.run_until(START_US + 10_000_000)
     assert seen == [1]
     process.end()

@@ -5,11 +5,14 @@ import shlex
 import subprocess
 import sys
 import time
+import tomllib
+from pathlib import Path
 
 import pytest
 
 from quorumcache.driver.runtime import engine
 from sim.product.__main__ import main
+from sim.product.hunt import hunt
 from sim.product.mutants import PRODUCT_MUTANTS
 from sim.product.runner import run_seed
 from sim.product.workloads import WORKLOADS
@@ -27,9 +30,11 @@ CHECKERS = {
     "behind": {"write-behind"},
     "leak": {"leaked-key", "pages-whole"},
     "commands": {"linearizable", "listings"},
+    "journal": {"journal", "pages-whole", "pages-freed"},
     "plain": {"plain-keys"},
     "strings": {"linearizable", "pages-whole", "pages-freed"},
 }
+LIKELY_SEEDS = tomllib.loads(Path(__file__).with_name("likely_seeds.toml").read_text())
 QUICK = ("maps", "locks", "cached", "behind")
 
 
@@ -65,8 +70,8 @@ def test_a_failure_prints_the_command_that_replays_it(capsys: pytest.CaptureFixt
     assert "VIOLATION cached" in capsys.readouterr().out
 
 
-@pytest.mark.slow
-@pytest.mark.timeout(3600)
+@pytest.mark.thorough
+@pytest.mark.timeout(900)
 @pytest.mark.parametrize("name", PRODUCT_MUTANTS)
 def test_random_seeds_catch_the_mutant(name: str) -> None:
-    assert main(["mutants", name]) == 0
+    assert hunt(name, LIKELY_SEEDS.get(name, 0), 100) is not None

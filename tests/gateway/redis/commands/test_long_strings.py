@@ -29,10 +29,10 @@ from quorumcache.redis_store.structures.long_string import STRING_BYTES_MAX, STR
 from quorumcache.redis_store.structures.tree import PagedList
 from quorumcache.testing import LocalCluster
 from quorumcache.wire.keys import SigningKey
+from sim.product.in_memory import InMemory
 from tests.support.backups import redis_over, run_beside
 from tests.support.changing_cluster import live
 from tests.support.redis_gateway import WITH_EXACT, refused, serving
-from tests.support.redis_in_memory import InMemory
 
 SPACES = WITH_EXACT
 on_cluster = pytest.mark.asyncio(loop_scope="module")

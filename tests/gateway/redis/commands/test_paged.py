@@ -10,8 +10,8 @@ from quorumcache.gateway.redis.protocol.encoding import encode
 from quorumcache.redis_store.errors import Fault
 from quorumcache.redis_store.keyspace.keys import Blocked
 from quorumcache.redis_store.structures import tree
-from tests.support.redis_grammar import draw_command, templates
-from tests.support.redis_in_memory import InMemory
+from sim.product.grammar import draw_command, templates
+from sim.product.in_memory import InMemory
 
 
 def filled(count: int) -> InMemory:

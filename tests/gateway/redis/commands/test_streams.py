@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from quorumcache.redis_store.keyspace.keys import Blocked
-from tests.support.redis_in_memory import InMemory
+from sim.product.in_memory import InMemory
 
 READ = ("xreadgroup", "group", "g", "ada", "block", 0, "streams", "s", ">")
 

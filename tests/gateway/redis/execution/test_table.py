@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from quorumcache.gateway.redis.execution.table import COMMANDS
+from sim.product.grammar import TEMPLATES
 from tests.support.real_redis import SERVER, Connection, real_redis
-from tests.support.redis_grammar import TEMPLATES
 
 PAGE = Path(__file__).parents[4] / "docs" / "gateways/redis-commands.md"
 

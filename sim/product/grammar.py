@@ -1,7 +1,7 @@
 """Draws random Redis commands from templates.
 
 In a template, `a|b` is a choice, `[a b]` may be left out, and `{a b}` comes one to six times. A lower-case word stands
-for one of its `WORDS`. A template may begin with marks:
+for one of its `VOCABULARY`. A template may begin with marks:
 
 - `!`: never garble this command. To garble is to drop, repeat or change one word at random. The garbled command could
   wait forever, or its reply could depend on time or chance.
@@ -20,24 +20,24 @@ _FAR_TIMES = (
     "9007199254740991 -9999999999999999 9223372036854775 9223372036854776 -9223372036854775 -9223372036854776 "
     f"9223370399119966 9223372036854770000 {_BIG} -9223372036854775808"
 )
-_KEYS = "s1 s2 h1 h2 t1 t2 l1 l2 z1 z2 x1 none"
-_NAMES = "a b c d e f g h ab abc 1 2 10"
+_ALL_KEYS = "s1 s2 h1 h2 t1 t2 l1 l2 z1 z2 x1 none"
+_MEMBER_NAMES = "a b c d e f g h ab abc 1 2 10"
 _IDS = " ".join(f"{ms}-{sequence}" for ms in (1, 2) for sequence in range(7))
 _ID_MAX = "18446744073709551615-18446744073709551615"
 
 #: Name -> the usual words, and the rare ones. '' is the empty word.
-WORDS = {
-    "key": (_KEYS, _KEYS),
-    "string": ("s1 s2", _KEYS),
-    "hash": ("h1 h2", _KEYS),
-    "set": ("t1 t2", _KEYS),
-    "list": ("l1 l2", _KEYS),
-    "zset": ("z1 z2", _KEYS),
+VOCABULARY = {
+    "key": (_ALL_KEYS, _ALL_KEYS),
+    "string": ("s1 s2", _ALL_KEYS),
+    "hash": ("h1 h2", _ALL_KEYS),
+    "set": ("t1 t2", _ALL_KEYS),
+    "list": ("l1 l2", _ALL_KEYS),
+    "zset": ("z1 z2", _ALL_KEYS),
     "places": ("G1 G1 G2", "s1 h1 none"),
-    "stream": ("x1 x1 x1 x2", _KEYS),
+    "stream": ("x1 x1 x1 x2", _ALL_KEYS),
     # These keys have no other use, because the bytes of a HyperLogLog may differ.
     "hll": ("p1 p2 p3", "p4"),
-    "name": (_NAMES, "'' \0 a\0 \xff \xff\xff " + "long" * 20),
+    "name": (_MEMBER_NAMES, "'' \0 a\0 \xff \xff\xff " + "long" * 20),
     "value": ("1 -7 2.5 text a b", f"'' {_BIG} \0\xff \xc1qr\x01 \xc1qc\x01 " + "long" * 300),
     "index": ("0 0 1 2 3 7 -1 -1 -2 -5", f"100 -100 {_BAD_INTEGERS}"),
     "count": ("1 1 2 3 5", f"0 0 -1 100 {_BAD_INTEGERS}"),
@@ -297,6 +297,6 @@ def draw_command(draw: Random, template: str) -> list[bytes]:
 
 
 def _word(draw: Random, name: str) -> bytes:
-    if name in WORDS:
-        name = draw.choice(WORDS[name][draw.random() < _RARE].split(" "))
+    if name in VOCABULARY:
+        name = draw.choice(VOCABULARY[name][draw.random() < _RARE].split(" "))
     return b"" if name == "''" else name.encode("latin-1")

@@ -74,7 +74,7 @@ class InMemory:
             return reply
 
     def _load(self, snapshot: Snapshot) -> None:
-        snapshot.pages.update({slot: self.pages.get(slot) for slot in self.view.missing_pages})
+        snapshot.pages.update({slot: self.pages[slot] for slot in self.view.missing_pages})
         for listing in self.view.missing_listings:
             stored = [slot_parts(slot)[1] for slot in snapshot.roots]
             snapshot.listings[listing] = [key for key in stored if Glob(listing.key).matches(key)]
