@@ -37,7 +37,10 @@ def memory_mib(pid: int) -> int:
 
 @contextlib.asynccontextmanager
 async def running(*command: str) -> AsyncIterator[asyncio.subprocess.Process]:
-    process = await asyncio.create_subprocess_exec(*command, stdout=asyncio.subprocess.DEVNULL)
+    silent = asyncio.subprocess.DEVNULL  # A gateway would log each MSET as slow.
+    process = await asyncio.create_subprocess_exec(
+        *command, stdout=silent, stderr=silent if "gateway" in command else None
+    )
     try:
         yield process
     finally:
@@ -58,7 +61,7 @@ async def fill(socket: str, count: int) -> float:
 
 
 async def measure(way: str, source: str, count: int, folder: Path) -> None:
-    async with LocalCluster(namespaces=SPACES, processes=True, op_time=15) as cluster:
+    async with LocalCluster(namespaces=SPACES, processes=True, op_time=15, bytes_max=4 << 30) as cluster:
         (folder / "cluster.toml").write_text(to_toml(cluster.signed))
         write_key_file(folder / f"{way}.key", cluster.writers["default"], role="writer")
         arguments = ("gateway", "--unix-socket", f"{folder}/gateway") if way == "MSET" else ("import", source)

@@ -17,7 +17,7 @@ from quorumcache.ops.transfer.pair import Pair
 from quorumcache.ops.transfer.report import quoted
 from quorumcache.ops.transfer.server import Refusal
 from quorumcache.ops.transfer.values import Value, read_groups, read_values
-from quorumcache.ops.transfer.writer import UNFINISHED, Writer, unfinished_keys
+from quorumcache.ops.transfer.writer import UNFINISHED, Choice, Writer, unfinished_keys
 
 REFUSED: Final = "Refused"
 KEPT: Final = "Not overwritten"
@@ -58,7 +58,7 @@ class Copier:
         self.describe = lambda: f"Deleting keys that the source lacks: {self.deleted_count:,}"
         async for database, keys in extra_keys(self._pair):
             gone = [Value(self._pair.source, database, key, "none") for key in keys]
-            await self._write(database, gone)
+            await self._write(database, gone, dict.fromkeys(keys, MISSING), None)
 
     async def copy(self, database: int, keys: Sequence[bytes]) -> list[bytes]:
         """Bring these keys of the source's `database` up to date. Return the large ones among them."""
@@ -105,28 +105,44 @@ class Copier:
             self._remember(database, key, wanted[key])
         self._count(len(added), 0)
 
-        values, replaced = [value for value in values if value.key not in added], []
+        values = [value for value in values if value.key not in added]
+        choose = partial(self._replaceable, database, wanted)
+        if self.overwrite:
+            await self._write(database, await choose(values), wanted, None)
+        else:
+            await self._write(database, values, wanted, choose)
+
+    async def _replaceable(self, database: int, wanted: dict[bytes, Fingerprint], values: list[Value]) -> list[Value]:
+        """Return those `values` whose keys differ in the cluster, and may be replaced."""
+        pair, number = self._pair, self._pair.selection.target_of(database)
+        chosen = []
         for value, old in zip(values, await read_values(pair.target, number, values), strict=True):
             present = (await summarize(old)).fingerprint
             if present == wanted[value.key]:
                 self._remember(database, value.key, present)
             elif self.overwrite or present.at(pair.now_ms) == MISSING or self.is_own(database, value.key, present):
-                replaced.append(value)
+                chosen.append(value)
             elif self._ledger is not None:  # Otherwise the comparison names the key soon.
                 pair.report.key(KEPT, number, value.key, "the cluster has a value that this import has not written")
-        await self._write(database, replaced)
+        return chosen
 
     def is_own(self, database: int, key: bytes, present: Fingerprint) -> bool:
         """Return whether a key of the cluster, with the fingerprint `present`, is still as this import left it."""
         known = self._known(database, key)
         return known is not None and known.without_expiring_fields() == present.without_expiring_fields()
 
-    async def _write(self, database: int, values: list[Value]) -> None:
-        await self._writer(database).replace(values)
-        deleted = sum(value.kind == "none" for value in values)
-        self._count(len(values) - deleted, deleted)
+    async def _write(
+        self, database: int, values: list[Value], wanted: dict[bytes, Fingerprint], choose: Choice | None
+    ) -> None:
+        writer, number = self._writer(database), self._pair.selection.target_of(database)
+        await writer.replace(values, choose)
+        written = [*writer.committed, *writer.others]
+        deleted = sum(value.kind == "none" for value in written)
+        self._count(len(written) - deleted, deleted)
+        for value in writer.committed:
+            self._remember(database, value.key, wanted[value.key])
         if self._ledger is not None:  # A large key may have changed since its fingerprint was taken.
-            for value in await read_values(self._pair.target, self._pair.selection.target_of(database), values):
+            for value in await read_values(self._pair.target, number, writer.others):
                 self._remember(database, value.key, (await summarize(value)).fingerprint)
 
     def _writer(self, database: int) -> Writer:

@@ -44,6 +44,8 @@ class Server(contextlib.AbstractContextManager["Server"]):
         #: The server's INFO when it was opened.
         self.facts: dict[str, str] = {}
         self.has_field_expiry = False
+        #: How often the socket was opened. WATCH holds only as long as this stays the same.
+        self.connection_count = 0
         self._streams: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
         self._parser = hiredis.Reader()
         self._database = 0
@@ -96,6 +98,7 @@ class Server(contextlib.AbstractContextManager["Server"]):
         except (OSError, UnicodeError) as problem:
             raise Disturbed(f"cannot connect to {self.name}: {_reason_of(problem)}") from None
         self._parser, self._database = hiredis.Reader(replyError=Refusal), 0
+        self.connection_count += 1
         login = ("AUTH", address.user or b"default", address.password)
         # NO-TOUCH keeps the order in which the server evicts keys. Servers that refuse it work too.
         first, _ = await self._exchange(

@@ -7,13 +7,13 @@ meanwhile. The next import deletes the keys that this set names.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import closing
-from typing import Final
+from typing import Any, Final, TypeAlias
 
 from quorumcache.ops.transfer.fingerprints import Digest, summarize
 from quorumcache.ops.transfer.patches import PATCHED_KINDS, Patch
-from quorumcache.ops.transfer.server import Command, Refusal, Server, checked
+from quorumcache.ops.transfer.server import Command, Disturbed, Patience, Refusal, Server, checked
 from quorumcache.ops.transfer.values import Value, bytes_in, read_values
 
 UNFINISHED: Final = b"quorumcache:import:unfinished"
@@ -22,6 +22,10 @@ _STEP_KEYS_MAX: Final = 128
 _STEP_BYTES_MAX: Final = 256 << 10
 _STEP_COMMANDS_MAX: Final = 4096
 _STREAM_ATTEMPTS: Final = 4
+
+#: Reads the cluster's keys of these values, and returns the values that are to be written.
+Choice: TypeAlias = Callable[[list[Value]], Awaitable[list[Value]]]
+_Step: TypeAlias = dict[bytes, tuple[Value, list[Command]]]
 
 
 class Writer:
@@ -35,6 +39,10 @@ class Writer:
         self._refused = refused
         self._tick = tick
         self._written_bytes = 0
+        #: The values that `replace` has written in one atomic step.
+        self.committed: list[Value] = []
+        #: The large values that `replace` has written, and those that the cluster has refused.
+        self.others: list[Value] = []
 
     async def discard(self, key: bytes) -> None:
         """Delete an unfinished key."""
@@ -47,15 +55,17 @@ class Writer:
         replies = await self._target.ask(self._database, commands)
         return {value.key for value, reply in zip(values, replies, strict=True) if reply == b"OK"}
 
-    async def replace(self, values: Sequence[Value]) -> None:
-        """Give keys these values, or delete them if their kind is "none"."""
-        step: dict[bytes, list[Command]] = {}
+    async def replace(self, values: Sequence[Value], choose: Choice | None) -> None:
+        """Give keys these values, or delete them if their kind is "none". Without `choose`, write all of them."""
+        step: _Step = {}
         step_bytes = step_commands = 0
         for value in values:
             try:
                 commands = await _commands_if_small(value)
                 if commands is None:
-                    await self._replace_large(value)
+                    if choose is None or await choose([value]):
+                        self.others.append(value)
+                        await self._replace_large(value)
                     continue
             except Refusal as refusal:
                 self._refused(value.key, str(refusal))
@@ -63,29 +73,54 @@ class Writer:
             size_bytes = sum(map(bytes_in, commands))
             is_full = step_bytes + size_bytes > _STEP_BYTES_MAX or step_commands + len(commands) > _STEP_COMMANDS_MAX
             if step and (is_full or len(step) == _STEP_KEYS_MAX):
-                await self._commit(step)
+                await self._commit(step, choose)
                 step, step_bytes, step_commands = {}, 0, 0
-            step[value.key] = commands
+            step[value.key] = value, commands
             step_bytes += size_bytes
             step_commands += len(commands)
         if step:
-            await self._commit(step)
+            await self._commit(step, choose)
 
-    async def _commit(self, step: dict[bytes, list[Command]]) -> None:
-        commands = [command for each in step.values() for command in each]
-        *queued, replies = await self._target.ask(self._database, [("MULTI",), *commands, ("EXEC",)])
+    async def _commit(self, step: _Step, choose: Choice | None) -> None:
+        step, (*queued, replies) = await self._execute(step, choose)
         try:
             checked([*queued, replies])
             checked(replies)
         except Refusal as refusal:
-            if len(step) > 1:
+            if len(step) != 1:
+                # If the other commands have taken effect, the keys have this import's values now.
                 for key, each in step.items():
-                    await self._commit({key: each})
+                    await self._commit({key: each}, None if isinstance(replies, list) else choose)
                 return
-            (key,) = step
-            if isinstance(replies, list) and len(commands) > 1:  # The other commands have taken effect.
-                await self._target.ask(self._database, [("DEL", key)])
-            self._refused(key, str(refusal))
+            ((value, commands),) = step.values()
+            if isinstance(replies, list) and len(commands) > 1:
+                await self._target.ask(self._database, [("DEL", value.key)])
+            self._refused(value.key, str(refusal))
+            self.others.append(value)
+        else:
+            self.committed += [value for value, _ in step.values()]
+
+    async def _execute(self, step: _Step, choose: Choice | None) -> tuple[_Step, list[Any]]:
+        """Return the chosen part of `step`, and the replies to its transaction.
+
+        If a program changes one of the keys after `choose` has read it, nothing is written, and `choose` reads again.
+        """
+        target, patience = self._target, Patience()
+        while True:
+            try:
+                if choose is not None and step:
+                    await target.ask_once(self._database, [("UNWATCH",), ("WATCH", *step)])
+                    connection_count = target.connection_count
+                    step = {value.key: step[value.key] for value in await choose([each for each, _ in step.values()])}
+                    if target.connection_count != connection_count:
+                        raise Disturbed(f"{target.name} keeps closing the connection")
+                commands = [command for _, each in step.values() for command in each]
+                replies = await target.ask_once(self._database, [("MULTI",), *commands, ("EXEC",)])
+                if replies[-1] is not None:
+                    return step, replies
+                raise Disturbed("programs keep changing the cluster's keys while the import writes them")
+            except Disturbed as fault:
+                await patience.wait(fault)
 
     async def _replace_large(self, value: Value) -> None:
         checked(await self._target.ask(self._database, [("SADD", UNFINISHED, value.key)]))

@@ -193,6 +193,36 @@ async def test_a_forgotten_follower_destroys_nothing_after_the_switch(source: Pe
     assert await target.contents() == after_switch
 
 
+@pytest.mark.parametrize("moment", ["before", "before, on a lost connection", "after"])
+async def test_a_write_of_a_program_beside_the_imports_transaction_stays(
+    source: Peer, target: Peer, monkeypatch: pytest.MonkeyPatch, moment: str
+) -> None:
+    await source.run([("SADD", "raced", "old"), ("SADD", "other", "old")])
+    async with following(source, target) as (follower, counts):
+        ask_once, races = Server.ask_once, [moment]
+
+        async def raced(server: Server, database: int, commands: Sequence[Command]) -> list[Any]:
+            if ("MULTI",) not in commands or not races:
+                return await ask_once(server, database, commands)
+            if races.pop() == "after":
+                replies = await ask_once(server, database, commands)
+                await target("SADD", "raced", "program")
+                return replies
+            await target("SADD", "raced", "program")
+            if "lost" in moment:
+                server.close()
+                raise Disturbed("the connection is lost")
+            return await ask_once(server, database, commands)
+
+        monkeypatch.setattr(Server, "ask_once", raced)
+        for member in ("new", "newer"):
+            await source.run([("SADD", "raced", member), ("SADD", "other", member)])
+            await follower.catch_up(is_thorough=True)
+        assert counts[KEPT]
+    assert await target("SISMEMBER", "raced", "program")
+    assert await target("SCARD", "other") == 3
+
+
 async def test_a_follower_stops_if_another_server_answers(source: Peer, target: Peer) -> None:
     await source("SET", "key", 1)
     async with paired(source.address, target.address, []) as pair, Follower(pair) as follower:

@@ -241,6 +241,7 @@ async def test_a_full_cluster_stops_the_import(source: Peer) -> None:
 async def test_a_plain_database_takes_strings_hashes_and_sets(source: Peer, client: Client) -> None:
     await source.run([("SET", "a", 1, "PXAT", LATER_MS), ("HSET", "h", "f", 1), ("SADD", "s", 1), ("RPUSH", "l", 1)])
     async with serving(client, databases=PLAIN) as gateway, aclosing(Peer(gateway.port)) as plain:
+        await plain.empty()
         with pytest.raises(QuorumCacheError, match="incomplete"):
             await run_import(source.address, plain.address, lines := list[str]())
         assert lines[0].startswith('Refused: database 0, key "l"')
