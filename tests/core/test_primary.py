@@ -6,6 +6,7 @@ In the end all nodes hold the same entries, and each entry is signed by its writ
 from __future__ import annotations
 
 import random
+from collections.abc import Callable
 from typing import Any
 
 import msgspec
@@ -15,7 +16,7 @@ from hypothesis import strategies as st
 
 from quorumcache.core import messages as m
 from quorumcache.core.client.outcome import NO_PERMISSION, UNAVAILABLE, UNKNOWN, Failed, Found, Missed, Written
-from quorumcache.core.config import Configuration, NamespaceInfo
+from quorumcache.core.config import Configuration, NamespaceInfo, amend
 from quorumcache.core.model import Certificate, Entry, Malformed, parse_header
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.upkeep.recovery import Recovery
@@ -146,6 +147,45 @@ def test_the_next_node_answers_if_the_first_lost_its_state() -> None:
     assert isinstance(client.get("other"), Missed)
 
 
+def recover(cluster: Cluster, recovery: Recovery) -> None:
+    for _ in range(200):
+        recovery.wake(cluster.now_us)
+        outbox, recovery.outbox = recovery.outbox, []
+        for peers, request in outbox:
+            for peer in peers:
+                reply = cluster.answer(peer, request)
+                assert reply is not None
+                recovery.receive(peer, reply, cluster.now_us)
+        if recovery.finished:
+            break
+        cluster.advance(1000)
+    assert recovery.finished
+
+
+@pytest.mark.parametrize(
+    ("change", "holders", "expected"),
+    [(amend.retire_writer, (1, 2), b"v"), (amend.retire_writer, (1,), None), (amend.revoke_writer, (1, 2, 3), None)],
+)
+def test_recovery_takes_the_entry_of_a_retired_writer_from_f_plus_one_reports(
+    change: Callable[[Configuration, str], Configuration], holders: tuple[int, ...], expected: bytes | None
+) -> None:
+    """§10: A rotation of the key costs no value. One report is too few, because the key may have signed it later."""
+    before = configuration()
+    cluster = Cluster(configuration=change(before, "w1"))
+    entry = signed_entry(Draft(before).put("k", b"v"))
+    cluster.start(0).verifier.chain[before.digest] = before
+
+    def holds(request: m.Request, reply: m.Reply) -> m.Reply:
+        is_its_shard = isinstance(request, m.Report) and request.shard == before.shard_of(slot("k"))
+        return msgspec.structs.replace(reply, entries=[entry]) if is_its_shard else reply
+
+    cluster.lies.update(dict.fromkeys(holders, holds))
+    recovery = Recovery(cluster.nodes[0], cluster.now_us, first_id=1)
+    cluster.advance(11 * S)
+    recover(cluster, recovery)
+    assert value_at(cluster.nodes[0], "k") == expected
+
+
 def test_recovery_replaces_an_older_entry_and_takes_no_forbidden_one() -> None:
     """§10: Recovery replaces an older entry that a liar forwarded, and takes no entry that the rules forbid.
 
@@ -171,18 +211,7 @@ def test_recovery_replaces_an_older_entry_and_takes_no_forbidden_one() -> None:
         return msgspec.structs.replace(reply, entries=[signed_entry(ahead)])
 
     cluster.lies[1] = shows_ahead
-    for _ in range(200):
-        recovery.wake(cluster.now_us)
-        outbox, recovery.outbox = recovery.outbox, []
-        for peers, request in outbox:
-            for peer in peers:
-                reply = cluster.answer(peer, request)
-                assert reply is not None
-                recovery.receive(peer, reply, cluster.now_us)
-        if recovery.finished:
-            break
-        cluster.advance(1000)
-    assert recovery.finished
+    recover(cluster, recovery)
     assert value_at(node, "k") == b"new"
 
 

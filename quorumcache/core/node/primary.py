@@ -103,6 +103,11 @@ def restore(node: NodeState, header: Header, held: Held, now_us: int) -> int:
     """
     if admission.denial(node, header, now_us, PRIMARY):
         return m.REVOKED
+    return keep(node, header, held, now_us)
+
+
+def keep(node: NodeState, header: Header, held: Held, now_us: int) -> int:
+    """Do the same as `restore`, whatever rights the writer has at present."""
     if not is_higher(node, header):
         return m.OK
     if header.time_us > now_us + node.configuration.max_skew_us:

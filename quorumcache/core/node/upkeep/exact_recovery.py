@@ -8,6 +8,7 @@ nodes have reported. Administrators can end the wait by accepting a loss (docs/o
 from __future__ import annotations
 
 from collections.abc import Collection
+from itertools import permutations
 from typing import Final
 
 from quorumcache.core import messages as m
@@ -200,6 +201,13 @@ class ExactRecovery(ReportCollector[_PeerReport, m.ExactReportReply]):
             self._count_unconfirmed(report, agreeing, found.size)
         if len(report.found) > SHARD_SLOTS_MAX:
             raise Malformed("a report with too many entries")
+
+    def _has_doubts(self, reports: list[_PeerReport]) -> bool:
+        return any(
+            (entry := one.found[slot].entry) is not None and entry[0].time_us <= other.floor_us
+            for one, other in permutations(reports, 2)
+            for slot in one.found.keys() - other.found.keys()
+        )
 
     def _conclude(self, active: Round[_PeerReport], reports: list[_PeerReport], now_us: int) -> None:
         assert self._instances is not None

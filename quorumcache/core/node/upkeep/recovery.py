@@ -8,12 +8,13 @@ from __future__ import annotations
 
 from collections.abc import Collection
 from functools import partial
+from itertools import permutations
 from typing import Final
 
 from quorumcache.core import messages as m
 from quorumcache.core.config import Configuration
 from quorumcache.core.model import Entry, Header, Malformed, stamp_time
-from quorumcache.core.node import commit
+from quorumcache.core.node import commit, primary
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.store.held import Shard
 from quorumcache.core.node.upkeep.received_entries import SharedCertificates, check_entry, held_of
@@ -220,6 +221,13 @@ class Recovery(ReportCollector[_PeerReport, m.ReportReply]):
         self._count_unconfirmed(report, others, header.size)
         return same
 
+    def _has_doubts(self, reports: list[_PeerReport]) -> bool:
+        return any(
+            self._is_doubtful(slot, one.entries[slot][0].time_us, reports)
+            for one, other in permutations(reports, 2)
+            for slot in one.entries.keys() - other.entries.keys()
+        )
+
     def _conclude(self, active: Round[_PeerReport], reports: list[_PeerReport], now_us: int) -> None:
         self._certificates.clear()
         if not active.shard.recovering:
@@ -267,13 +275,7 @@ class Recovery(ReportCollector[_PeerReport, m.ReportReply]):
             return
         found = [report.entries[slot] for report in reports if slot in report.entries]
         if is_primary:
-            # Mode primary uses neither quorums nor floors, so it skips `_is_doubtful`. Without floors, the node may
-            # have stored an entry since its start that is older than a reported one. Store the highest entry that the
-            # rules accept.
-            for header, entry in sorted(found, key=lambda pair: pair[0].stamp + pair[0].digest, reverse=True):
-                if commit.store(node, header, held_of(node, header, entry), now_us) == m.OK:
-                    self.recovered_count += 1
-                    return
+            self._recover_primary(found, now_us)
             return
         header, entry = max(found, key=lambda pair: pair[0].stamp + pair[0].digest)
         if node.configuration.is_revoked(header.writer):
@@ -285,6 +287,26 @@ class Recovery(ReportCollector[_PeerReport, m.ReportReply]):
             if node.slots.instances is not None and node.slots.instances.of(slot):
                 node.slots.instances.stored(slot, header.stamp, entry.certificate.ballot)
             self.recovered_count += 1
+
+    def _recover_primary(self, found: list[tuple[Header, Entry]], now_us: int) -> None:
+        """Store the highest of the entries that the rules of mode primary accept (§10).
+
+        Floors do not count in this mode, so the node may have stored an older entry since its start.
+        """
+        node = self.node
+        for header, entry in sorted(found, key=lambda pair: pair[0].stamp + pair[0].digest, reverse=True):
+            held = held_of(node, header, entry)
+            code = commit.store(node, header, held, now_us)
+            if code == m.REVOKED and self._is_vouched_for(header, found):
+                code = primary.keep(node, header, held, now_us)
+            if code == m.OK:
+                self.recovered_count += 1
+                return
+
+    def _is_vouched_for(self, header: Header, found: list[tuple[Header, Entry]]) -> bool:
+        """Return whether a correct reporter holds `header`, which was therefore written while its writer could."""
+        count = sum(other.digest == header.digest for other, _ in found)
+        return count > self._asked.f and not self.node.configuration.is_revoked(header.writer)
 
     def _is_doubtful(self, slot: bytes, time_us: int, reports: list[_PeerReport]) -> bool:
         """Return whether the slot may have had an entry after `time_us` that no report shows."""

@@ -50,6 +50,11 @@ class Round(Generic[R]):
         #: Peer -> the id of its open request.
         self.requests: dict[int, int] = {}
 
+    @property
+    def complete(self) -> list[R]:
+        """The reports whose last page has arrived."""
+        return [report for report in self.peers.values() if report.complete]
+
 
 class ReportCollector(ABC, Generic[R, P]):
     """Asks the members of shards for their reports: those of the epoch `before`, or else of the node's own epoch.
@@ -120,7 +125,7 @@ class ReportCollector(ABC, Generic[R, P]):
         for other, each in active.peers.items():
             if each.has_more and other not in active.requests and each.unconfirmed_bytes <= self._unconfirmed_bytes_max:
                 self._ask(other, active, now_us)
-        complete = sum(each.complete for each in active.peers.values())
+        complete = len(active.complete)
         has_quorum = complete >= self._needed(active.shard)
         # With fewer than q reports, a peer that was late once may have the only copy. It gets the grace time.
         is_all = has_quorum and (
@@ -129,9 +134,14 @@ class ReportCollector(ABC, Generic[R, P]):
         if is_all or (complete == len(active.peers) and not self._waits_for_quorum):
             self._end_round(active, now_us)
             self._advance(now_us)
-        elif has_quorum:
+        elif has_quorum and not (self._is_sending(active, now_us) and self._has_doubts(active.complete)):
             active.end_us = min(active.end_us, now_us + self.node.configuration.grace_us)
             self.deadline_us = min(self.deadline_us, active.end_us)
+
+    def _is_sending(self, active: Round[R], now_us: int) -> bool:
+        """Return whether a peer that has not finished its report has lately sent a page of any shard."""
+        heard_us = (self._heard_us[peer] for peer in active.requests if peer in self._heard_us)
+        return any(at_us > now_us - self._round_us for at_us in heard_us)
 
     def _is_only_slow(self, active: Round[R]) -> bool:
         """Return whether `active` lacks reports, although enough peers have finished or are still sending pages."""
@@ -157,6 +167,10 @@ class ReportCollector(ABC, Generic[R, P]):
         """Check a page, and add it to `report`. Raises Malformed."""
 
     @abstractmethod
+    def _has_doubts(self, reports: list[R]) -> bool:
+        """Return whether these complete `reports` show an entry that the node could take only with a further one."""
+
+    @abstractmethod
     def _conclude(self, active: Round[R], reports: list[R], now_us: int) -> None:
         """Use the complete `reports` of a round that has ended. They may be fewer than q."""
 
@@ -176,7 +190,7 @@ class ReportCollector(ABC, Generic[R, P]):
         self._missing.update(peer for peer in active.requests if self._heard_us.get(peer, -1) < active.began_us)
         self._requests.drop(active.requests.values())
         del self._rounds[active.shard.number]
-        self._conclude(active, [report for report in active.peers.values() if report.complete], now_us)
+        self._conclude(active, active.complete, now_us)
 
     def _ask(self, peer: int, active: Round[R], now_us: int) -> None:
         request_id = active.requests[peer] = self._requests.begin(active.shard.number, peer, now_us)

@@ -82,6 +82,23 @@ def test_a_reporters_floor_casts_doubt_on_an_entry_that_it_lacks(floor_us: int, 
     assert restart.value() == expected
 
 
+def test_a_slow_peer_is_waited_for_if_its_report_can_end_a_doubt() -> None:
+    """Node 1 has missed the entry. The report of node 6 is the fifth without doubt, and comes after the grace time."""
+    restart = Restart(2, shards=8, fill=both(put(0, 2, 3, 4, 5, 6), raised(1, START_US)))
+    cluster, held_back = restart.cluster, list[m.Reply]()
+
+    def slow(node: int, _: m.Request, reply: m.Reply) -> m.Reply | None:
+        if node == 6 and isinstance(reply, m.ReportReply) and reply.entries:
+            return held_back.append(reply)
+        return reply
+
+    restart.tamper, cluster.now_us = slow, restart.recovery.deadline_us
+    restart.run(OP_TIME_US)
+    restart.recovery.receive(6, held_back[0], cluster.now_us)
+    assert restart.recovery.finished
+    assert restart.value() == b"v"
+
+
 def test_an_entry_written_during_recovery_stays() -> None:
     """§7: If the slot got an entry after the start, this entry stays."""
     restart = Restart(fill=put(1, 2, 3))
