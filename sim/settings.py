@@ -115,6 +115,7 @@ SCRIPT_NEEDS: Final = {
     "revoked_lock": Needs("exact", epochs=True),
     "restart_while_sealed": Needs(epochs=True),
     "stale_first_report": Needs(),
+    "deleted_register": Needs(keeps_state=True),
     "only_floors_remain": Needs(),
     "revoked_write_back": Needs(epochs=True),
     "overtaken_twice": Needs(),

@@ -1,6 +1,7 @@
 """Checks that anti-entropy brings correct nodes to the same state after the faults (§8).
 
 For each slot, every node must have the highest entry that any correct node has, or a floor that rules this entry out.
+The floor is no excuse for a register that q correct nodes hold.
 For a key with fields, all nodes that have its generation must have the same fields.
 
 Runs in which nodes lack room are not checked. Neither are slots whose entry a Byzantine writer signed, because a
@@ -9,8 +10,11 @@ Byzantine node may commit that entry at the last moment.
 
 from __future__ import annotations
 
-from quorumcache.core.model import stamp_time
+from collections.abc import Iterable
+
+from quorumcache.core.model import header_expires_at, header_is_delete, stamp_time
 from quorumcache.core.node.node import Node
+from quorumcache.core.node.store.held import Held
 from sim.checkers.base import Checker
 
 _OF_ADVERSARY = "keys that a Byzantine writer wrote last"
@@ -59,9 +63,17 @@ class NodeConvergence(Checker):
             entry = held[node.index]
             if entry is None and node.slots.shard(slot).floor_us < stamp_time(highest.stamp):
                 return f"node {node.index} has nothing in"
+            if entry is None and not node.slots.evicted_count and self._is_at_quorum(highest, held.values()):
+                return f"node {node.index} has missed, below its floor, the entry of"
             if entry is not None and entry.stamp < highest.stamp:
                 return f"node {node.index} has something older in"
         return ""
+
+    def _is_at_quorum(self, highest: Held, held: Iterable[Held | None]) -> bool:
+        """Return whether q correct nodes hold an entry that never ends (§8, rule 10)."""
+        count = sum(each is not None and each.digest == highest.digest for each in held)
+        never_ends = not header_is_delete(highest.header) and not header_expires_at(highest.header)
+        return never_ends and count >= self.view.configuration.q
 
     def _key(self, slot: bytes, nodes: list[Node]) -> str:
         keys = {node.index: node.slots.keys.get(slot) for node in nodes}

@@ -11,7 +11,9 @@ from quorumcache.core.node.store.held import Held
 from quorumcache.core.node.store.journal import Journal
 from quorumcache.core.node.store.slots import Slots
 from quorumcache.core.node.store.values import Values
+from quorumcache.core.node.upkeep import missed_entries
 from quorumcache.core.node.upkeep.anti_entropy import AntiEntropy
+from quorumcache.core.node.upkeep.missed_entries import MissedRegisters
 from quorumcache.core.proofs.certificate import Verifier
 from sim.mutants.base import Catalogue, Patches
 
@@ -179,3 +181,29 @@ def _repair_is_not_journaled(patches: Patches) -> None:
         return mutant
 
     patches.wrap(AntiEntropy, "_store", make)
+
+
+@add(
+    "8, rule 10: a node takes a register that q peers hold",
+    fast=True,
+    features=("repair", "partition", "one_way", "crash", "delete", "expire"),
+    byzantine_nodes=0,
+    faults=12,
+    shards=1,
+)
+def _missed_registers_stay_missing(patches: Patches) -> None:
+    patches.set(MissedRegisters, "note", lambda self, slot, source, now_us: None)
+
+
+@add("8, rule 10: f+1 holders may be a liar and nodes that are behind", scenario="deleted_register")
+def _register_from_f_plus_one(patches: Patches) -> None:
+    def mutant(self: MissedRegisters, answers: list[m.SlotFence]) -> bytes:
+        digests = [each.digest for each in answers if each.digest]
+        return next((each for each in digests if digests.count(each) > self._node.configuration.f), b"")
+
+    patches.set(MissedRegisters, "_held_by_quorum", mutant)
+
+
+@add("8, rule 10: a write may still count the answer that the node gave before it forgot", scenario="deleted_register")
+def _register_taken_at_once(patches: Patches) -> None:
+    patches.set(missed_entries, "settling_us", lambda configuration: 0)

@@ -38,6 +38,7 @@ SCRIPTS: Final = {
         exact_epochs.revoked_lock,
         epochs.restart_while_sealed,
         recovery.stale_first_report,
+        recovery.deleted_register,
         recovery.only_floors_remain,
         epochs.revoked_write_back,
         clocks.overtaken_twice,

@@ -30,6 +30,7 @@ MUTANTS_BY_WORDS: Final = {
     "ordered just before a tombstone": ("any-tombstone-overtakes",),
     "**Comparison**": ("comparison-covers-listed-slots",),
     "**Question**": ("two-f-fences-suffice", "f-witnesses-suffice"),
+    "*Missed registers*": ("missed-registers-stay-missing", "register-from-f-plus-one", "register-taken-at-once"),
     "**Take**": ("missed-entries-stay-missing", "f-plus-one-holders-suffice"),
     "*Lost configuration*": ("seal-forgotten", "lost-answers-not-noted"),
     "*Durable*": ("seal-not-noted",),

@@ -38,7 +38,7 @@ def commit_bundle(
         check_leaves(bundle)
         batch = Batch(certificate, leaves, counts)
     slots, q, is_this_epoch = node.slots, configuration.q, configuration is node.configuration
-    open_, current, types = slots.open, slots.current, slots.types
+    open_, current, types, untouched = slots.open, slots.current, slots.types, node.untouched
     writer, group_id = certificate.writer, certificate.group
     # The fast path: slot -> entry and promise, for entries that every rule allows. The promise is the slot's only one,
     # the key has no fields, and the stamp is above the current entry and all floors.
@@ -84,6 +84,7 @@ def commit_bundle(
                     and header.time_us > slots.floor_max_us
                     and not (types and slot[: 1 + slot[0]] in types)
                     and slot not in fast
+                    and slot not in untouched
                 ):
                     fast[slot] = held, promise
                     codes.append(m.OK)
@@ -112,6 +113,7 @@ def store(node: NodeState, header: Header, held: Held, now_us: int) -> int:
         return exact.store(node, header, held, now_us)
     if slots.types and (kind := slots.type_of(header.slot)) is not None:
         return fields.store(node, kind, header, held, now_us)
+    node.untouched.discard(slot)
     if before is not None:
         if stamp <= before.stamp:
             if stamp == before.stamp:

@@ -92,6 +92,8 @@ class NodeState:
         )
         #: When the node begins to ask its peers for the votes and locks that it lost.
         self.silent_until_us = 0
+        #: Empty registers that the node may fill from its peers. Any commit removes its slot (§8, rule 10).
+        self.untouched: set[bytes] = set()
         #: Proofs of misbehaviour of other nodes and writers, one for each convicted key.
         self.evidence: list[Proof] = []
         self.accused: set[bytes] = set()

@@ -17,6 +17,7 @@ from quorumcache.core.node import commit
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.reports import SUM_BYTES, SUM_WORK_MAX, sum_of
 from quorumcache.core.node.upkeep.exact_repair import ExactRepair
+from quorumcache.core.node.upkeep.missed_entries import MissedRegisters
 from quorumcache.core.node.upkeep.overdue_promises import OverduePromises
 from quorumcache.core.node.upkeep.received_entries import ENTRY_COST, check_entry, held_of
 from quorumcache.core.types.base import is_base_slot
@@ -86,6 +87,7 @@ class AntiEntropy:
         self._heard_us = 0
         self._requests: dict[int, m.Request] = {}
         self._overdue = OverduePromises(node, self._new_id, self._send)
+        self.missed = MissedRegisters(node, self._new_id, self._send, sources=max(1, len(self._shards)))
         instances = node.slots.instances
         #: None if no namespace is exact.
         self.exact = None
@@ -111,7 +113,8 @@ class AntiEntropy:
     @property
     def repaired_count(self) -> int:
         """Return how many entries the node has taken from peers, or has dropped as obsolete."""
-        return self._stored_count + (0 if self.exact is None else self.exact.disputes.settled_count)
+        exact_count = 0 if self.exact is None else self.exact.disputes.settled_count
+        return self._stored_count + self.missed.settled_count + exact_count
 
     def wake(self, now_us: int) -> None:
         """Begin the next round, send the requests that the budget allows, and give up on a silent peer."""
@@ -122,6 +125,7 @@ class AntiEntropy:
         if now_us >= self._overdue.due_us(self._overdue_us) and self._budget > 0:
             self._overdue_us = now_us + self._overdue_interval_us
             self._budget -= self._overdue.ask(now_us, self._budget)
+        self._budget -= self.missed.advance(now_us, self._budget)
         exact = self.exact
         if exact is not None:
             self._budget -= exact.advance(now_us, self._budget)
@@ -131,7 +135,7 @@ class AntiEntropy:
             self._begin_round(now_us)
         self._advance(now_us)
         self.deadline_us = now_us + 50_000
-        if self._peer < 0 and (exact is None or not exact.disputes.is_busy):
+        if self._peer < 0 and not self.missed.is_busy and (exact is None or not exact.disputes.is_busy):
             self.deadline_us = min(self._next_round_us, max(now_us + 1, self._overdue.due_us(self._overdue_us)))
             if exact is not None:
                 self.deadline_us = min(self.deadline_us, exact.ping_us)
@@ -216,7 +220,10 @@ class AntiEntropy:
     # --- replies ---
 
     def receive(self, peer: int, reply: m.Reply, now_us: int) -> None:
-        """Take a reply from this round's peer, or a reply about overdue promises or exact namespaces."""
+        """Take a reply from this round's peer, or one about overdue promises, missed entries or exact namespaces."""
+        if self.missed.awaits(reply.id):
+            self._receive_missed(peer, reply, now_us)
+            return
         if reply.id in self._overdue.requests:
             self._receive_overdue(peer, reply, now_us)
             return
@@ -233,6 +240,13 @@ class AntiEntropy:
             self._useless += 1
             self.useless_count += 1
         self._advance(now_us)
+
+    def _receive_missed(self, peer: int, reply: m.Reply, now_us: int) -> None:
+        try:
+            self._budget -= self.missed.receive(peer, reply, now_us)
+        except Malformed:
+            self.useless_count += 1
+        self._budget -= self.missed.advance(now_us, self._budget)
 
     def _receive_exact(self, exact: ExactRepair, peer: int, reply: m.Reply, now_us: int) -> None:
         try:
@@ -332,7 +346,9 @@ class AntiEntropy:
                 and item.time_us <= shard.floor_us
                 and not configuration.is_primary(item.slot)
             ):
-                continue  # The node may have evicted the entry, and would refuse it.
+                if slots.type_of(item.slot) is None and not configuration.is_exact(item.slot):
+                    self.missed.note(item.slot, self._peer, now_us)
+                continue  # The node may have forgotten a newer entry, so the commit rules would refuse this one.
             if slots.type_of(item.slot) is None and item.slot in slots.current:
                 here = slots.current[item.slot]
                 if here.time_us > item.time_us:

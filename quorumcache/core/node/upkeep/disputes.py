@@ -2,50 +2,25 @@
 
 The entry may be obsolete, or the empty nodes may have missed it. One peer cannot tell which, so the node asks its whole
 group. Depending on the answers, it drops its entry, takes the others' entry below its floor, or ends its doubt.
-`AntiEntropy` finds such slots and drives this. node/fences.py has the peers' side.
+node/fences.py has the peers' side.
 """
 
 from __future__ import annotations
 
-from collections import Counter, deque
 from collections.abc import Callable
-from itertools import islice
-from typing import Final, NamedTuple
 
 from quorumcache.core import messages as m
-from quorumcache.core.model import Entry, Malformed, header_expires_at, header_is_delete
+from quorumcache.core.model import Header
 from quorumcache.core.node import exact
 from quorumcache.core.node.fences import reached_by
 from quorumcache.core.node.node import Node
+from quorumcache.core.node.store.held import Held
 from quorumcache.core.node.store.instances import Instances
-from quorumcache.core.node.upkeep.received_entries import ENTRY_COST, check_entry, held_of
-
-#: The most bytes of slots that wait for a question. Each source has an equal share, so that a lying peer
-#: cannot crowd out the others. Further slots are found again in a later round.
-WAITING_BYTES_MAX: Final = 8 << 20
-#: The most open questions, and the most open requests for entries.
-OPEN_MAX: Final = 8
-#: The most entries that wait to be fetched before the node asks further questions.
-_WANTED_MAX: Final = 4 * m.FENCES_MAX
-#: The memory and the work for one slot beside its own bytes.
-_SLOT_COST: Final = 128
+from quorumcache.core.node.upkeep.missed_entries import MissedEntries
 
 
-class _Question(NamedTuple):
-    slots: list[bytes]
-    peers: list[int]
-    answers: dict[int, list[m.SlotFence]]
-    end_us: int
-
-
-class _Fetch(NamedTuple):
-    peer: int
-    digests: dict[bytes, bytes]  # by slot
-    end_us: int
-
-
-class Disputes:
-    """Sends its requests with `send`. Each one is given up after op_time. Up to `sources` nodes suggest slots."""
+class Disputes(MissedEntries):
+    """Asks about exact slots at once, because a peer with a lock does not answer with a digest."""
 
     def __init__(
         self,
@@ -56,100 +31,38 @@ class Disputes:
         *,
         sources: int,
     ) -> None:
-        self._node = node
+        super().__init__(node, instances.untouched, new_id, send, sources=sources)
         self._instances = instances
-        self._new_id = new_id
-        self._send = send
-        self._waiting: dict[bytes, dict[bytes, int]] = {}  # the id of a group -> its slots, in order -> source
-        self._waiting_bytes: Counter[int] = Counter()  # by source
-        self._share_bytes = WAITING_BYTES_MAX // sources
-        #: The slots that wait, are being asked about, or are being fetched.
-        self._known: set[bytes] = set()
-        self._questions: dict[int, _Question] = {}
-        self._wanted: deque[tuple[int, bytes, bytes]] = deque()  # peer, slot, digest
-        self._fetches: dict[int, _Fetch] = {}
-        #: How many entries the node has dropped or taken.
-        self.settled_count = 0
-
-    @property
-    def is_busy(self) -> bool:
-        """Whether `advance` has work left."""
-        return bool(self._known)
 
     def add(self, slot: bytes, source: int) -> bool:
         """Ask the group about `slot`. Return False if too many slots of the node `source` are waiting."""
-        if self._waiting_bytes[source] >= self._share_bytes:
-            return False
         if slot not in self._known:
-            self._known.add(slot)
-            self._waiting.setdefault(self._node.configuration.group_of(slot).id, {})[slot] = source
-            self._waiting_bytes[source] += len(slot) + _SLOT_COST
+            if not self._reserve(slot, source):
+                return False
+            self._queue(slot, source)
         return True
 
-    def advance(self, now_us: int, budget: float) -> int:
-        """Give up late requests, and send further ones while `budget` lasts. Return their cost in bytes."""
-        for request_id in [each for each, question in self._questions.items() if question.end_us <= now_us]:
-            self._conclude(self._questions.pop(request_id), now_us)
-        for request_id in [each for each, fetch in self._fetches.items() if fetch.end_us <= now_us]:
-            for slot in self._fetches.pop(request_id).digests:
-                self._end(slot)
-        cost = 0
-        while self._wanted and len(self._fetches) < OPEN_MAX and budget > 0:
-            self._fetch(now_us)
-        while self._waiting and len(self._questions) < OPEN_MAX and len(self._wanted) < _WANTED_MAX and cost < budget:
-            cost += self._ask(now_us)
-        return cost
+    def _question(self, slots: list[bytes]) -> m.Request:
+        self._untouched.update(slot for slot in slots if slot not in self._node.slots.current)
+        return m.Fences(self._new_id(), self._node.configuration.digest, [], slots)
 
-    def awaits(self, request_id: int) -> bool:
-        """Return whether the reply to `request_id` belongs to `receive`."""
-        return request_id in self._questions or request_id in self._fetches
+    def _answers_in(self, reply: m.Reply) -> list[m.SlotFence]:
+        return reply.slots if isinstance(reply, m.FencesReply) else []
 
-    def receive(self, peer: int, reply: m.Reply, now_us: int) -> int:
-        """Take an answer to a question, or entries. Return the cost in bytes. Raises Malformed."""
-        question = self._questions.get(reply.id)
-        if question is None:
-            return self._take_entries(peer, reply, now_us)
-        if peer in question.peers and isinstance(reply, m.FencesReply) and len(reply.slots) == len(question.slots):
-            question.answers[peer] = reply.slots
-            if len(question.answers) == len(question.peers):
-                self._conclude(self._questions.pop(reply.id), now_us)
-        return 0
+    def _settle(self, slot: bytes, answers: list[m.SlotFence], now_us: int) -> bool:
+        if slot in self._instances.doubtful:
+            self._rule_out(slot, answers)
+        elif slot in self._node.slots.current:
+            self._drop_if_obsolete(slot, answers, now_us)
+        else:
+            return False
+        return True
 
-    def _end(self, slot: bytes) -> None:
-        self._known.discard(slot)
-        self._instances.untouched.discard(slot)
-
-    # --- questions ---
-
-    def _ask(self, now_us: int) -> int:
-        node, group_id = self._node, next(iter(self._waiting))
-        waiting = self._waiting.pop(group_id)
-        slots = list(islice(waiting, m.FENCES_MAX))
-        for slot in slots:
-            self._waiting_bytes[waiting.pop(slot)] -= len(slot) + _SLOT_COST
-        if waiting:
-            self._waiting[group_id] = waiting
-        self._instances.untouched.update(slot for slot in slots if slot not in node.slots.current)
-        peers = [peer for peer in node.configuration.group_of(slots[0]).members if peer != node.index]
-        request = m.Fences(self._new_id(), node.configuration.digest, [], slots)
-        self._questions[request.id] = _Question(slots, peers, {}, now_us + node.configuration.op_time_us)
-        for peer in peers:
-            self._send(peer, request)
-        return (sum(map(len, slots)) + len(slots) * _SLOT_COST) * len(peers)
-
-    def _conclude(self, question: _Question, now_us: int) -> None:
-        instances, turn = self._instances, self._new_id()
-        for at, slot in enumerate(question.slots):
-            answers = {peer: fences[at] for peer, fences in question.answers.items()}
-            if slot in instances.doubtful:
-                self._rule_out(slot, list(answers.values()))
-            elif slot in self._node.slots.current:
-                self._drop_if_obsolete(slot, list(answers.values()), now_us)
-            elif digest := self._held_by_quorum(list(answers.values())):
-                holders = sorted(peer for peer, each in answers.items() if each.digest == digest)
-                self._wanted.append((holders[turn % len(holders)], slot, digest))
-                continue
-            self._end(slot)
+    def _store(self, header: Header, held: Held, now_us: int) -> bool:
+        instances = self._instances
+        if instances.is_silent(header.slot) or instances.get(header.slot).locked is not None:
+            return False
+        return exact.put_entry(self._node, instances, header, held, now_us)
 
     def _obsolete_us(self, answers: list[m.SlotFence]) -> int:
         """Return the time up to which q nodes refuse headers: they say so, or one correct peer knows it."""
@@ -179,48 +92,3 @@ class Disputes:
             instances.forget(slot, now_us)
             slots.drop(slot)
             self.settled_count += 1
-
-    def _held_by_quorum(self, answers: list[m.SlotFence]) -> bytes:
-        """Return the digest of the entry that q peers hold without a lock, or an empty string."""
-        counts = Counter(each.digest for each in answers if each.digest)
-        return next((digest for digest, count in counts.items() if count >= self._node.configuration.q), b"")
-
-    # --- entries that the node missed ---
-
-    def _fetch(self, now_us: int) -> None:
-        configuration, peer = self._node.configuration, self._wanted[0][0]
-        digests: dict[bytes, bytes] = {}
-        while self._wanted and self._wanted[0][0] == peer and len(digests) < m.READ_FULL_SLOTS_MAX:
-            _, slot, digests[slot] = self._wanted.popleft()
-        request = m.ReadFull(self._new_id(), configuration.digest, list(digests))
-        self._fetches[request.id] = _Fetch(peer, digests, now_us + configuration.op_time_us)
-        self._send(peer, request)
-
-    def _take_entries(self, peer: int, reply: m.Reply, now_us: int) -> int:
-        fetch = self._fetches[reply.id]
-        if peer != fetch.peer:
-            return 0
-        del self._fetches[reply.id]
-        try:
-            if not isinstance(reply, m.ReadFullReply):
-                raise Malformed("a reply that does not fit the request")
-            entries = [answer.entry for answer in reply.answers[: len(fetch.digests)] if answer.entry is not None]
-            for entry in entries:
-                self._take(entry, fetch.digests, now_us)
-            return sum(len(entry.header) + len(entry.salted) + ENTRY_COST for entry in entries)
-        finally:
-            for slot in fetch.digests:
-                self._end(slot)
-
-    def _take(self, entry: Entry, digests: dict[bytes, bytes], now_us: int) -> None:
-        """Store `entry` in spite of the floor, if it is the one that q peers hold and the slot is still untouched."""
-        node, instances = self._node, self._instances
-        header = check_entry(node, entry)
-        slot = header.slot
-        if digests.get(slot) != header.digest or slot not in instances.untouched or instances.is_silent(slot):
-            return
-        if slot in node.slots.current or instances.get(slot).locked is not None:
-            return
-        is_gone = header_is_delete(header.raw) or 0 < header_expires_at(header.raw) <= now_us
-        if not (is_gone or node.configuration.is_revoked(header.writer)):
-            self.settled_count += exact.put_entry(node, instances, header, held_of(node, header, entry), now_us)

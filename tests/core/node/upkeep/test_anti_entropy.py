@@ -13,6 +13,7 @@ from quorumcache.core.model import DELETE
 from quorumcache.core.node.upkeep import anti_entropy
 from quorumcache.core.node.upkeep.anti_entropy import AntiEntropy
 from tests.support.anti_entropy import agree
+from tests.support.batches import Draft, passed_on
 from tests.support.cluster import Cluster, slot
 from tests.support.fields import base_slot, cluster_of, delete_key, put
 from tests.support.steps import finish, raise_floor, value_of
@@ -105,19 +106,30 @@ def test_a_large_key_is_compared_by_buckets() -> None:
     assert machine.repaired_count == 1
 
 
-def test_entries_at_or_below_the_floor_are_not_taken() -> None:
-    """§3, commit rule 4: An entry at or below the floor is not taken, because a newer one may have existed."""
+@pytest.mark.parametrize("obstacle", [None, "a peer is down", "the node has evicted", "a commit arrives"])
+def test_an_entry_below_the_floor_is_taken_only_from_q_peers_and_after_a_wait(obstacle: str | None) -> None:
+    """§8, rule 10: The node may have forgotten a newer entry, or may confirm one meanwhile."""
     cluster = cluster_of()
-    client = cluster.client()
+    client, node = cluster.client(), cluster.nodes[3]
     cluster.down = {3}
     finish(client, client.write("k", b"v"))
-    cluster.down = set()
+    newer = Draft(cluster.configuration, "w2").put("k", b"newer", at_us=cluster.now_us + S // 2).entry()
+    cluster.down = {2} if obstacle == "a peer is down" else set()
     raise_floor(cluster, 3, "k", cluster.now_us + S)
-    machine = run(cluster, 3)
-    assert slot("k") not in cluster.nodes[3].slots.current
-    assert machine.repaired_count == 0
-    # The node does not even ask for the entry.
-    assert cluster.nodes[0].request_counts.get("ReadFull", 0) == 0
+    node.slots.evicted_count = int(obstacle == "the node has evicted")
+    cluster.advance(6 * S)
+    machine = AntiEntropy(node, first_id=0, now_us=cluster.now_us)
+    for second in range(30):
+        step(cluster, machine)
+        if obstacle == "a commit arrives" and second % 5 == 0:
+            reply = node.handle(passed_on(newer, cluster.configuration), cluster.now_us)
+            assert isinstance(reply, m.CommitReply)
+            assert reply.codes == bytes([m.EVICTED])
+        assert second >= 10 or slot("k") not in node.slots.current
+        cluster.advance(S)
+    assert (slot("k") in node.slots.current) == machine.repaired_count == (obstacle is None)
+    if obstacle is None:
+        assert not node.untouched
 
 
 def test_a_newer_entry_is_not_replaced_by_an_older() -> None:

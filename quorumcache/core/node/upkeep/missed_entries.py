@@ -1,0 +1,259 @@
+"""Takes entries that a node has missed, and that its floor would keep out (§8 and §17).
+
+One peer's word is not enough, because the node may have forgotten a newer entry. So the node asks its whole group, and
+takes an entry that q peers hold. `AntiEntropy` finds such slots and drives this.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections import Counter, deque
+from collections.abc import Callable
+from itertools import islice
+from typing import Final, NamedTuple
+
+from quorumcache.core import messages as m
+from quorumcache.core.model import ABSENT_DIGEST, Entry, Header, Malformed, header_expires_at, header_is_delete
+from quorumcache.core.node.node import Node
+from quorumcache.core.node.store.held import Held
+from quorumcache.core.node.upkeep.overdue_promises import DIGEST_BYTES
+from quorumcache.core.node.upkeep.received_entries import ENTRY_COST, check_entry, held_of
+from quorumcache.core.node.upkeep.recovery import settling_us
+
+#: The most bytes of slots that wait for a question. Each source has an equal share, so that a lying peer
+#: cannot crowd out the others. Further slots are found again in a later round.
+WAITING_BYTES_MAX: Final = 8 << 20
+#: The most open questions, and the most open requests for entries.
+OPEN_MAX: Final = 8
+#: The most entries that wait to be fetched before the node asks further questions.
+_WANTED_MAX: Final = 4 * m.FENCES_MAX
+#: The memory and the work for one slot beside its own bytes.
+_SLOT_COST: Final = 128
+
+
+class _Question(NamedTuple):
+    slots: list[bytes]
+    peers: list[int]
+    answers: dict[int, list[m.SlotFence]]
+    end_us: int
+
+
+class _Fetch(NamedTuple):
+    peer: int
+    digests: dict[bytes, bytes]  # by slot
+    end_us: int
+
+
+class MissedEntries(ABC):
+    """Sends its requests with `send`. Each one is given up after op_time. Up to `sources` nodes suggest slots.
+
+    `untouched` has empty slots. The commit rules remove a slot from it when any commit for that slot arrives.
+    """
+
+    def __init__(
+        self,
+        node: Node,
+        untouched: set[bytes],
+        new_id: Callable[[], int],
+        send: Callable[[int, m.Request], None],
+        *,
+        sources: int,
+    ) -> None:
+        self._node = node
+        self._untouched = untouched
+        self._new_id = new_id
+        self._send = send
+        self._waiting: dict[bytes, dict[bytes, int]] = {}  # the id of a group -> its slots, in order -> source
+        self._waiting_bytes: Counter[int] = Counter()  # by source
+        self._share_bytes = WAITING_BYTES_MAX // sources
+        #: The slots that wait, are being asked about, or are being fetched.
+        self._known: set[bytes] = set()
+        self._questions: dict[int, _Question] = {}
+        self._wanted: deque[tuple[int, bytes, bytes]] = deque()  # peer, slot, digest
+        self._fetches: dict[int, _Fetch] = {}
+        #: How many entries the node has dropped or taken.
+        self.settled_count = 0
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether `advance` has work left."""
+        return bool(self._known)
+
+    def _reserve(self, slot: bytes, source: int) -> bool:
+        """Count a new slot. Return False if too many slots of the node `source` are waiting."""
+        if self._waiting_bytes[source] >= self._share_bytes:
+            return False
+        self._known.add(slot)
+        self._waiting_bytes[source] += len(slot) + _SLOT_COST
+        return True
+
+    def _queue(self, slot: bytes, source: int) -> None:
+        self._waiting.setdefault(self._node.configuration.group_of(slot).id, {})[slot] = source
+
+    def advance(self, now_us: int, budget: float) -> int:
+        """Give up late requests, and send further ones while `budget` lasts. Return their cost in bytes."""
+        for request_id in [each for each, question in self._questions.items() if question.end_us <= now_us]:
+            self._conclude(self._questions.pop(request_id), now_us)
+        for request_id in [each for each, fetch in self._fetches.items() if fetch.end_us <= now_us]:
+            for slot in self._fetches.pop(request_id).digests:
+                self._end(slot)
+        cost = 0
+        while self._wanted and len(self._fetches) < OPEN_MAX and budget > 0:
+            self._fetch(now_us)
+        while self._waiting and len(self._questions) < OPEN_MAX and len(self._wanted) < _WANTED_MAX and cost < budget:
+            cost += self._ask(now_us)
+        return cost
+
+    def awaits(self, request_id: int) -> bool:
+        """Return whether the reply to `request_id` belongs to `receive`."""
+        return request_id in self._questions or request_id in self._fetches
+
+    def receive(self, peer: int, reply: m.Reply, now_us: int) -> int:
+        """Take an answer to a question, or entries. Return the cost in bytes. Raises Malformed."""
+        question = self._questions.get(reply.id)
+        if question is None:
+            return self._take_entries(peer, reply, now_us)
+        if peer in question.peers and len(answers := self._answers_in(reply)) == len(question.slots):
+            question.answers[peer] = answers
+            if len(question.answers) == len(question.peers):
+                self._conclude(self._questions.pop(reply.id), now_us)
+        return 0
+
+    def _end(self, slot: bytes) -> None:
+        self._known.discard(slot)
+        self._untouched.discard(slot)
+
+    # --- questions ---
+
+    def _ask(self, now_us: int) -> int:
+        node, group_id = self._node, next(iter(self._waiting))
+        waiting = self._waiting.pop(group_id)
+        slots = list(islice(waiting, m.FENCES_MAX))
+        for slot in slots:
+            self._waiting_bytes[waiting.pop(slot)] -= len(slot) + _SLOT_COST
+        if waiting:
+            self._waiting[group_id] = waiting
+        peers = [peer for peer in node.configuration.group_of(slots[0]).members if peer != node.index]
+        request = self._question(slots)
+        self._questions[request.id] = _Question(slots, peers, {}, now_us + node.configuration.op_time_us)
+        for peer in peers:
+            self._send(peer, request)
+        return (sum(map(len, slots)) + len(slots) * _SLOT_COST) * len(peers)
+
+    def _conclude(self, question: _Question, now_us: int) -> None:
+        turn = self._new_id()
+        for at, slot in enumerate(question.slots):
+            answers = {peer: fences[at] for peer, fences in question.answers.items()}
+            found = list(answers.values())
+            if not self._settle(slot, found, now_us) and (digest := self._held_by_quorum(found)):
+                holders = sorted(peer for peer, each in answers.items() if each.digest == digest)
+                self._wanted.append((holders[turn % len(holders)], slot, digest))
+            else:
+                self._end(slot)
+
+    def _held_by_quorum(self, answers: list[m.SlotFence]) -> bytes:
+        """Return the digest of the entry that q peers hold, or an empty string."""
+        counts = Counter(each.digest for each in answers if each.digest)
+        return next((digest for digest, count in counts.items() if count >= self._node.configuration.q), b"")
+
+    # --- entries ---
+
+    def _fetch(self, now_us: int) -> None:
+        configuration, peer = self._node.configuration, self._wanted[0][0]
+        digests: dict[bytes, bytes] = {}
+        while self._wanted and self._wanted[0][0] == peer and len(digests) < m.READ_FULL_SLOTS_MAX:
+            _, slot, digests[slot] = self._wanted.popleft()
+        request = m.ReadFull(self._new_id(), configuration.digest, list(digests))
+        self._fetches[request.id] = _Fetch(peer, digests, now_us + configuration.op_time_us)
+        self._send(peer, request)
+
+    def _take_entries(self, peer: int, reply: m.Reply, now_us: int) -> int:
+        fetch = self._fetches[reply.id]
+        if peer != fetch.peer:
+            return 0
+        del self._fetches[reply.id]
+        try:
+            if not isinstance(reply, m.ReadFullReply):
+                raise Malformed("a reply that does not fit the request")
+            entries = [answer.entry for answer in reply.answers[: len(fetch.digests)] if answer.entry is not None]
+            for entry in entries:
+                self._take(entry, fetch.digests, now_us)
+            return sum(len(entry.header) + len(entry.salted) + ENTRY_COST for entry in entries)
+        finally:
+            for slot in fetch.digests:
+                self._end(slot)
+
+    def _take(self, entry: Entry, digests: dict[bytes, bytes], now_us: int) -> None:
+        """Store `entry` in spite of the floor, if it is the one that q peers hold and the slot is still untouched."""
+        node = self._node
+        header = check_entry(node, entry)
+        slot = header.slot
+        if digests.get(slot) != header.digest or slot not in self._untouched or slot in node.slots.current:
+            return
+        is_gone = header_is_delete(header.raw) or 0 < header_expires_at(header.raw) <= now_us
+        if not (is_gone or node.configuration.is_revoked(header.writer)):
+            self.settled_count += self._store(header, held_of(node, header, entry), now_us)
+
+    # --- what differs between the types of slots ---
+
+    @abstractmethod
+    def _question(self, slots: list[bytes]) -> m.Request:
+        """Return the request that asks a peer about `slots`."""
+
+    @abstractmethod
+    def _answers_in(self, reply: m.Reply) -> list[m.SlotFence]:
+        """Return a peer's answer for each slot, or nothing if `reply` is of another type."""
+
+    def _settle(self, slot: bytes, answers: list[m.SlotFence], now_us: int) -> bool:
+        """Use the answers about a slot that the node cannot fill. Return False if it can."""
+        return slot in self._node.slots.current
+
+    @abstractmethod
+    def _store(self, header: Header, held: Held, now_us: int) -> bool:
+        """Store an entry that q peers hold, if nothing else forbids it."""
+
+
+class MissedRegisters(MissedEntries):
+    """Takes the missed entries of registers in mode quorum (§8, rule 10).
+
+    It asks about a slot only after all operations have ended that may count an earlier answer of this node.
+    """
+
+    def __init__(
+        self, node: Node, new_id: Callable[[], int], send: Callable[[int, m.Request], None], *, sources: int
+    ) -> None:
+        super().__init__(node, node.untouched, new_id, send, sources=sources)
+        self._settling: deque[tuple[int, bytes, int]] = deque()  # when to ask, slot, source
+
+    @property
+    def is_busy(self) -> bool:
+        """See `MissedEntries.is_busy`."""
+        return len(self._known) > len(self._settling)
+
+    def note(self, slot: bytes, source: int, now_us: int) -> None:
+        """Ask the group later about an empty `slot`, unless the node may have evicted its entry."""
+        node = self._node
+        if not node.slots.evicted_count and slot not in self._known and self._reserve(slot, source):
+            self._untouched.add(slot)
+            self._settling.append((now_us + settling_us(node.configuration), slot, source))
+
+    def advance(self, now_us: int, budget: float) -> int:
+        """See `MissedEntries.advance`."""
+        while self._settling and self._settling[0][0] <= now_us:
+            self._queue(*self._settling.popleft()[1:])
+        return super().advance(now_us, budget)
+
+    def _question(self, slots: list[bytes]) -> m.Request:
+        return m.Read(self._new_id(), self._node.configuration.digest, slots)
+
+    def _answers_in(self, reply: m.Reply) -> list[m.SlotFence]:
+        digests = reply.digests if isinstance(reply, m.ReadReply) else b""
+        found = [digests[at : at + DIGEST_BYTES] for at in range(0, len(digests), DIGEST_BYTES)]
+        return [m.SlotFence(b"" if digest == ABSENT_DIGEST else digest, 0, 0) for digest in found]
+
+    def _store(self, header: Header, held: Held, now_us: int) -> bool:
+        slots = self._node.slots
+        if not slots.store(header.slot, held, now_us):
+            return False
+        slots.settle_promises(header.slot, header.stamp)
+        return True
