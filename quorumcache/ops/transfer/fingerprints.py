@@ -14,7 +14,7 @@ from quorumcache.redis_store.structures.long_string import STRING_BYTES_MAX
 from quorumcache.redis_store.structures.node import ITEMS_MAX
 from quorumcache.redis_store.structures.tree import ITEM_BYTES_MAX, ITEM_KEY_BYTES_MAX
 
-#: The cluster stores a few bytes with each item. docs/gateways/redis.md states the limits with this margin.
+#: The cluster stores a few bytes with each item. docs/reference/limits.md states the limits with this margin.
 _ITEM_MARGIN_BYTES: Final = 1024
 #: The gateway shortens expiry times that are more than 100,000 years away.
 _FAR_MS: Final = 3 * 10**15
