@@ -47,7 +47,7 @@ from quorumcache.ops.feeds import follow
 from quorumcache.ops.paged_values import PagesMissing, has_pages, is_tree_page
 from quorumcache.ops.restore import Restorer, is_crowded, revoked_in
 from quorumcache.ops.stored_keys import KEYS_AT_ONCE, KeyReader, Source, Stored
-from quorumcache.redis_store.records import HIDDEN
+from quorumcache.redis_store.records import FUNCTIONS_PREFIX, HIDDEN
 from quorumcache.wire.keys import SigningKey
 
 #: How often an exact key is read, if it keeps changing.
@@ -58,8 +58,9 @@ Result = Literal["kept", "set back", "untrusted", "crowded"]
 
 
 def _is_visible(operations: Operations, slot: bytes) -> bool:
-    """Return whether a slot has a key of a program, and no record that gateways keep for themselves."""
-    return not (operations.is_exact and slot_parts(slot)[1].startswith(HIDDEN))
+    """Return whether a slot has a key or function library of a program, and no record that gateways can make again."""
+    key = slot_parts(slot)[1]
+    return not (operations.is_exact and key.startswith(HIDDEN)) or key.startswith(FUNCTIONS_PREFIX)
 
 
 async def _key_slots(reader: KeyReader) -> AsyncIterator[list[bytes]]:

@@ -117,6 +117,22 @@ async def test_old_data_survives_a_revocation_and_a_thiefs_does_not(leak: Leak, 
     assert "--trust-writer alice.2" in await leak.keep(*trust, code=EXIT_MISUSE)
 
 
+@pytest.mark.thorough
+async def test_function_libraries_are_counted_and_set_back_like_keys(leak: Leak) -> None:
+    source = "#!lua name=answers\nredis.register_function('answer', function() return %d end)"
+    async with leak.client("alice") as alice, redis_over(alice) as redis:
+        await redis.function_load(source % 42)
+        await run_beside("backup", leak.place / "backup", "--cluster", leak.place)
+        await leak.change(amend.set_limits, "bob", {"keys_max": 1000})
+        await redis.function_load(source % 666, replace=True)
+    await leak.change(amend.rotate_key, "alice", leak.new.public)
+    assert "exact: 2 of 2" in await leak.admin("revoke-writer", "alice.2")  # The library, and the list of libraries.
+    assert "2 set back to the backup" in await leak.keep("--backup", leak.place / "backup")
+    await leak.change(amend.revoke_writer, "alice.2")
+    async with leak.client("new") as new, redis_over(new) as redis:
+        assert await redis.fcall("answer", 0) == 42
+
+
 async def test_a_crash_loses_no_counter_and_an_undone_write_is_reported(
     leak: Leak, monkeypatch: pytest.MonkeyPatch
 ) -> None:
