@@ -22,8 +22,8 @@ from quorumcache.core.proofs.certificate import Batch
 from quorumcache.storage.interface import Identity
 
 #: Format 2 has the column `gone` in the table `shards`, and exact entries may share a batch (`granted_together`).
-#: `upgrade` converts older databases.
-DATABASE_FORMAT: Final = 2
+#: In format 3, exact entries may be packed (`Held.packed`). `upgrade` converts older databases.
+DATABASE_FORMAT: Final = 3
 #: Queries for values are padded to one of these sizes, so that only a few statements have to be prepared.
 _VALUES_COUNTS: Final = (1, 8, 64, 512)
 _SUM_MASK: Final = (1 << 63) - 1
@@ -133,11 +133,12 @@ def create(database: sqlite3.Connection, identity: Identity) -> None:
     _write_totals(database, Totals())
 
 
-def upgrade(database: sqlite3.Connection, identity: Identity) -> None:
-    """Convert a database of format 1 to the present format, in one transaction. No row of entries changes."""
+def upgrade(database: sqlite3.Connection, stored_format: int, identity: Identity) -> None:
+    """Convert a database of `stored_format` to the present format, in one transaction. No row of entries changes."""
     database.execute("BEGIN IMMEDIATE")
-    database.execute(_INSTANCES)
-    database.execute("ALTER TABLE shards ADD COLUMN gone BLOB")
+    if stored_format == 1:
+        database.execute(_INSTANCES)
+        database.execute("ALTER TABLE shards ADD COLUMN gone BLOB")
     write_identity(database, identity)
     database.execute("COMMIT")
 
@@ -387,7 +388,7 @@ def read_about(database: sqlite3.Connection) -> tuple[int, Identity]:
     if len(found) != 1:
         raise Damaged("it does not name its node")
     number, raw, crc = found[0]
-    if number not in (1, DATABASE_FORMAT) or not isinstance(raw, bytes) or crc != _crc((number,), raw):
+    if number not in (1, 2, DATABASE_FORMAT) or not isinstance(raw, bytes) or crc != _crc((number,), raw):
         raise Damaged("its format is unknown, or the name of its node is unreadable")
     return number, _identity_of(raw)
 

@@ -163,7 +163,7 @@ class SqliteStorage:
                 earlier_slots = earlier(stored.configuration)
             if earlier_slots is not None or stored.configuration == identity.configuration:
                 if stored_format < rows.DATABASE_FORMAT:
-                    rows.upgrade(database, stored)
+                    rows.upgrade(database, stored_format, stored)
                 self._fill(database, slots if earlier_slots is None else earlier_slots)
                 return True
             why, kind = "it was kept under another configuration", "other-configuration"
