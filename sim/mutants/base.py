@@ -22,7 +22,7 @@ class Patches:
     def set(self, owner: Any, name: str, value: Any) -> None:
         """Replace an attribute of a class or module. Raises AttributeError if it does not exist."""
         before = vars(owner).get(name, _MISSING)
-        if before is _MISSING:
+        if not hasattr(owner, name):
             raise AttributeError(f"{owner!r} has no {name}: the mutant no longer fits the core")
         self._undo.append((owner, name, before))
         setattr(owner, name, value)
@@ -41,7 +41,10 @@ class Patches:
         """Restore everything."""
         while self._undo:
             owner, name, before = self._undo.pop()
-            setattr(owner, name, before)
+            if before is _MISSING:  # The class had inherited it.
+                delattr(owner, name)
+            else:
+                setattr(owner, name, before)
         while self._answers:
             table, kind, answer = self._answers.pop()
             table[kind] = answer
