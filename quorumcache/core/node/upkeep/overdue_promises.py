@@ -1,8 +1,8 @@
 """Asks peers for entries that a node has promised, but whose commit did not arrive in time (§8).
 
-The node can take such an entry only while its promise is open. Afterwards the floor keeps the entry out, and the rounds
-of anti-entropy may come too late. So the node asks all peers for digests, and fetches the entry from a peer that has
-the promised one. The same holds for a header that the node has locked (§17). `AntiEntropy` drives this.
+The node can take such an entry from one peer only while its promise is open. Afterwards the floor keeps the entry out,
+and the rounds of anti-entropy may come too late. So the node asks all peers for digests, and fetches the entry from a
+peer that has the promised one. The same holds for a header that the node has locked (§17). `AntiEntropy` drives this.
 """
 
 from __future__ import annotations

@@ -89,10 +89,11 @@ def test_a_node_that_was_away_asks_for_what_it_had_promised() -> None:
 def test_the_floor_keeps_an_overdue_entry_out_if_the_node_does_not_ask_for_it(monkeypatch: pytest.MonkeyPatch) -> None:
     """If the node does not ask for overdue entries, the floor keeps them out for ever.
 
-    The comparison with peers comes too late, and it takes nothing below the floor.
+    The comparison with peers comes too late, and a node that evicts takes nothing below its floor.
     """
     monkeypatch.setattr("quorumcache.core.node.upkeep.overdue_promises.OverduePromises.ask", lambda *_: 0)
     late = Late()
+    late.node.slots.evicted_count = 1
     late.write("k")
     late.run(10)
     late.run(30, rounds=True)
