@@ -116,6 +116,7 @@ SCRIPT_NEEDS: Final = {
     "restart_while_sealed": Needs(epochs=True),
     "stale_first_report": Needs(),
     "deleted_register": Needs(keeps_state=True),
+    "reaped_too_soon": Needs(keeps_state=True),
     "only_floors_remain": Needs(),
     "revoked_write_back": Needs(epochs=True),
     "overtaken_twice": Needs(),

@@ -186,9 +186,12 @@ def _repair_is_not_journaled(patches: Patches) -> None:
 @add(
     "8, rule 10: a node takes a register that q peers hold",
     fast=True,
-    features=("repair", "partition", "one_way", "crash", "delete", "expire"),
+    features=("repair", "crash", "delete", "expire"),
     byzantine_nodes=0,
-    faults=12,
+    byzantine_writers=0,
+    faults=10,
+    keys=60,
+    operations=150,
     shards=1,
 )
 def _missed_registers_stay_missing(patches: Patches) -> None:
@@ -204,6 +207,6 @@ def _register_from_f_plus_one(patches: Patches) -> None:
     patches.set(MissedRegisters, "_held_by_quorum", mutant)
 
 
-@add("8, rule 10: a write may still count the answer that the node gave before it forgot", scenario="deleted_register")
+@add("8, rule 10: a write may still count the answer that the node gave before it forgot", scenario="reaped_too_soon")
 def _register_taken_at_once(patches: Patches) -> None:
     patches.set(missed_entries, "settling_us", lambda configuration: 0)

@@ -39,6 +39,7 @@ SCRIPTS: Final = {
         epochs.restart_while_sealed,
         recovery.stale_first_report,
         recovery.deleted_register,
+        recovery.reaped_too_soon,
         recovery.only_floors_remain,
         epochs.revoked_write_back,
         clocks.overtaken_twice,

@@ -123,21 +123,22 @@ def _recover_and_read(director: Director) -> Iterator[int]:
 
 
 def deleted_register(director: Director) -> Iterator[int]:
-    """A node confirms a deletion, and reaps it. Its peers still show the deleted entry, which it must not take (§8).
+    """Nodes reap a deletion. Liars and nodes that are behind still show the entry, which nobody may take (§8)."""
+    yield from director.write_first_entry()
+    director.cut([director.writer], director.behind)
+    yield from director.ended(director.start(director.writer, "delete"))
+    yield 12 * director.op_time_us
+    yield from director.read_without_keepers()
 
-    Either the deletion is complete, and only liars and nodes that are behind show the entry. Or it is still on its way
-    to the keepers, so that all peers show the entry.
-    """
+
+def reaped_too_soon(director: Director) -> Iterator[int]:
+    """A node confirms a deletion, and reaps it while it is on its way to the others. All peers show the entry (§8)."""
     yield from director.write_first_entry()
     yield director.op_time_us
     director.cut([director.writer], director.behind)
-    is_on_its_way = director.chance(0.5)
-    if is_on_its_way:
-        director.hold(m.Commit, [director.writer], director.keepers)
+    director.hold(m.Commit, [director.writer], director.keepers)
     op = director.start(director.writer, "delete")
-    if is_on_its_way:
-        yield director.op_time_us * 7 // 8
-        director.release([director.writer], director.keepers)
+    yield director.op_time_us * 7 // 8
+    director.release([director.writer], director.keepers)
     yield from director.ended(op)
-    yield 0 if is_on_its_way else 6 * director.op_time_us
     yield from director.read_without_keepers()
