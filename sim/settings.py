@@ -68,6 +68,7 @@ FEATURES: Final = (
     "rights",  # a client has private namespaces and limits
     "drafts",  # administrators draft changes of every kind, and sign invalid ones
     "increments",  # with "exact": clients add to one number in bursts
+    "evictions",  # with "exact": clients delete keys in batches. Only scenarios and settings turn it on
     "tight",  # pages, batches and tables of the core hold only a few items
     "disk",  # disks refuse writes for a while, or when an epoch begins
 )

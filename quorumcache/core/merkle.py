@@ -6,6 +6,7 @@ hashes 0x03, the number of leaves (u32) and the top node. A level's odd last nod
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from functools import lru_cache
 from hashlib import blake2b
 from typing import Final
@@ -72,6 +73,36 @@ def paths_of(leaves: bytes) -> list[bytes]:
             at += 64
         paths = below
     return paths
+
+
+def siblings_of(paths: Mapping[int, bytes], count: int) -> bytes:
+    """Return the hashes in `paths` that do not follow from their leaves, joined. `paths` is by position, in order."""
+    siblings = []
+    while count > 1:
+        above = {}
+        for position, path in paths.items():
+            has_sibling = position ^ 1 < count
+            if has_sibling and position ^ 1 not in paths:
+                siblings.append(path[:32])
+            above[position >> 1] = path[32:] if has_sibling else path
+        paths, count = above, (count + 1) >> 1
+    return b"".join(siblings)
+
+
+def paths_among(leaves: Mapping[int, bytes], count: int, siblings: bytes) -> dict[int, bytes]:
+    """Return the paths of some of `count` leaves. `leaves` is by position, in order. `siblings_of` gives `siblings`."""
+    if count == 1:
+        return dict.fromkeys(leaves, b"")
+    beside, above, at = {}, {}, 0
+    for position, leaf in leaves.items():
+        if (sibling := leaves.get(position ^ 1)) is None:
+            sibling = siblings[at : at + 32] if position ^ 1 < count else b""
+            at += len(sibling)
+        beside[position] = sibling
+        if position >> 1 not in above:
+            above[position >> 1] = _parent_of(sibling + leaf if position & 1 else leaf + sibling) if sibling else leaf
+    paths = paths_among(above, (count + 1) >> 1, siblings[at:])
+    return {position: sibling + paths[position >> 1] for position, sibling in beside.items()}
 
 
 # Prepare, commit and reports of a batch all need its tree. The cache holds at most 128 trees of 64 KiB.

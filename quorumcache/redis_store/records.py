@@ -23,7 +23,6 @@ FUNCTIONS_PREFIX: Final = b"\0\xfefunctions"
 PAGE_PREFIX: Final = b"\0\xffp"
 TICKETS_PREFIX: Final = b"\0\xfft"
 PRIORITY_KEY: Final = b"\0\xff!"
-PROBE_KEY: Final = b"\0\xff?"
 #: The page with this number names the key that the value belongs to.
 OWNER: Final = 0
 #: The content of an owner record whose value has no root, and may never get one.

@@ -104,6 +104,8 @@ class Forger:
                 return self._retraction(asked, witnessed)
             case _, m.SilenceReply() as silence:
                 return replace(silence, shards=b"\xff" * 128, wait_us=draw.choice((0, 1 << 60)))
+            case _, m.RoomReply() as room:
+                return replace(room, free_bytes=draw.choice((0, 1 << 60)), deletes_max=draw.choice((0, 1 << 60)))
             case _, m.ReadFullReply() as full:
                 answers = [replace(each, entry=each.entry and self._marked(each.entry)) for each in full.answers]
                 return replace(full, answers=answers) if answers != full.answers else None

@@ -46,6 +46,12 @@ class Increments(_OfLoad):
     name, needs = "increments", ("increments", "exact")
 
 
+class Evictions(_OfLoad):
+    """A node keeps and can prove each tombstone for its whole life. Liars cannot make the nodes seem full."""
+
+    name, needs = "evictions", ("evictions", "exact")
+
+
 class Rights(_OfLoad):
     """Nobody reads or writes without the right."""
 
@@ -58,4 +64,4 @@ class Drafts(_OfLoad):
     name, needs = "drafts", ("drafts",)
 
 
-OF_LOADS: Final = (Watches, Audits, FencedWrites, Silence, Increments, Rights, Drafts)
+OF_LOADS: Final = (Watches, Audits, FencedWrites, Silence, Increments, Evictions, Rights, Drafts)

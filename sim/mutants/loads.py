@@ -1,12 +1,12 @@
-"""Mutants that the loads in sim/engine/loads/ catch: watches, proofs, fenced writes, the silence check and rights."""
+"""Mutants that the loads in sim/engine/loads/ catch: watches, proofs, fenced writes, silence, room and rights."""
 
 from __future__ import annotations
 
 from typing import Any, Final
 
-from quorumcache.core import cross_check, testimony
+from quorumcache.core import cross_check, merkle, testimony
 from quorumcache.core import messages as m
-from quorumcache.core.client import draft
+from quorumcache.core.client import draft, room
 from quorumcache.core.client.exact import queue
 from quorumcache.core.client.exact.combined import Row
 from quorumcache.core.client.exact.silence import SilenceCheck
@@ -15,6 +15,9 @@ from quorumcache.core.config import SignedConfiguration, succession
 from quorumcache.core.messages.epochs import read_document
 from quorumcache.core.model import stamp_of
 from quorumcache.core.node import admission, membership
+from quorumcache.core.node.store import tombstones
+from quorumcache.core.node.store.graveyard import Graveyard
+from quorumcache.core.node.store.instances import Instances
 from quorumcache.core.proofs import evidence, seals
 from sim.mutants.base import Catalogue, Patches
 
@@ -121,6 +124,32 @@ def _one_silent_node_refuses(patches: Patches) -> None:
 @add("17, rows: each caller gets the result of its own change", fast=True, features=("exact", "increments"))
 def _row_shares_one_result(patches: Patches) -> None:
     patches.set(Row, "outcomes", lambda self, outcome: [outcome] * len(self._changes))
+
+
+_EVICTIONS: Final = ("exact", "evictions")
+
+
+@add('17, "The question", rule 2: liars do not decide the room', fast=True, features=(*_EVICTIONS, "forgery"), **_LIAR)
+def _fullest_node_decides_the_room(patches: Patches) -> None:
+    patches.set(room, "credible", lambda amounts, f: min(amounts))
+
+
+@add('17, "How a node keeps entries", rule 3: a grave gives back the same proofs', fast=True, features=_EVICTIONS)
+def _grave_loses_a_hash(patches: Patches) -> None:
+    patches.wrap(merkle, "siblings_of", lambda siblings_of: lambda paths, count: bytes(len(siblings_of(paths, count))))
+    patches.set(tombstones, "_gives_back", lambda grave, members: True)
+
+
+@add('17, "How a node keeps entries", rule 4: a buried tombstone lives as long as any', fast=True, features=_EVICTIONS)
+def _grave_forgotten_at_once(patches: Patches) -> None:
+    def make(may_forget: Any) -> Any:
+        def mutant(self: Instances, slot: bytes, now_us: int) -> bool:
+            return isinstance(self._slots.current.get(slot), tombstones.Buried) or may_forget(self, slot, now_us)
+
+        return mutant
+
+    patches.wrap(Graveyard, "due", lambda due: lambda self, now_us, count_max: due(self, 2 * now_us, count_max))
+    patches.wrap(Instances, "may_forget", make)
 
 
 # --- rights and configurations ---

@@ -102,8 +102,8 @@ def stored_by(node: Node, request: m.CommitAll, reply: m.CommitReply) -> list[tu
         held = node.slots.current.get(slot)
         if code != m.OK or held is None:
             continue
-        grants = held.batch.certificate.grants
-        if grants and grants[0].signature[:64] == request.grants[0].signature:
-            commit = commit_of(request.id, request.configuration, held.entry())
+        entry = held.entry()
+        if (grants := entry.certificate.grants) and grants[0].signature[:64] == request.grants[0].signature:
+            commit = commit_of(request.id, request.configuration, entry)
             found.append((commit, m.CommitReply(reply.id, reply.clock_us, bytes([code]), [])))
     return found

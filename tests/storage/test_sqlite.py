@@ -21,7 +21,7 @@ from quorumcache.storage import Identity, NotStored, SqliteStorage
 from quorumcache.storage import sqlite as module
 from quorumcache.storage.directory import ASIDE_MAX
 from tests.support.cluster import Cluster
-from tests.support.exact import ask, exact_configuration, plus
+from tests.support.exact import ask, delete, exact_configuration, plus
 from tests.support.slot_steps import apply, picture, steps
 from tests.support.stored_node import SOME, Kept, directory, killed, loaded
 
@@ -126,7 +126,33 @@ def test_exact_entries_that_share_a_batch_have_their_certificates_after_a_restar
     assert picture(again) == picture(node.slots)
     assert again.memory.bytes_used == node.slots.memory.bytes_used
     assert len({client.core.verifier.check_entry(held.entry()).slot for _, held in again}) == 12
-    assert len({held.batch for _, held in again}) == 2
+
+
+def test_buried_tombstones_keep_their_rows_and_are_buried_again_after_a_restart(tmp_path: Path) -> None:
+    cluster = Cluster(configuration=exact_configuration())
+    configuration, client, node = cluster.configuration, cluster.client(), cluster.nodes[0]
+    identity, storage = Identity(configuration.cluster_id, configuration.digest, node.key), SqliteStorage(tmp_path)
+    storage.open(identity, node.slots)
+    journal = node.slots.journal = Journal()
+    journal.shards[0] = node.slots.shards[0]
+    for change, keys in ((plus(), range(12)), (delete(), range(6)), (delete(), range(6, 12)), (plus(), [7])):
+        cluster.now_us += 6_000_000
+        for i in keys:
+            ask(client, change, f"k{i}")
+        client.run()
+        storage.write(journal, node.slots)
+        journal.clear()
+        node.tick(cluster.now_us)
+    node.tick(cluster.now_us + 8_000_000)  # The first six tombstones go.
+    storage.write(journal, node.slots)
+    storage.close()
+    again, storage = cluster.start(0, floor_us=0).slots, SqliteStorage(tmp_path)
+    assert storage.open(identity, again)
+    storage.close()
+    again.bury(cluster.now_us, 100)
+    assert {slot: held.entry() for slot, held in again} == {slot: held.entry() for slot, held in node.slots}
+    assert len(again.current) == 6
+    assert again.memory.bytes_used <= node.slots.memory.bytes_used
 
 
 # --- when stored state is valid ---

@@ -53,6 +53,8 @@ def fill(cluster: Path) -> dict[str, Any]:
         exact.add("swapped", b"first")
         exact.cas("swapped", b"first", b"second")
         exact.set_many({f"together {i}": b"%d" % i for i in range(5)})
+        exact.set_many({f"evicted {i}": b"cold" for i in range(5)})
+        exact.delete_many(f"evicted {i}" for i in range(5))
         client.counter("hits").add(7)
         client.set_("tags").add("red", "green")
         client.set_("tags").remove("red")

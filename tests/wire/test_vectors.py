@@ -169,6 +169,8 @@ def every_message() -> list[m.Request | m.Reply]:
         m.ExactReportReply(12, clock_us, START_US, [m.ExactHeld(hand.entry(ballot), locked)], True),
         m.AskSilence(17, digest),
         m.SilenceReply(17, clock_us, b"\x81", 21_000_000),
+        m.AskRoom(18, digest, b"exact"),
+        m.RoomReply(18, clock_us, 900_000, 14_000_000, 1500, True),
         m.Fences(16, digest, [0, 7], slots),
         m.FencesReply(
             16, clock_us, digest[:16], [0, START_US], [m.SlotFence(digest, 0, 0), m.SlotFence(b"", START_US, 1)]

@@ -64,6 +64,15 @@ class Heard(msgspec.Struct, frozen=True):
     replies: dict[int, ChangesReply]
 
 
+class Room(msgspec.Struct, frozen=True):
+    """The room of an exact namespace in the whole cluster. `RoomReply` explains the fields."""
+
+    free_bytes: int
+    bytes_max: int
+    deletes_max: int
+    counts_values: bool
+
+
 class Decided(msgspec.Struct, frozen=True, gc=False):
     """A compare-and-set that won, with the new header and salted value. The stamp's time is the fencing token.
 
@@ -125,7 +134,9 @@ class Failed(msgspec.Struct, frozen=True):
     is_out_of_reach: bool = False
 
 
-Outcome = Found | Missed | Written | Listed | Heard | Decided | Unchanged | Versions | Committed | Conflict | Failed
+Outcome = (
+    Found | Missed | Written | Listed | Heard | Room | Decided | Unchanged | Versions | Committed | Conflict | Failed
+)
 
 
 def is_gone(header: bytes, cluster_us: int) -> bool:

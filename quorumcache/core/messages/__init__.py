@@ -42,6 +42,8 @@ from quorumcache.core.messages.exact import SilenceReply as SilenceReply
 from quorumcache.core.messages.exact import SlotFence as SlotFence
 from quorumcache.core.messages.exact import Vote as Vote
 from quorumcache.core.messages.exact import VoteAll as VoteAll
+from quorumcache.core.messages.room import AskRoom as AskRoom
+from quorumcache.core.messages.room import RoomReply as RoomReply
 from quorumcache.core.messages.shapes import REPORT_ENTRIES_MAX as REPORT_ENTRIES_MAX
 from quorumcache.core.messages.shapes import (
     Bitmap,
@@ -538,6 +540,7 @@ AnyRequest = (
     | ExactReport
     | Fences
     | AskSilence
+    | AskRoom
     | Follow
     | SealEpoch
 )
@@ -565,6 +568,7 @@ AnyReply = (
     | ExactReportReply
     | FencesReply
     | SilenceReply
+    | RoomReply
     | FollowReply
     | SealReply
 )
@@ -608,6 +612,7 @@ TABLE: Final[dict[type[Request], type[Reply]]] = {
     ExactReport: ExactReportReply,
     Fences: FencesReply,
     AskSilence: SilenceReply,
+    AskRoom: RoomReply,
     Follow: FollowReply,
     SealEpoch: SealReply,
 }

@@ -4,16 +4,19 @@ from __future__ import annotations
 
 from typing import Final
 
+from quorumcache.core.messages.room import AskRoom, RoomReply
 from quorumcache.core.model import (
     DELETE,
     HEADER_BYTES_MAX,
     SALT_BYTES,
     VALUE_BYTES_MAX,
     Header,
+    Malformed,
     header_is_mark,
     header_salted_bytes,
 )
 from quorumcache.core.node.admission import cost_of
+from quorumcache.core.node.state import NodeState
 from quorumcache.core.node.store.memory import entry_cost
 from quorumcache.core.node.store.slots import Slots
 from quorumcache.core.node.store.values import HOT_OVERHEAD_BYTES
@@ -22,6 +25,8 @@ from quorumcache.core.node.store.values import HOT_OVERHEAD_BYTES
 _PARTS: Final = 64
 _RESERVED_PARTS: Final = 3
 _ENTRY_COST_MAX: Final = entry_cost(HEADER_BYTES_MAX, SALT_BYTES + VALUE_BYTES_MAX, needs_reaping=True)
+#: The most tombstones that a node puts into graves before it says how much room it has.
+_BURIED_MAX: Final = 512
 
 
 def may_vote(slots: Slots, header: Header, now_us: int) -> bool:
@@ -38,6 +43,23 @@ def may_store(slots: Slots, header: Header, now_us: int) -> bool:
     free room. Two writes may use that last part: a delete, and a write that replaces a mark and is no larger.
     """
     return _fits_any_entry(slots) or not _parts_to_leave(slots, header) or _leaves_free(slots, header, 1, now_us)
+
+
+def room(node: NodeState, request: AskRoom, now_us: int) -> RoomReply:
+    """Answer an `AskRoom` for the tighter limit: that of memory, or that of storage. Raises Malformed."""
+    slots, prefix = node.slots, bytes((len(request.namespace),)) + request.namespace
+    if prefix not in node.configuration.exact_prefixes:
+        raise Malformed("only exact namespaces can be full")
+    slots.bury(now_us, _BURIED_MAX)
+    memory, values, pool = slots.memory, slots.values, slots.memory.pool_of(prefix)
+    reserve = min(pool.bytes_max or memory.bytes_max, memory.bytes_max) * _RESERVED_PARTS // _PARTS
+    used, most, counts_values = pool.exact_bytes, max(0, memory.exact_bytes_max(pool) - reserve), values is None
+    if values is not None:
+        stored_most = values.stored_bytes_max - values.stored_bytes_max * _RESERVED_PARTS // _PARTS
+        if values.exact_bytes * most > used * stored_most:
+            used, most, counts_values = values.exact_bytes, stored_most, True
+    deletes_max = slots.graveyard.deletes_max(pool, now_us)
+    return RoomReply(request.id, now_us, max(0, most - used), most, deletes_max, counts_values)
 
 
 def _fits_any_entry(slots: Slots) -> bool:

@@ -24,6 +24,7 @@ from quorumcache.core.model import (
     slot_of,
 )
 from quorumcache.core.node.state import NodeState
+from quorumcache.core.node.store.held import Held
 from quorumcache.core.node.store.slots import Slots
 
 #: After this many examined slots, a reply stops at the end of the shard.
@@ -78,11 +79,12 @@ def _matching(
     return [
         slot
         for slot in here
-        if slot > after
+        if type(held := current[slot]) is Held  # Any other is a tombstone in a grave.
+        and slot > after
         and slot.startswith(head)
         and slot.startswith(prefix, key_at, -2)
         and len(slot) == key_at + (slot[length_at] << 8 | slot[length_at + 1]) + 2
-        and not header_is_delete(header := current[slot].header)
+        and not header_is_delete(header := held.header)
         and (header[EXPIRY_AT] == NO_EXPIRY or header_expires_at(header) > now_us)
     ]
 

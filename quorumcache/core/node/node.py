@@ -16,6 +16,7 @@ from quorumcache.core.node import (
     commit,
     exact,
     exact_batch,
+    exact_room,
     fences,
     fields,
     listing,
@@ -108,6 +109,7 @@ ANSWERS: Final[dict[type[m.Request], Callable[..., m.Reply]]] = {
     m.Changes: listing.changes,
     m.Ping: _ping,
     m.AskSilence: _silence,
+    m.AskRoom: exact_room.room,
 }
 #: The same for requests whose answer depends on the peer. The last argument is its proven key, as in `Node.handle`.
 ANSWERS_BY_CLIENT: Final[dict[type[m.Request], Callable[..., m.Reply]]] = {

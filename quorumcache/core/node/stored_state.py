@@ -124,6 +124,7 @@ def resume(
         _, node = found[0]
     node.slots.journal = Journal()
     _drop_unserved(node)
+    node.slots.bury(now_us, len(node.slots.current))  # Without their graves, the tombstones may not fit.
     if not found:
         write_changes(storage, node)
         node.slots.journal = None

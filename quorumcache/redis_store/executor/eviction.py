@@ -1,68 +1,78 @@
-"""Makes room when the nodes are full, by deleting the keys that were used least recently.
+"""Keeps room free in exact namespaces, by deleting the keys that were used least recently (§17, "Room").
 
 Nodes cannot evict exact entries themselves, because a forgotten entry could let an older one return. A delete by
-compare-and-set is safe. As in Redis, the victims are the coldest keys of a sample. A key's last use is its last write
-by any gateway, or its last read through this gateway.
+compare-and-set is safe. The gateway asks the nodes for their room while it writes, and deletes keys in batches before
+the room is gone. victims.py chooses the keys, and admission.py slows down writes that are faster than eviction.
 """
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import math
-import random
 import time
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Hashable, Mapping, Sequence
 from functools import partial
 from itertools import repeat
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from quorumcache.core.client.exact.draft import Change
-from quorumcache.core.client.outcome import Decided, Found
+from quorumcache.core.client.outcome import Decided, Failed, Room
 from quorumcache.core.client.transaction.marks import version_of
-from quorumcache.core.model import DELETE, PUT, header_time, slot_parts
-from quorumcache.driver.pipeline import ChangeSlot, ReadSlot, WriteSlot, run_pipeline
+from quorumcache.core.model import DELETE, slot_parts
+from quorumcache.driver.exact.room import room_of
+from quorumcache.driver.pipeline import ChangeSlot, run_pipeline
 from quorumcache.errors import QuorumCacheError
 from quorumcache.redis_store.database import Database
-from quorumcache.redis_store.executor.store import record_of
+from quorumcache.redis_store.errors import Fault
+from quorumcache.redis_store.executor.admission import KEY_COST_BYTES, Admission
 from quorumcache.redis_store.executor.sweeper import Sweeper
+from quorumcache.redis_store.executor.victims import Victim, Victims
 from quorumcache.redis_store.keyspace.view import Event, Name, View
-from quorumcache.redis_store.listings import keys_of_shards
-from quorumcache.redis_store.records import PROBE_KEY, id_in, size_of
-from quorumcache.redis_store.salts import is_evictable
 
 #: Which keys of exact databases are deleted when the nodes are full: any, those with a time to live, or none.
 POLICIES: Final = ("allkeys-lru", "volatile-lru", "noeviction")
 #: The gateway remembers the last use of at least this many keys, and at most twice as many.
 USED_MAX: Final = 160_000
-#: One round of eviction examines this many keys. It deletes at most 1 / `_VICTIMS_PART` of them.
-SAMPLE: Final = 1024
-_VICTIMS_PART: Final = 8
-#: One round frees this much more than the refused write needs, so that the next writes find room too.
-_SPARE_BYTES: Final = 1 << 20
+#: The *headroom* is this part of the room, up to a limit. Eviction restores it when a quarter of it is gone.
+_HEADROOM_PART: Final = 16
+_HEADROOM_BYTES_MAX: Final = 8 << 20
+#: The gateway asks again when its writes have taken this part of the headroom, or of the room beyond it.
+_ASKING_PART: Final = 8
+#: The keys of one round. A round that the nodes' pace makes smaller than `_VICTIMS_MIN` waits, because the tombstones
+#: of a small batch take more memory.
+_VICTIMS_MIN: Final = 32
+_VICTIMS_MAX: Final = 256
+#: About the memory that deleting a key frees at once, beside its value.
+_FREED_BYTES: Final = KEY_COST_BYTES - 400
 #: A round that finds this many unused pages frees only those, and evicts no key.
 _ENOUGH_PAGES: Final = 64
-#: Nodes keep a tombstone about this long. Until then, deleting a value below `_SMALL_BYTES` frees little memory.
+#: Nodes keep a tombstone about this long.
 _TOMBSTONE_S: Final = 25.0
-_SMALL_BYTES: Final = 512
-_SAMPLE_READS_MAX: Final = 32
-#: A round stops examining keys when the total size of their values exceeds this.
-_SAMPLE_BYTES_MAX: Final = 16 << 20
-_PROBE_BYTES: Final = 256 << 10
-#: The pause after a round that freed nothing, and after a probe.
-_REST_S: Final = 1.0
-#: A value of up to this size that expires within `LOCK_US_MAX` may be a lock, and is never evicted.
-LOCK_BYTES_MAX: Final = 64
-LOCK_US_MAX: Final = 3600_000_000
+#: A search without a victim reads all keys. Unless nodes refuse a write, the next one waits this many times as long.
+_SEARCH_PAUSE: Final = 20
+#: Nodes of earlier protocols do not tell their room. If they refuse a write, this stands for it.
+_UNKNOWN_ROOM: Final = Room(0, 64 << 20, _VICTIMS_MAX, True)
 _LOG: Final = logging.getLogger(__name__)
 
 
-class _Candidate(NamedTuple):
-    used_us: int
-    slot: bytes
-    name: Name
-    version: bytes
-    value_id: bytes
-    size_bytes: int
+class _Namespace:
+    """The state of eviction in the namespace of `parts`. Times are on the monotonic clock."""
+
+    def __init__(self, parts: list[Database], idle_s: Callable[[bytes], float | None]) -> None:
+        self.space = parts[0].strings
+        self.op_time_s = self.space.configuration.op_time_us / 1e6
+        self.admission = Admission(self.op_time_s / 2)
+        self.victims = Victims(parts, idle_s)
+        self.is_tended = self.is_short = False
+        #: The next question is due at this time, or at this `Admission.grown_bytes`.
+        self.ask_at_s = self.ask_at_bytes = 0.0
+        #: The largest value that nodes have refused since the last question, and whether more than f did.
+        self.refused_bytes = 0
+        self.is_refused = False
+        #: The end of the latest round, and of the rests after a search without a victim.
+        self.evicted_s = self.hopeless_until_s = self.resting_until_s = -math.inf
+        self.freed_mean_bytes = float(_FREED_BYTES)
 
 
 class Eviction:
@@ -78,18 +88,24 @@ class Eviction:
     ) -> None:
         self.policy = policy
         self.evicted_count = 0
-        self._databases = databases
         self._sweeper = sweeper
         self._committed = committed
+        self._spawn = spawn
         #: The hash of a slot -> its last use on the monotonic clock. When `_used` is full, it replaces `_used_before`.
         self._used: dict[int, float] = {}
         self._used_before: dict[int, float] = {}
-        self._spawn = spawn
-        self._is_evicting = False
-        self._hopeless_until_s = self._next_probe_s = 0.0
-        self._evicted_s = self._median_s = -math.inf
-        self._median_us = 0
-        self._shard = 0
+        self._namespaces = {
+            name: _Namespace([part for part in databases if part.strings.namespace == name], self.idle_s)
+            for name in dict.fromkeys(part.strings.namespace for part in databases)
+        }
+
+    def stop(self) -> None:
+        """Evict nothing any more, and abandon the writes that wait. The client may outlive the gateway."""
+        self.policy = "noeviction"
+        for namespace in self._namespaces.values():
+            namespace.admission.close()
+
+    # --- uses ---
 
     def use(self, slot: bytes) -> None:
         """Note that a client has used an existing key."""
@@ -103,122 +119,174 @@ class Eviction:
         if len(self._used) > USED_MAX:
             self._used, self._used_before = {}, self._used
 
-    def note(self, view: View) -> None:
-        """Note the use of the keys in a committed view."""
-        for slot in view.names:
-            if view.root(slot).data is None:
-                self._used.pop(hash(slot), None)
-                self._used_before.pop(hash(slot), None)
-            elif slot not in view.inspected:
-                self.use(slot)
-
     def was_used(self, slot: bytes) -> bool:
         """Return whether a client of this gateway has used the key recently. It then probably exists."""
         return hash(slot) in self._used or hash(slot) in self._used_before
 
     def idle_s(self, slot: bytes) -> float | None:
         """Return how long ago a client of this gateway used a key, or None if that is unknown."""
-        used_s = self._used.get(hash(slot), self._used_before.get(hash(slot)))
+        used_s = self._used.get(hash(slot)) or self._used_before.get(hash(slot))
         return None if used_s is None else time.monotonic() - used_s
+
+    def _forget(self, slot: bytes) -> None:
+        self._used.pop(hash(slot), None)
+        self._used_before.pop(hash(slot), None)
+
+    # --- writes ---
+
+    def enter(self, write: Hashable, names: Mapping[bytes, Name], start: Callable[[], None]) -> None:
+        """Call `start` when there is room for a write of these keys. Call `leave` when it has ended."""
+        count = len(names) - sum(map(self.was_used, names))
+        namespace = self._namespace_of(names) if count and self.policy != "noeviction" else None
+        if namespace is None:
+            start()
+            return
+        namespace.admission.enter(write, count, start)
+        if namespace.admission.is_waited_for:
+            self._tend(namespace)
+
+    def leave(self, write: Hashable) -> None:
+        """Note the end of a write. It need not have called `enter`."""
+        for namespace in self._namespaces.values():
+            namespace.admission.leave(write)
+
+    def note(self, view: View) -> None:
+        """Note the use of the keys in a committed view, and the room that it has taken."""
+        for slot in view.names:
+            if view.root(slot).data is None:
+                self._forget(slot)
+            elif slot not in view.inspected:
+                self.use(slot)
+        if not view.roots or self.policy == "noeviction" or (namespace := self._namespace_of(view.names)) is None:
+            return
+        new_count = values_bytes = 0
+        for slot, record in view.roots.items():
+            if record.data is not None:
+                before = view.snapshot.roots[slot].data
+                new_count += before is None
+                values_bytes += len(record.data) - len(before or b"")
+        for page in view.pages.values():
+            new_count += page.content is not None
+            values_bytes += len(page.content or b"")
+        namespace.admission.grow(new_count, values_bytes)
+        if namespace.admission.grown_bytes > namespace.ask_at_bytes or time.monotonic() > namespace.ask_at_s:
+            self._tend(namespace)
+
+    def _namespace_of(self, names: Mapping[bytes, Name]) -> _Namespace | None:
+        return self._namespaces.get(next(iter(names.values())).database.strings.namespace)
 
     @property
     def expects_room(self) -> bool:
         """Whether a round is running, or keys were evicted so recently that nodes still have their tombstones."""
-        return self.policy != "noeviction" and (self._is_evicting or time.monotonic() < self._evicted_s + _TOMBSTONE_S)
+        recent_s = time.monotonic() - _TOMBSTONE_S
+        namespaces = self._namespaces.values()
+        return self.policy != "noeviction" and any(each.is_short or each.evicted_s > recent_s for each in namespaces)
 
     def on_full(self, slot: bytes, size_bytes: int, nodes_count: int) -> bool:
-        """Begin to make room, because `nodes_count` nodes refused a write. Return whether to keep trying the write."""
-        namespace, key, _ = slot_parts(slot)
-        database = next((each for each in self._databases if each.strings.namespace.encode() == namespace), None)
-        now_s = time.monotonic()
-        if database is None or self.policy == "noeviction":
+        """Begin to make room, because `nodes_count` nodes refused a write. Return whether to keep trying the write.
+
+        Up to f nodes may be lying. Their refusal only adds `size_bytes` to the headroom of the next round.
+        """
+        namespace = self._namespaces.get(slot_parts(slot)[0].decode("ascii"))
+        if namespace is None or self.policy == "noeviction":
             return False
-        if now_s < self._hopeless_until_s:
+        if time.monotonic() < namespace.hopeless_until_s:
             return self.expects_room
-        if self._is_evicting:
-            return key != PROBE_KEY
-        if nodes_count > database.strings.configuration.f:
-            self._is_evicting = True
-            self._spawn(self._make_room(database, size_bytes))
-        elif now_s > self._next_probe_s and key != PROBE_KEY:
-            self._next_probe_s = now_s + _REST_S
-            self._spawn(_probe(database, size_bytes))
-        return key != PROBE_KEY
+        namespace.refused_bytes = max(namespace.refused_bytes, size_bytes)
+        # The running round may bring the room. If it does not, the nodes refuse the write again.
+        namespace.is_refused |= nodes_count > namespace.space.configuration.f and not namespace.is_short
+        self._tend(namespace)
+        return True
 
-    async def _make_room(self, database: Database, size_bytes: int) -> None:
+    # --- rounds ---
+
+    def _tend(self, namespace: _Namespace) -> None:
+        if not namespace.is_tended:
+            namespace.is_tended = True
+            self._spawn(self._keep_room(namespace))
+
+    async def _keep_room(self, namespace: _Namespace) -> None:
         try:
-            if await self._sweeper.free(at_once=True) < _ENOUGH_PAGES and not await self._evict(database, size_bytes):
-                self._hopeless_until_s = time.monotonic() + _REST_S
-        except QuorumCacheError as error:
+            while await self._round(namespace):
+                pass
+        except (Fault, QuorumCacheError) as error:
             _LOG.warning("could not evict keys: %s", error)
+            namespace.resting_until_s = time.monotonic() + namespace.op_time_s / 5
+            namespace.admission.open()
         finally:
-            self._is_evicting = False
+            namespace.is_tended = namespace.is_short = False
 
-    async def _evict(self, database: Database, size_bytes: int) -> bool:
-        sample = sorted(await self._sample(database))
-        victims, wanted_bytes = [], size_bytes + _SPARE_BYTES
-        if sample and time.monotonic() > self._median_s + _TOMBSTONE_S:
-            self._median_s, self._median_us = time.monotonic(), sample[len(sample) // 2].used_us
-        for candidate in sample[: 1 + len(sample) // _VICTIMS_PART]:
-            # Deleting a small value frees room only when its tombstone is gone. So a small value is evicted only if it
-            # is colder than the sample's median. Otherwise the rounds would evict all small values during that wait.
-            if wanted_bytes > 0 and (candidate.size_bytes >= _SMALL_BYTES or candidate.used_us <= self._median_us):
-                victims.append(candidate)
-                wanted_bytes -= candidate.size_bytes
-        deletes = [ChangeSlot(victim.slot, partial(_delete_if, victim.version)) for victim in victims]
-        for victim, outcome in zip(victims, await run_pipeline(database.strings, deletes), strict=True):
-            if isinstance(outcome, Decided):
-                part, key = victim.name
-                self.evicted_count += 1
-                self._evicted_s = time.monotonic()
-                self._committed([(part.number, key, b"evicted", 0)], {victim.slot: b""})
-                if victim.value_id:
-                    self._sweeper.expect_end(victim.value_id, 0, part, victim.slot)
+    async def _round(self, namespace: _Namespace) -> bool:
+        """Ask for the room, and evict keys if it is short. Return whether another round has to follow."""
+        admission, grown_bytes = namespace.admission, namespace.admission.grown_bytes
+        told = await room_of(namespace.space)
+        room, now_s = told or _UNKNOWN_ROOM, time.monotonic()
+        refused_bytes, is_refused = namespace.refused_bytes, namespace.is_refused
+        namespace.refused_bytes, namespace.is_refused = 0, False
+        headroom = min(room.bytes_max // _HEADROOM_PART, _HEADROOM_BYTES_MAX)
+        namespace.ask_at_s = now_s + namespace.op_time_s / 5
+        namespace.ask_at_bytes = grown_bytes + max(headroom, room.free_bytes - headroom) // _ASKING_PART
+        if refused_bytes > room.bytes_max:
+            namespace.hopeless_until_s = namespace.ask_at_s
+            refused_bytes, is_refused = 0, False  # That value would not fit if all keys were gone.
+        if self.policy == "noeviction" or (not is_refused and (told is None or now_s < namespace.resting_until_s)):
+            admission.open()
+            return False
+        admission.update(room, grown_bytes)
+        needed_bytes = max(refused_bytes, admission.needed_bytes)
+        short_bytes = headroom + needed_bytes - room.free_bytes
+        if told is None or (is_refused and short_bytes <= headroom // 4):
+            short_bytes = headroom // 4 + refused_bytes + 1
+        namespace.is_short = short_bytes > headroom // 4
+        if not namespace.is_short:
+            if admission.is_waited_for:
+                await asyncio.sleep(namespace.op_time_s / 1000)  # The running writes may take less than expected.
+            return admission.is_waited_for
+        if await self._free(namespace, room, short_bytes):
+            return True
+        ended_s = time.monotonic()
+        namespace.hopeless_until_s = ended_s + namespace.op_time_s / 5
+        namespace.resting_until_s = namespace.hopeless_until_s + _SEARCH_PAUSE * (ended_s - now_s)
+        admission.open()
+        return False
+
+    async def _free(self, namespace: _Namespace, room: Room, short_bytes: int) -> bool:
+        """Free up to about `short_bytes`, as far as the nodes' pace allows. Return False if nothing can be freed."""
+        if await self._sweeper.free(at_once=True) >= _ENOUGH_PAGES:
+            return True
+        count = min(math.ceil(short_bytes / namespace.freed_mean_bytes), _VICTIMS_MAX)
+        is_overdue = time.monotonic() > namespace.evicted_s + namespace.op_time_s / 4
+        if room.deletes_max < min(count, _VICTIMS_MIN) and not is_overdue:
+            await asyncio.sleep(namespace.op_time_s / 100)
+            return True
+        count = min(count, max(room.deletes_max, _VICTIMS_MIN))
+        victims, freed_bytes = list[Victim](), 0
+        for victim in await namespace.victims.find(count, only_volatile=self.policy == "volatile-lru"):
+            if freed_bytes < short_bytes:
+                victims.append(victim)
+                freed_bytes += _FREED_BYTES + (victim.size_bytes if room.counts_values else 0)
+        if not victims:
+            return False
+        namespace.freed_mean_bytes = freed_bytes / len(victims)
+        has_evicted = await self._delete(namespace, victims)
         await self._sweeper.free(at_once=True)
-        return bool(victims)
+        return has_evicted
 
-    async def _sample(self, database: Database) -> list[_Candidate]:
-        """Return keys that the policy allows to evict. Each call goes on where the previous one stopped."""
-        space, found, laps = database.strings, dict[bytes, _Candidate](), 0
-        parts = [part for part in self._databases if part.strings.namespace == space.namespace]
-        laps_max, read_bytes = 2 if self._shard else 1, 0
-        while len(found) < SAMPLE and laps < laps_max:
-            stored, following = await keys_of_shards(space, b"", self._shard, SAMPLE)
-            self._shard, laps = following or 0, laps + (following is None)
-            names = [Name(part, key) for part in parts for key in part.keys_among(stored)]
-            random.shuffle(names)
-            for at in range(0, len(names), _SAMPLE_READS_MAX):
-                if found and read_bytes > _SAMPLE_BYTES_MAX:
-                    return list(found.values())
-                some = {name.database.string_slot(name.key): name for name in names[at : at + _SAMPLE_READS_MAX]}
-                outcomes = await run_pipeline(space, [ReadSlot(slot) for slot in some])
-                read_bytes += sum(len(outcome.salted) for outcome in outcomes if isinstance(outcome, Found))
-                for (slot, name), outcome in zip(some.items(), outcomes, strict=True):
-                    if isinstance(outcome, Found) and (candidate := self._candidate(slot, name, outcome)):
-                        found[slot] = candidate
-        return list(found.values())
-
-    def _candidate(self, slot: bytes, name: Name, found: Found) -> _Candidate | None:
-        record = record_of(found.header, found.salted)
-        if not is_evictable(found.salted) or (self.policy == "volatile-lru" and not record.expires_at_us):
-            return None
-        now_us, idle_s = name.database.strings.cluster_us(), self.idle_s(slot)
-        if 0 < record.expires_at_us < now_us + LOCK_US_MAX and size_of(record) <= LOCK_BYTES_MAX:
-            return None
-        used_us = max(header_time(found.header), 0 if idle_s is None else now_us - round(idle_s * 1e6))
-        return _Candidate(used_us, slot, name, record.version, id_in(record), size_of(record))
-
-
-async def _probe(database: Database, size_bytes: int) -> None:
-    """Test whether the nodes are really full: write a larger value, and delete it.
-
-    The gateway evicts only after f+1 nodes have refused a write, so that a lying node cannot cause evictions. If one
-    correct node is full, the others are nearly full. They refuse the larger value, which calls `on_full` again.
-    """
-    space, slot = database.strings, database.hidden_slot(PROBE_KEY)
-    value = bytes(min(size_bytes + _PROBE_BYTES, space.value_bytes_max))
-    await run_pipeline(space, [WriteSlot(space, slot, PUT, value, space.cluster_us() + space.configuration.op_time_us)])
-    await run_pipeline(space, [WriteSlot(space, slot, DELETE)])
+    async def _delete(self, namespace: _Namespace, victims: list[Victim]) -> bool:
+        """Delete the victims that have not changed. Return False if all deletes have failed."""
+        deletes = [ChangeSlot(victim.slot, partial(_delete_if, victim.version)) for victim in victims]
+        outcomes = await run_pipeline(namespace.space, deletes)
+        evicted = [victim for victim, outcome in zip(victims, outcomes, strict=True) if isinstance(outcome, Decided)]
+        for victim in evicted:
+            self._forget(victim.slot)
+            if victim.value_id:
+                self._sweeper.expect_end(victim.value_id, 0, victim.name.database, victim.slot)
+        if evicted:
+            self.evicted_count += len(evicted)
+            namespace.evicted_s = time.monotonic()
+            events = [(victim.name.database.number, victim.name.key, b"evicted", 0) for victim in evicted]
+            self._committed(events, dict.fromkeys((victim.slot for victim in evicted), b""))
+        return not all(isinstance(outcome, Failed) for outcome in outcomes)
 
 
 def _delete_if(version: bytes, header: bytes, salted: bytes, cluster_us: int) -> Change | None:

@@ -9,6 +9,7 @@ from sim.engine.loads.audits import AuditLoad
 from sim.engine.loads.base import Load
 from sim.engine.loads.disks import DiskLoad
 from sim.engine.loads.drafts import DraftLoad
+from sim.engine.loads.evictions import EvictionLoad
 from sim.engine.loads.forgeries import ForgeryLoad
 from sim.engine.loads.increments import IncrementLoad
 from sim.engine.loads.leases import LeaseLoad
@@ -25,6 +26,7 @@ _LOADS: Final[dict[str, type[Load]]] = {
     "rights": TenantLoad,
     "drafts": DraftLoad,
     "increments": IncrementLoad,
+    "evictions": EvictionLoad,
     "disk": DiskLoad,
 }
 

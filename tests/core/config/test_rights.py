@@ -252,6 +252,7 @@ def test_every_message_that_tells_of_entries_is_checked() -> None:
         m.Forward,
         m.Ping,
         m.AskSilence,
+        m.AskRoom,
         m.ShardSums,
         m.Evidence,
         m.Follow,

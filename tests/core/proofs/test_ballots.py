@@ -17,7 +17,7 @@ from quorumcache.core.model import Grant, Malformed
 from quorumcache.core.node.ballot_signer import BallotSigner
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.store.instances import Instances
-from quorumcache.core.node.store.memory import batch_cost
+from quorumcache.core.node.store.memory import unpacked_cost
 from quorumcache.core.proofs.ballots import PROOF_BYTES_MAX, TOGETHER_MAX, signed_together, string_under
 from quorumcache.core.proofs.certificate import Verifier, exact_grant_string, grant_string, intent_string, vote_string
 from quorumcache.wire import codec
@@ -319,9 +319,7 @@ def test_paths_count_as_memory() -> None:
     assert cluster.nodes[1].slots.memory.promises_bytes == 0
     entry = proposed[0].entry()
     longer = msgspec.structs.replace(entry.certificate, grants=signed[0])
-    verifier = cluster.nodes[0].verifier
-    batch = verifier.batch_of(entry)
-    assert batch_cost(type(batch)(longer, b"", b"")) - batch_cost(batch) == extra
+    assert unpacked_cost(longer) - unpacked_cost(entry.certificate) == extra
 
 
 def test_the_path_of_an_intent_counts_as_memory() -> None:
@@ -332,7 +330,7 @@ def test_the_path_of_an_intent_counts_as_memory() -> None:
     proof = signed_together(intents, key_of("w1").sign)[0][0]
     batch = cluster.nodes[0].verifier.batch_of(one.entry())
     longer = msgspec.structs.replace(batch.certificate, signature=proof)
-    assert batch_cost(type(batch)(longer, b"", b"")) - batch_cost(batch) == 36
+    assert unpacked_cost(longer) - unpacked_cost(batch.certificate) == 36
 
 
 def test_a_restarted_node_repeats_its_vote() -> None:

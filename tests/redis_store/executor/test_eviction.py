@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from typing import Any
 
 import pytest
@@ -33,7 +34,7 @@ async def test_an_unconfirmed_write_takes_effect_once_during_eviction(
         serving(await cluster.client()) as gateway,
         Redis(port=gateway.port, socket_timeout=None) as r,
     ):
-        gateway.executor.eviction._is_evicting = True
+        gateway.executor.eviction._namespaces["exact"].evicted_s = time.monotonic()
         monkeypatch.setattr(commits, "commit", unconfirmed)
         assert await r.pipeline().incr("a").incr("b").execute() == [1, 1]
         assert await r.mget("a", "b") == [b"1", b"1"]
@@ -64,7 +65,54 @@ async def test_only_cold_keys_are_evicted_and_only_if_the_policy_allows_it() -> 
         for eviction.policy in ("noeviction", "volatile-lru"):
             with pytest.raises(OutOfMemoryError, match=r"used memory > 'maxmemory'\. Delete keys, .*--memory-mib"):
                 await fill()
-        eviction.policy, eviction._hopeless_until_s = "allkeys-lru", 0.0
+        eviction.policy, eviction._namespaces["exact"].hopeless_until_s = "allkeys-lru", 0.0
         await fill()
         assert await r.mget("lock", "cold 0", "cold 13") == [b"holder", None, VALUE]
         assert await r.mget("of Python", "first", "second") == [VALUE[:1000], None, None]
+
+
+@pytest.mark.parametrize("storage", ["memory", pytest.param("sqlite", marks=pytest.mark.thorough)])
+async def test_a_full_cache_evicts_ahead_of_need_so_that_nodes_refuse_no_write(storage: str) -> None:
+    spaces, numbers = [NamespaceInfo("exact", "exact")], iter(range(400))
+    async with (
+        LocalCluster(namespaces=spaces, bytes_max=512 << 10, shards=8, tls=False, storage=storage) as cluster,
+        serving(await cluster.client()) as gateway,
+        Redis(port=gateway.port, socket_timeout=None) as r,
+    ):
+
+        async def write() -> None:
+            for number in numbers:
+                await r.set(f"cold {number}", VALUE[:300])
+                assert number % 10 or await r.get("hot") == b"v"
+
+        await r.set("hot", "v")
+        await asyncio.gather(*(write() for _ in range(24)))
+        assert 50 < gateway.executor.eviction.evicted_count < 250
+        assert await r.exists(*(f"cold {number}" for number in range(350, 400))) == 50
+        assert [(await cluster.status(node))["refused"].get("FULL", 0) for node in range(4)] == [0] * 4
+
+
+async def test_plain_keys_that_fill_the_nodes_cause_no_eviction_of_exact_keys() -> None:
+    spaces = [NamespaceInfo("exact", "exact")]
+    async with (
+        LocalCluster(namespaces=spaces, bytes_max=1 << 20, max_skew=0.02, tls=False) as cluster,
+        serving(client := await cluster.client()) as gateway,
+        Redis(port=gateway.port, socket_timeout=None) as r,
+    ):
+        await client.set_many({f"plain {number}": VALUE[:49_000] for number in range(20)})
+        await asyncio.sleep(0.1)  # Nodes evict only entries that are older than 2 max_skew.
+        for number in range(8):
+            await r.set(f"exact {number}", VALUE[:50_000])
+        assert (await r.dbsize(), gateway.executor.eviction.evicted_count) == (8, 0)
+
+
+async def test_a_value_that_can_never_fit_evicts_nothing() -> None:
+    async with (
+        LocalCluster(namespaces=[NamespaceInfo("exact", "exact", quota_bytes=200_000)], tls=False) as cluster,
+        serving(await cluster.client()) as gateway,
+        Redis(port=gateway.port, socket_timeout=None) as r,
+    ):
+        await r.set("small", VALUE[:1000])
+        with pytest.raises(OutOfMemoryError):
+            await r.set("large", VALUE)
+        assert await r.exists("small")

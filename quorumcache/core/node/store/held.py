@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final
 
 import msgspec
@@ -18,20 +19,47 @@ from quorumcache.core.model import (
     header_salted_bytes,
     header_writer,
 )
+from quorumcache.core.proofs.ballots import SIGNATURE_BYTES
 from quorumcache.core.proofs.certificate import Batch
 
 #: The ballot of a batch from `granted_together`. It means that each entry's ballot is its own stamp. No valid
 #: certificate has a ballot of this length.
 OWN_STAMPS: Final = b"*"
+#: The ballot of the batch of all `packed` entries with the same configuration and group.
+PACKED: Final = b"+"
+#: The grants of that batch. A batch without any would be of mode primary.
+_OWN_GRANTS: Final = (Grant(0, b"", b""),)
 
 
 def granted_together(configuration: bytes, group: bytes, grants: tuple[Grant, ...]) -> Batch:
     """Return one batch for exact entries whose `grants` were signed together (proofs/ballots.py).
 
     Its certificate has only the parts that the entries have in common, and is never sent. To build a whole certificate
-    for each entry would take time and memory, and few entries are ever asked for theirs.
+    for each entry would take time, and few entries are ever asked for theirs.
     """
     return Batch(Certificate(configuration, group, b"", 1, b"", b"", grants, OWN_STAMPS), b"", b"")
+
+
+class Proofs(msgspec.Struct, array_like=True, gc=False):
+    """The signatures of an exact entry's certificate. `tail` belongs at the end of each grant's signature."""
+
+    intent: bytes
+    grants: tuple[Grant, ...]
+    tail: bytes
+
+    @staticmethod
+    def of(raw: bytes) -> Proofs:
+        """Return the proofs that `packed` has turned into `raw`."""
+        return _decode_proofs(raw)
+
+    def packed(self) -> bytes:
+        """Return the proofs as one string."""
+        # The encoder's buffer is larger than its result, and would stay so.
+        return bytes(memoryview(_encode(self)))
+
+
+_decode_proofs: Final = msgspec.msgpack.Decoder(Proofs).decode
+_encode: Final = msgspec.msgpack.Encoder().encode
 
 
 class Held(msgspec.Struct, eq=False, gc=False):
@@ -40,8 +68,11 @@ class Held(msgspec.Struct, eq=False, gc=False):
     `path` is None if it can be computed from the batch's leaves. `row` is the entry's number in storage, or 0. `salted`
     is empty if the value is only on disk.
 
-    In a batch from `granted_together`, `path` has the parts of the certificate that are the entry's own: the writer's
-    proof, and from byte `position` on the tail of the grants' proofs. Use `entry` and `ballot` to get its certificate.
+    For two kinds of exact entries, `path` has two parts of the certificate, and the second begins at byte `position`.
+    Use `entry` and `ballot` to get their certificates.
+
+    - In a batch from `granted_together`: the writer's proof, and the tail of the grants' proofs.
+    - After `packed`: the ballot, unless it is the stamp, and the `Proofs`.
     """
 
     digest: bytes
@@ -66,7 +97,9 @@ class Held(msgspec.Struct, eq=False, gc=False):
     def ballot(self) -> bytes:
         """Return the ballot in which the entry was certified. It is empty unless the namespace is exact."""
         ballot = self.batch.certificate.ballot
-        return self.header[STAMP_AT] if ballot == OWN_STAMPS else ballot
+        if ballot == PACKED and self.path and self.position:
+            return self.path[: self.position]
+        return self.header[STAMP_AT] if ballot in (PACKED, OWN_STAMPS) else ballot
 
     @property
     def size(self) -> int:
@@ -77,15 +110,40 @@ class Held(msgspec.Struct, eq=False, gc=False):
         """Return the entry with its Merkle path, ready to send. A proof needs no value: pass `with_value=False`."""
         batch, salted = self.batch, self.salted if with_value else b""
         path = batch.path_of(self.position) if self.path is None else self.path
-        if batch.certificate.ballot == OWN_STAMPS:
-            return Entry(self.header, salted, self._own_certificate(path), 0, b"")
+        if batch.certificate.ballot in (PACKED, OWN_STAMPS):
+            return Entry(self.header, salted, self._own_certificate(), 0, b"")
         return Entry(self.header, salted, batch.certificate, self.position, path)
 
-    def _own_certificate(self, proofs: bytes) -> Certificate:
-        common, intent, tail = self.batch.certificate, proofs[: self.position], proofs[self.position :]
-        grants = tuple([Grant(each.node, each.bitmap, each.signature + tail) for each in common.grants])
+    def packed(self, known: Callable[[Certificate], Batch | None]) -> Held:
+        """Return this exact entry with its certificate in one string. `known` finds a batch that the node holds.
+
+        The entry then takes the same memory at each node, however it got there. So a node that recovers has room for
+        all that its peers have.
+        """
+        certificate, ballot = self.batch.certificate, self.ballot
+        common = Certificate(certificate.configuration, certificate.group, b"", 1, b"", b"", _OWN_GRANTS, PACKED)
+        own = b"" if ballot == self.header[STAMP_AT] else ballot
+        batch = known(common) or Batch(common, b"", b"")
+        return Held(self.digest, self.header, self.salted, batch, len(own), own + self._proofs().packed())
+
+    def _proofs(self) -> Proofs:
+        certificate, path = self.batch.certificate, self.path or b""
+        grants = certificate.grants
+        if certificate.ballot == PACKED:
+            return Proofs.of(path[self.position :])
+        if certificate.ballot == OWN_STAMPS:
+            return Proofs(path[: self.position], grants, path[self.position :])
+        tails = {each.signature[SIGNATURE_BYTES:] for each in grants}
+        if len(tails) != 1:
+            return Proofs(certificate.signature, grants, b"")
+        grants = tuple([Grant(each.node, each.bitmap, each.signature[:SIGNATURE_BYTES]) for each in grants])
+        return Proofs(certificate.signature, grants, tails.pop())
+
+    def _own_certificate(self) -> Certificate:
+        common, proofs = self.batch.certificate, self._proofs()
+        grants = tuple([Grant(each.node, each.bitmap, each.signature + proofs.tail) for each in proofs.grants])
         root, writer = merkle.root_of(self.digest), header_writer(self.header)
-        return Certificate(common.configuration, common.group, root, 1, writer, intent, grants, self.stamp)
+        return Certificate(common.configuration, common.group, root, 1, writer, proofs.intent, grants, self.ballot)
 
 
 class Promise(msgspec.Struct, eq=False, gc=False):

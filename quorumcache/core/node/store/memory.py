@@ -6,6 +6,7 @@ does not know which entries may be evicted at all: node/store/slots.py decides t
 
 The entries of one batch share a certificate and leaves. Their cost counts once for the node, and once in every pool
 that has an entry of the batch. No namespace can therefore make another pay for a batch that it keeps in memory.
+Exact entries are never evicted, so no policy knows them. Each has its own certificate, and their batches cost nothing.
 Promises have a budget of their own, so a flood of them cannot evict entries.
 
 The constants are the cost of Python objects beside their bytes, fitted to the growth of real processes with
@@ -21,13 +22,15 @@ from quorumcache.core import merkle
 from quorumcache.core.config import Configuration
 from quorumcache.core.model import BATCH_COUNT_MAX, HEADER_BYTES_MAX, Certificate, header_writer
 from quorumcache.core.node.store.eviction import USES_MAX, Place, Policy
-from quorumcache.core.node.store.held import OWN_STAMPS, Promise
+from quorumcache.core.node.store.held import PACKED, Promise
 from quorumcache.core.proofs.ballots import SIGNATURE_BYTES
 from quorumcache.core.proofs.certificate import Batch
 
 #: Cost of one entry beside its value, its salt and its header. The header's bytes count twice, because the node keeps
 #: the slot, which is a part of the header, as a separate object too.
 ENTRY_OVERHEAD_BYTES: Final = 470
+#: Cost of an exact entry beside its value, its salt, its header, its slot and its packed certificate.
+EXACT_OVERHEAD_BYTES: Final = 480
 #: Cost of an entry's path beside the path's bytes, if the batch came without leaves.
 PATH_OVERHEAD_BYTES: Final = 33
 #: Further cost of an entry that expires or is a tombstone: the note of when to remove it.
@@ -53,16 +56,18 @@ _COMMON_PART_MIN: Final = 8
 class Pool:
     """Memory that keys compete for. `bytes_max` is the namespace's quota, or 0 without one.
 
-    After a search that found nothing to evict, the next search waits until `look_again_us`.
+    `exact_bytes` is the part of `bytes_used` that only clients can free. After a search that found nothing to evict,
+    the next search waits until `look_again_us`.
     """
 
-    __slots__ = ("bytes_max", "bytes_used", "look_again_us", "namespace", "number", "policy")
+    __slots__ = ("bytes_max", "bytes_used", "exact_bytes", "look_again_us", "namespace", "number", "policy")
 
     def __init__(self, number: int, namespace: str, bytes_max: int, places: dict[bytes, Place]) -> None:
         self.number = number
         self.namespace = namespace
         self.bytes_max = bytes_max
         self.bytes_used = 0
+        self.exact_bytes = 0
         self.look_again_us = 0
         self.policy = Policy(places)
 
@@ -94,13 +99,13 @@ class Memory:
         self.bytes_used = 0
         self.promises_bytes = 0
         self.promises_bytes_max = promises_bytes_max
-        #: Certificate -> its batch, for batches of several entries.
+        #: Certificate -> its batch, for batches that entries may share.
         self._batches: dict[Certificate, Batch] = {}
         #: Leaves of a batch -> [the one copy that all of its promises share, how many promises are open].
         self._promised: dict[bytes, list[Any]] = {}
         #: Writer -> its part of `promises_bytes`.
         self._promised_by: dict[bytes, int] = {}
-        #: Every key of the node, in any pool.
+        #: The keys of all pools. An exact key is here only if values.py counts its uses, and is in no queue.
         self.places: dict[bytes, Place] = {}
         #: First the pool of all namespaces without a quota, then one for each namespace that has a quota.
         self.pools = [Pool(0, "", 0, self.places)]
@@ -141,6 +146,13 @@ class Memory:
         pool.bytes_used += change
         self.bytes_used += change
 
+    def charge_exact(self, slot: bytes, change: int, value_change: int = 0) -> None:
+        """Do the same as `charge` for an exact slot. `value_change` is for a value that may move to the disk."""
+        pool = self.pool_of(slot)
+        pool.exact_bytes += change
+        pool.bytes_used += change + value_change
+        self.bytes_used += change + value_change
+
     def written_again(self, key: bytes, change: int) -> None:
         """Count a use of a key that was overwritten, and add `change` bytes to its cost. Mostly `change` is 0."""
         place = self.places[key]
@@ -164,7 +176,7 @@ class Memory:
         """Count `count` more entries of `batch`, in the pool of `key`."""
         if batch.held_count == 0:
             self.bytes_used += batch_cost(batch)
-            if batch.certificate.count > 1:
+            if batch.certificate.count > 1 or batch.certificate.ballot == PACKED:
                 self._batches.setdefault(batch.certificate, batch)
         batch.held_count += count
         if self._by_namespace:
@@ -196,8 +208,8 @@ class Memory:
         return batch.held_count == 0
 
     def batch_with(self, certificate: Certificate) -> Batch | None:
-        """Return the batch with this certificate if it has several headers and the node holds an entry of it."""
-        return self._batches.get(certificate) if certificate.count > 1 else None
+        """Return the batch with this certificate if entries may share it, and the node holds one of them."""
+        return self._batches.get(certificate) if certificate.count > 1 or certificate.ballot == PACKED else None
 
     def unpromised(self, header: bytes, leaves: bytes) -> None:
         """Count one promise less for this header."""
@@ -249,20 +261,21 @@ class Memory:
         """Take the keys and promises of `before`, which is given up. Call this before anything else is counted.
 
         Return False if the list of namespaces with a quota has changed. In that case the order of eviction starts
-        again, from the order in which `before` got the keys. The batches of these keys are not counted yet: the caller
-        has to `hold` them again.
+        again, from the order in which `before` got the keys. Batches and exact entries are not counted yet: the
+        caller has to `hold` and charge them again.
         """
         self._promised, self._promised_by = before._promised, before._promised_by
         self.promises_bytes = before.promises_bytes
         if [pool.namespace for pool in self.pools] == [pool.namespace for pool in before.pools]:
             for pool, old in zip(self.pools, before.pools, strict=True):
-                pool.policy, pool.bytes_used = old.policy, old.bytes_used
+                pool.policy, pool.bytes_used, pool.exact_bytes = old.policy, old.bytes_used, old.exact_bytes
             self.places, self._shares, self.bytes_used = before.places, before._shares, before.bytes_used
             self._batches = before._batches
             return True
         for key, place in before.places.items():
-            self.charge(key, place.cost)
-            self.places[key].uses = place.uses
+            if place.is_here:
+                self.charge(key, place.cost)
+                self.places[key].uses = place.uses
         return False
 
     # --- room ---
@@ -326,19 +339,25 @@ class Memory:
         if pool.bytes_max and pool.bytes_used + cost > pool.bytes_max:
             yield pool
             return
-        common = max(self.bytes_max - self._quotas_bytes, self.bytes_max // _COMMON_PART_MIN)
-        # If the quotas add up to more than the memory, each counts in proportion.
-        scale = min(1.0, (self.bytes_max - common) / self._quotas_bytes)
 
         def part_used(pool: Pool) -> float:
-            return pool.bytes_used / max(1.0, scale * pool.bytes_max if pool.number else common)
+            return pool.bytes_used / max(1.0, self._share_of(pool))
 
         # A pool within its share keeps its entries, even if the others have nothing old enough to evict.
-        first, *others = sorted((pool for pool in self.pools if pool.policy.count), key=part_used, reverse=True) or [
-            pool
-        ]
+        first, *others = sorted((each for each in self.pools if each.bytes_used), key=part_used, reverse=True) or [pool]
         yield first
         yield from (other for other in others if other is pool or part_used(other) > 1)
+
+    def exact_bytes_max(self, pool: Pool) -> int:
+        """Return how far the exact entries of `pool` can grow, if the node evicts all that it may for them."""
+        others = [each for each in self.pools if each is not pool]
+        kept = sum(max(each.exact_bytes, min(each.bytes_used, int(self._share_of(each)))) for each in others)
+        return min(pool.bytes_max or self.bytes_max, self.bytes_max - kept)
+
+    def _share_of(self, pool: Pool) -> float:
+        common = max(self.bytes_max - self._quotas_bytes, self.bytes_max // _COMMON_PART_MIN)
+        # If the quotas add up to more than the memory, each counts in proportion.
+        return min(1.0, (self.bytes_max - common) / self._quotas_bytes) * pool.bytes_max if pool.number else common
 
 
 def batch_cost(batch: Batch) -> int:
@@ -347,29 +366,22 @@ def batch_cost(batch: Batch) -> int:
     It counts because one small entry can keep the 1,024 leaves and wide bitmaps of its batch in memory.
     """
     certificate, leaves = batch.certificate, batch.leaves
-    if certificate.ballot == OWN_STAMPS:
-        return 0  # Each of its entries pays `own_certificate_cost`, which is more.
+    if certificate.ballot:
+        return 0
     grants = certificate.grants
     each = GRANT_OVERHEAD_BYTES + (len(grants[0].bitmap) if grants else 0)
     cost = BATCH_OVERHEAD_BYTES + len(batch.counts) + len(grants) * each
     if leaves:
         # Count the inner hashes even if they are not computed yet. A batch's cost must not change while it is held.
         cost += len(leaves) + (merkle.upper_bytes(len(leaves) >> 5) if certificate.count > 1 else 0)
-    if certificate.ballot:
-        # In exact namespaces, the writer's signature and each grant's may include a Merkle path. Count these bytes too.
-        cost += len(certificate.signature) - SIGNATURE_BYTES
-        for grant in grants:
-            cost += len(grant.signature) - SIGNATURE_BYTES
     return cost
 
 
-def own_certificate_cost(batch: Batch) -> int:
-    """Return the cost of a whole certificate, which each exact entry pays even if it shares `batch` with others.
-
-    The write that deletes or replaces the entry may come alone. A node evicts nothing from exact namespaces, so without
-    this room a full node could not even delete the entry.
-    """
-    return BATCH_OVERHEAD_BYTES + len(batch.certificate.grants) * (GRANT_OVERHEAD_BYTES + 1)
+def unpacked_cost(certificate: Certificate) -> int:
+    """Return the cost of an exact entry's certificate that is not packed, because an earlier version has stored it."""
+    signatures = [certificate.signature, *(grant.signature for grant in certificate.grants)]
+    paths_bytes = sum(len(signature[SIGNATURE_BYTES:]) for signature in signatures)
+    return BATCH_OVERHEAD_BYTES + len(certificate.grants) * GRANT_OVERHEAD_BYTES + paths_bytes
 
 
 def entry_cost(header_bytes: int, salted_bytes: int, *, needs_reaping: bool) -> int:

@@ -9,40 +9,47 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Iterator, Mapping
-from typing import Final
+from typing import Final, cast
 
 from quorumcache.core.config import Configuration
 from quorumcache.core.model import (
     ABSENT_DIGEST,
     DELETE,
     EXPIRY_AT,
+    HEADER_BYTES_MAX,
     KIND_AT,
     NO_EXPIRY,
     Entry,
     header_expires_at,
     header_is_delete,
     header_slot,
+    stamp_time,
 )
 from quorumcache.core.node.store.departure import Departure
 from quorumcache.core.node.store.feed import Feed
 from quorumcache.core.node.store.field_keys import Key, digest_of_range
-from quorumcache.core.node.store.held import OWN_STAMPS, Held, Shard
+from quorumcache.core.node.store.graveyard import Graveyard
+from quorumcache.core.node.store.held import PACKED, Held, Shard
 from quorumcache.core.node.store.instances import Instances
 from quorumcache.core.node.store.journal import Journal
 from quorumcache.core.node.store.memory import (
     ENTRY_OVERHEAD_BYTES,
+    EXACT_OVERHEAD_BYTES,
     PATH_OVERHEAD_BYTES,
     REAP_OVERHEAD_BYTES,
     Pool,
-    own_certificate_cost,
+    unpacked_cost,
 )
 from quorumcache.core.node.store.promises import Promises
-from quorumcache.core.node.store.values import HOT_OVERHEAD_BYTES, Values
+from quorumcache.core.node.store.tombstones import BURIED_BYTES, Buried, graves_of
+from quorumcache.core.node.store.values import HOT_OVERHEAD_BYTES, USES_OVERHEAD_BYTES, Values
 from quorumcache.core.types.base import base_slot_of, generation_of, is_base_slot
 from quorumcache.core.types.ranges import range_of
 
 #: Cost of a key with fields beside the entries of its base and fields.
 KEY_OVERHEAD_BYTES: Final = 700
+#: No packed entry costs more than this beside its value and its certificate.
+_EXACT_COST_MAX: Final = 2 * HEADER_BYTES_MAX
 _REAP_SLACK: Final = 1024
 #: Eviction looks at this many keys that must stay before it gives up, and then pauses for this time.
 _EVICT_LOOKS_MAX: Final = 64
@@ -94,6 +101,7 @@ class Slots(Promises):
         #: start with stored state sets this one to the present time + 2 max_skew.
         self.key_barrier_us = 0
         self.feed = Feed()
+        self.graveyard = Graveyard(self)
         self._reap: list[tuple[int, bytes, bytes]] = []
         self._reap_max = _REAP_SLACK
         self.age_us = 2 * configuration.max_skew_us
@@ -134,12 +142,14 @@ class Slots(Promises):
         """
         if self.frozen:
             return False
+        if held.batch.certificate.ballot:
+            return self._store_exact(slot, held.packed(self.memory.batch_with), now_us)
         if self.values is not None or (self.types and self.type_of(slot) is not None):
             return self._store_any(slot, held, now_us)
         return self.store_plain(slot, held, now_us)
 
     def store_plain(self, slot: bytes, held: Held, now_us: int) -> bool:
-        """Do the same as `store` for a key without fields, if all values are in memory.
+        """Do the same as `store` for a plain key without fields, if all values are in memory.
 
         This is a short version of `_store_any`, because most entries come this way. bulk.py stores many at once.
         """
@@ -171,8 +181,28 @@ class Slots(Promises):
         self.feed.note(held.header)
         return True
 
+    def _store_exact(self, slot: bytes, held: Held, now_us: int) -> bool:
+        """Do the same as `store` for a packed entry of an exact namespace."""
+        before = self.current.get(slot)
+        if not self.memory.fits(slot, _EXACT_COST_MAX + len(held.salted) + len(held.path or b"")):
+            cost = self._exact_cost(held) - (0 if before is None else self._exact_cost(before))
+            if not self.memory.fits(slot, cost) and not self.make_room(slot, cost, now_us):
+                return False
+        if self.values is not None and not self.make_stored_room(slot, held.size, now_us):
+            return False
+        self.memory.hold(held.batch, slot)
+        if self.journal is not None:
+            self.journal.entries.setdefault(slot, before)
+        if before is None:
+            self.shard(slot).slots[slot] = None
+        else:
+            self._release(before, slot)
+        self._place(slot, held)
+        self.feed.note(held.header)
+        return True
+
     def _store_any(self, slot: bytes, held: Held, now_us: int) -> bool:
-        """Do the same as `store` for every kind of key, with or without values on disk."""
+        """Do the same as `store` for any key that is not exact, with or without values on disk."""
         before = self.current.get(slot)
         cost = self.cost_of(held) - (0 if before is None else self.cost_of(before))
         keyed = self.type_of(slot) is not None
@@ -216,7 +246,9 @@ class Slots(Promises):
 
     def _place(self, slot: bytes, held: Held) -> None:
         self._enter(slot, held)
-        if needs_reaping(held.header) and (self.type_of(slot) is None or is_base_slot(slot)):
+        if held.batch.certificate.ballot == PACKED and type(held) is Held and held.header[KIND_AT] == DELETE:
+            self.graveyard.waiting[slot] = None
+        elif needs_reaping(held.header) and (self.type_of(slot) is None or is_base_slot(slot)):
             self.schedule_reap(slot, held.stamp, max(header_expires_at(held.header), held.time_us))
 
     def _place_in_key(self, slot: bytes, base_slot: bytes, held: Held) -> None:
@@ -304,7 +336,8 @@ class Slots(Promises):
     def _remove(self, slot: bytes, *, evicted: bool = False) -> None:
         held = self.current.pop(slot)
         self.feed.note_slot(slot)
-        self.memory.forget(slot, evicted=evicted)
+        if not held.batch.certificate.ballot:
+            self.memory.forget(slot, evicted=evicted)
         self._release(held, slot)
         shard = self.shard(slot)
         shard.sum = b""
@@ -361,7 +394,8 @@ class Slots(Promises):
             self._remove(slot)
         if held is not None:
             self.memory.hold(held.batch, slot)
-            self.memory.charge(slot, self.cost_of(held) + (KEY_OVERHEAD_BYTES if keyed else 0))
+            if not held.batch.certificate.ballot:
+                self.memory.charge(slot, self.cost_of(held) + (KEY_OVERHEAD_BYTES if keyed else 0))
             self.shard(slot).slots[slot] = None
             if keyed:
                 self.keys[slot] = key = Key(held)
@@ -438,6 +472,7 @@ class Slots(Promises):
         self.evicted_count, self.reaped_count = old.evicted_count, old.reaped_count
         self.dropped_promises_count = old.dropped_promises_count
         is_same = self.memory.take_over(old.memory)
+        self.graveyard.take_over(old.graveyard, is_counted=is_same)
         if self.values is not None and old.values is not None and is_same:
             self.values.take_over(old.values)
         if not is_same:
@@ -445,6 +480,8 @@ class Slots(Promises):
                 held.batch.held_count = 0
             for slot, held in self.current.items():
                 self.memory.hold(held.batch, slot)
+                if held.batch.certificate.ballot:
+                    self._count_exact(slot, held, 1)
                 if self.values is not None:
                     self.values.entered(slot, held)
         if self.allowances is not None and _has_same_limits(old.configuration, self.configuration):
@@ -474,6 +511,8 @@ class Slots(Promises):
             self.allowances.entered(slot, held.header, -1)
         if self.values is not None:
             self.values.left(slot, held)
+        if held.batch.certificate.ballot:
+            self._count_exact(slot, held, -1)
         if self.memory.release(held.batch, slot) and self.journal is not None:
             self.journal.released.append(held.batch)
 
@@ -486,6 +525,40 @@ class Slots(Promises):
             self.allowances.entered(slot, held.header, 1)
         if self.values is not None:
             self.values.entered(slot, held)
+        if held.batch.certificate.ballot:
+            self._count_exact(slot, held, 1)
+
+    def _count_exact(self, slot: bytes, held: Held | Buried, sign: int) -> None:
+        """Count the memory of an exact entry that became current (`sign` 1) or is no longer current (-1)."""
+        if isinstance(held, Buried):
+            self.graveyard.count(held.grave, sign)
+            return
+        is_hot = self.values is not None and self.values.may_leave(held)
+        value_cost = len(held.salted) + HOT_OVERHEAD_BYTES if is_hot else 0
+        self.memory.charge_exact(slot, sign * (self._exact_cost(held) - value_cost), sign * value_cost)
+
+    def bury(self, now_us: int, count_max: int) -> None:
+        """Put at most `count_max` recent exact tombstones into graves, and plan to remove those that are due."""
+        graveyard, current = self.graveyard, self.current
+        if self.frozen or self.departure is not None:
+            return
+        tombstones = graveyard.take_waiting(count_max) if graveyard.waiting else {}
+        for grave in graves_of(tombstones.items()) if tombstones else ():
+            freed = 0
+            for index, slot in enumerate(grave.slots):
+                freed += self._exact_cost(tombstones.pop(slot))
+                # The tables take the grave's copy of the slot, so that the node has only one.
+                listed = self.shard(slot).slots
+                del current[slot], listed[slot]
+                current[slot], listed[slot] = cast("Held", Buried(grave, index)), None
+            self.memory.charge_exact(grave.slots[0], -freed)
+            graveyard.add(grave, now_us)
+        for slot, held in tombstones.items():
+            graveyard.note_deletion(slot, self._exact_cost(held), now_us)
+            self.schedule_reap(slot, held.stamp, held.time_us)
+        if self.instances is None or not self.instances.isolation.keeps_all(now_us):
+            for slot in graveyard.due(now_us, count_max):
+                self.schedule_reap(slot, stamp := current[slot].stamp, stamp_time(stamp))
 
     def make_room(self, slot: bytes, cost: int, now_us: int) -> bool:
         """Evict until the slot can grow by `cost` bytes. Return False if that is not possible.
@@ -533,8 +606,6 @@ class Slots(Promises):
 
     def _may_evict(self, slot: bytes, now_us: int) -> bool:
         """Return whether the key may be evicted: it is old enough (§7), and its shard is not recovering."""
-        if self.instances is not None and self.instances.of(slot):
-            return False
         return self.newest_us(slot) < now_us - self.age_us and not self.shard(slot).recovering
 
     def schedule_reap(self, slot: bytes, stamp: bytes, ends_us: int) -> None:
@@ -556,6 +627,7 @@ class Slots(Promises):
         waiting: list[tuple[int, bytes, bytes]] = []
         if self.frozen:
             return 0
+        self.bury(now_us, 2 * count_max)
         while reaped < count_max and looks < 4 * count_max and self._reap and self._reap[0][0] < now_us:
             _, slot, stamp = heapq.heappop(self._reap)
             looks += 1
@@ -590,15 +662,28 @@ class Slots(Promises):
 
         This repeats `memory.entry_cost` to save a call, because storing an entry needs it twice.
         """
+        if held.batch.certificate.ballot:
+            return self._exact_cost(held)
         header, salted = held.header, held.salted
         cost = ENTRY_OVERHEAD_BYTES + 2 * len(header) + len(salted)
         if path := held.path:
             cost += PATH_OVERHEAD_BYTES + len(path)
-            if held.batch.certificate.ballot == OWN_STAMPS:
-                cost += own_certificate_cost(held.batch)
         if header[KIND_AT] == DELETE or header[EXPIRY_AT] != NO_EXPIRY:
             cost += REAP_OVERHEAD_BYTES
         return cost + HOT_OVERHEAD_BYTES if self.values is not None and self.values.may_leave(held) else cost
+
+    def _exact_cost(self, held: Held | Buried) -> int:
+        if isinstance(held, Buried):
+            return BURIED_BYTES
+        header, certificate, values = held.header, held.batch.certificate, self.values
+        cost = EXACT_OVERHEAD_BYTES + len(header) + len(header_slot(header)) + len(held.salted) + len(held.path or b"")
+        if certificate.ballot != PACKED:
+            cost += unpacked_cost(certificate)
+        if needs_reaping(header):
+            cost += REAP_OVERHEAD_BYTES
+        if values is not None and values.is_large(held):
+            cost += USES_OVERHEAD_BYTES + (HOT_OVERHEAD_BYTES if held.salted else 0)
+        return cost
 
 
 def _has_same_limits(before: Configuration, after: Configuration) -> bool:

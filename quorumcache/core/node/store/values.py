@@ -13,13 +13,16 @@ from __future__ import annotations
 from collections import OrderedDict
 from typing import Final
 
-from quorumcache.core.model import SALT_BYTES, header_slot
+from quorumcache.core.model import SALT_BYTES, header_salted_bytes, header_slot
+from quorumcache.core.node.store.eviction import Place
 from quorumcache.core.node.store.held import Held
 from quorumcache.core.node.store.memory import Pool
 from quorumcache.core.node.store.promises import Promises
 
 #: The further cost of a value that may leave memory: its place in the queue.
 HOT_OVERHEAD_BYTES: Final = 140
+#: The further cost of an exact entry whose uses are counted.
+USES_OVERHEAD_BYTES: Final = 160
 #: Salted values up to this size stay in memory, because moving them would save nothing. This includes bases and
 #: tombstones, which refusals need as proofs.
 SMALL_VALUE_BYTES_MAX: Final = 64
@@ -35,12 +38,14 @@ class Values:
     - `missing`: the entries whose values an answer needed from disk.
     - `lacking_bytes`: their size. The driver resets it to 0.
     - `stored_bytes`: the size of all entries, in memory or not. `stored_bytes_max` bounds it.
+    - `exact_bytes`: the part of that which exact entries have.
     """
 
     __slots__ = (
         "_fetched",
         "_hot",
         "_slots",
+        "exact_bytes",
         "kept_bytes_max",
         "lacking_bytes",
         "missing",
@@ -57,7 +62,7 @@ class Values:
         self._fetched: list[Held] = []
         self.missing: dict[Held, None] = {}
         self.lacking_bytes = 0
-        self.stored_bytes = 0
+        self.stored_bytes = self.exact_bytes = 0
         self.stored_bytes_max = stored_bytes_max
 
     @property
@@ -75,23 +80,36 @@ class Values:
     def entered(self, slot: bytes, held: Held) -> None:
         """Count an entry that became current."""
         self.stored_bytes += held.size
+        if held.batch.certificate.ballot:
+            self.exact_bytes += held.size
+            if self.is_large(held):
+                self._slots.memory.places[slot] = place = Place(slot, 0, False)
+                place.is_here = False
         if self.may_leave(held):
             self._hot[self._slots.memory.pool_of(slot).number][held] = None
 
     def left(self, slot: bytes, held: Held) -> None:
         """Stop counting an entry that is no longer current."""
         self.stored_bytes -= held.size
+        if held.batch.certificate.ballot:
+            self.exact_bytes -= held.size
+            self._slots.memory.places.pop(slot, None)
         self._hot[self._slots.memory.pool_of(slot).number].pop(held, None)
 
     def take_over(self, old: Values) -> None:
         """Take the state of `old`, which is given up. Both must have the same pools and entries."""
         self._hot, self._fetched, self.stored_bytes = old._hot, old._fetched, old.stored_bytes
+        self.exact_bytes = old.exact_bytes
 
     # --- moving values between memory and disk ---
 
     def may_leave(self, held: Held) -> bool:
         """Return whether the value is in memory, and large enough to leave it."""
         return len(held.salted) > self.kept_bytes_max
+
+    def is_large(self, held: Held) -> bool:
+        """Return whether the value is large enough to leave memory, wherever it is."""
+        return header_salted_bytes(held.header) > self.kept_bytes_max
 
     def cool_one(self, pool: Pool) -> bool:
         """Remove one of the pool's values from memory. Return False if a bounded search finds none that may leave."""
@@ -115,9 +133,15 @@ class Values:
 
     def _cool(self, held: Held, hot: OrderedDict[Held, None]) -> None:
         del hot[held]
-        place = self._slots.place_of(header_slot(held.header))
-        self._slots.memory.charge(place, -len(held.salted) - HOT_OVERHEAD_BYTES)
+        self._charge(held, -1)
         held.salted = b""
+
+    def _charge(self, held: Held, sign: int) -> None:
+        slot, change = header_slot(held.header), sign * (len(held.salted) + HOT_OVERHEAD_BYTES)
+        if held.batch.certificate.ballot:
+            self._slots.memory.charge_exact(slot, 0, change)
+        else:
+            self._slots.memory.charge(self._slots.place_of(slot), change)
 
     def warm(self, held: Held, salted: bytes) -> None:
         """Put a fetched value into memory for the next answers. `settle` decides whether it stays."""
@@ -127,7 +151,7 @@ class Values:
             return
         held.salted = salted
         self._hot[self._slots.memory.pool_of(slot).number][held] = None
-        self._slots.memory.charge(self._slots.place_of(slot), len(salted) + HOT_OVERHEAD_BYTES)
+        self._charge(held, 1)
         self._fetched.append(held)
 
     def settle(self) -> None:
