@@ -106,7 +106,7 @@ def leftovers(view: View) -> Iterator[str]:
 
     They cannot if a node has lost its state there, or if more than f nodes hold the entry and more than f refuse it. A
     lying node could cause the same states (§17, "What can block a slot"). A small node may also lack the room
-    for an entry that it has missed.
+    for an entry that it has missed, and no node takes an entry beside which a peer has a lock.
     """
     configuration = view.configuration
     slots = {slot for process in view.nodes for slot in process.node.slots.current if configuration.is_exact(slot)}
@@ -122,8 +122,9 @@ def leftovers(view: View) -> Iterator[str]:
             yield BLOCKED
         elif len(held) == len(live) <= configuration.f:
             yield f"{len(live)} nodes keep an entry of {slot[-8:]!r} that all others have forgotten"
-        elif len(live) >= configuration.q and not any(each.get(slot).locked for each in instances):
-            yield f"a node lacks the entry of {slot[-8:]!r}, although q others have it" if view.compares else BLOCKED
+        elif len(live) >= configuration.q:
+            is_repairable = view.compares and not any(each.get(slot).locked for each in instances)
+            yield f"a node lacks the entry of {slot[-8:]!r}, although q others have it" if is_repairable else BLOCKED
 
 
 class NoLeftovers(Checker):

@@ -80,6 +80,7 @@ def _sweep_without_fence(patches: Patches) -> None:
     node_fault_s=0,
     weak_step="Commit",
     sweep_s=0.7,
+    fault_s_max=3,
 )
 def _new_root_ignores_owner(patches: Patches) -> None:
     patches.set(commits, "_owners_of_new_keys", lambda view: [])

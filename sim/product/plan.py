@@ -42,7 +42,7 @@ class Plan:
     #: The limits of a page and of a root (structures/tree.py).
     page_bytes: int
     edits_max: int
-    #: One of REQUEST_STEPS. Half of the kills and pauses come at such a request.
+    #: One of REQUEST_STEPS. Most kills and pauses come at such a request, or just after its operation.
     weak_step: str
     #: The chance that a fault is *long*: three to four times the longest timer of gateways and nodes.
     long_chance: float = 0

@@ -65,6 +65,11 @@ class Programs(Generic[S]):
                     self._stage.report.event(f"a call fails, and is repeated: {error!r}")
                     await asyncio.sleep(0.5)
 
+    def scale_down(self) -> None:
+        """Kill all processes except one, and do not replace them."""
+        while len(self._running) > 1:
+            self._stage.kill(self._running.pop())
+
     async def _run(self, work: Callable[[S], Awaitable[T]]) -> T:
         self._running = [self._start() if each.is_dead else each for each in self._running]
         process = self._draw.choice([each for each in self._running if not each.is_paused] or self._running)

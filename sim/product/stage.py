@@ -154,9 +154,11 @@ class Stage:
                 self.pause(process, self.plan.duration_us(draw))
 
         if self.is_faulty and draw.random() < self.plan.stop_chance:
-            if (kind := draw.random()) < 0.5:
-                process.after(int(log_uniform(draw, 1, _REQUESTS_MAX)), self.plan.weak_step, stop)
-            elif kind < 0.75:
+            if (kind := draw.random()) < 0.7:
+                # A fault after the operation has ended does not make that operation fail.
+                fault = stop if kind < 0.35 else lambda: process.after(draw.randint(1, 2), AWAIT, stop)
+                process.after(int(log_uniform(draw, 1, _REQUESTS_MAX)), self.plan.weak_step, fault)
+            elif kind < 0.85:
                 process.after(draw.randint(2, _AWAITS_MAX), AWAIT, stop)
             else:
                 process.after(round(log_uniform(draw, 8, _FUSE_MAX)), CALLBACK, stop)

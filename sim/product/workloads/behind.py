@@ -94,6 +94,9 @@ async def run(stage: Stage) -> None:
     stage.start_faults()
     cluster.start_faults()
     await asyncio.gather(*(use() for _ in range(4)))
+    if draw.random() < 0.5:
+        await asyncio.gather(*(programs.call(write) for _ in range(6)))
+        programs.scale_down()
     await stage.healed()
     await programs.insist(lambda cache: cache.flush())
     await asyncio.sleep(_DRAINING_S)

@@ -147,11 +147,15 @@ async def run(stage: Stage) -> None:
     cluster = Cluster(stage)
     gateways, programs = Gateways(cluster), Programs(cluster, lambda client: client)
     keys, gaps = list[_Shared](), Gaps(cluster)
-    stage.start_faults()
+
+    async def use() -> None:
+        while stage.is_faulty:
+            keys.append(_Shared(stage, gateways, programs, len(keys)))
+            await keys[-1].use()
+
+    stage.start_faults(0.7)
     cluster.start_faults()
-    while stage.is_faulty:
-        keys.append(_Shared(stage, gateways, programs, len(keys)))
-        await keys[-1].use()
+    await asyncio.gather(use(), use())
     await stage.healed()
     await asyncio.gather(*(key.finish(gaps) for key in keys))
     await check_pages(cluster)
