@@ -20,6 +20,7 @@ import pytest_timeout
 from hypothesis import HealthCheck, settings
 from nacl.bindings import crypto_sign_open
 
+from tests.support.costly import costly_tests
 from tests.support.drivers import is_for_both_drivers, use_blocking_driver
 from tests.support.forked import Forked
 from tests.support.standstill import Watch, is_excused
@@ -67,6 +68,14 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     if is_for_both_drivers(metafunc.definition.nodeid) and inspect.iscoroutinefunction(metafunc.function):
         drivers = ["loop", pytest.param("blocking", marks=pytest.mark.thorough)]
         metafunc.parametrize("_driver", drivers, indirect=True)
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    costly = costly_tests()
+    for item in items:
+        if not costly.isdisjoint((item.nodeid, item.nodeid.partition("[")[0], item.nodeid.partition("::")[0])):
+            item.add_marker(pytest.mark.thorough)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

@@ -20,7 +20,7 @@ from quorumcache.ops import backup
 from quorumcache.ops.restore import Restorer, revoked_in
 from quorumcache.ops.revocation import Keeper
 from quorumcache.redis_store.database import Database
-from quorumcache.redis_store.executor import batch, checks, commits, eviction, moves, sweeper
+from quorumcache.redis_store.executor import batch, checks, commits, moves, sweeper, victims
 from quorumcache.redis_store.executor.store import read_record
 from quorumcache.redis_store.keyspace import pages
 from quorumcache.redis_store.records import Record
@@ -287,7 +287,7 @@ def _keep_data_trusts_all(patches: Patches) -> None:
 
 @_mutant("redis-databases: gateways evict the exact values of Python programs", workload="full")
 def _python_value_evicted(patches: Patches) -> None:
-    patches.set(eviction, "is_evictable", lambda salted: True)
+    patches.set(victims, "is_evictable", lambda salted: True)
 
 
 @_mutant("locks: a late holder releases the next holder's lock through a shared object", workload="locks")
