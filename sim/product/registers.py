@@ -53,9 +53,11 @@ class Registers:
         self._reads += [(name, _Access(found.get(name), start_us, self._stage.world.now_us)) for name in names]
 
     def may_lose(self, names: Iterable[str], times_us: tuple[int, int] | None) -> None:
-        """Allow that the registers became None between two times (see gaps.py)."""
-        if times_us is not None:
-            self._stage.report.result.counts["plain keys that a node lacked"] += 1
+        """Allow that the registers became None between two times (see gaps.py). Call this after the last read."""
+        if times_us is not None and (problem := self.problem()):
+            self._stage.report.event(
+                f"a node lacked the key, and {problem}", "plain keys missed while a node lacked them"
+            )
             for name in names:
                 self._writes[name].append(_Access(None, *times_us, is_certain=False))
 
