@@ -26,6 +26,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from multiprocessing.connection import Connection
 from pathlib import Path
+from typing import Any
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
@@ -45,11 +46,10 @@ PIPELINES = (1, 16)
 KEYS = 10_000
 
 
-def _gateway_process(signed: SignedConfiguration, seed: bytes, names: tuple[str, ...], pipe: Connection) -> None:
+def _gateway_process(signed: SignedConfiguration, seed: bytes, settings: Settings, pipe: Connection) -> None:
     async def main() -> None:
         collect_seldom()
         async with await Client.connect(signed, key=SigningKey(seed)) as client:
-            settings = Settings(port=0, databases={0: DatabaseNames(*names)}) if names else Settings(port=0)
             gateway = RedisGateway(client, settings)
             await gateway.start()
             freeze_existing_objects()
@@ -61,14 +61,18 @@ def _gateway_process(signed: SignedConfiguration, seed: bytes, names: tuple[str,
 
 
 @contextmanager
-def running_gateway(signed: SignedConfiguration, writer: SigningKey, *names: str) -> Iterator[tuple[int, int]]:
+def running_gateway(
+    signed: SignedConfiguration, writer: SigningKey, *names: str, **more: Any
+) -> Iterator[tuple[int, int]]:
     """Run a gateway in its own process. Yields its port and the process id.
 
-    `names` are the namespaces of its database. Without any, the gateway has its default databases.
+    `names` are the namespaces of its database. Without any, the gateway has its default databases. `more` has
+    further `Settings`.
     """
+    settings = Settings(port=0, databases={0: DatabaseNames(*names)} if names else {}, **more)
     context = multiprocessing.get_context("spawn")
     ours, theirs = context.Pipe()
-    process = context.Process(target=_gateway_process, args=(signed, writer.seed, names, theirs))
+    process = context.Process(target=_gateway_process, args=(signed, writer.seed, settings, theirs))
     process.start()
     assert process.pid is not None
     try:
@@ -100,12 +104,12 @@ def running_redis() -> Iterator[int]:
             process.wait(10)
 
 
-def benchmark(port: int, test: str, pipeline: int, requests: int) -> float:
+def benchmark(port: int, test: str, pipeline: int, requests: int, keys: int = KEYS) -> float:
     """Return the requests a second of one test."""
     said = subprocess.run(
         [
             *("redis-benchmark", "-p", str(port), "-c", str(CONNECTIONS), "-P", str(pipeline), "-n", str(requests)),
-            *("-r", str(KEYS), "-d", "128", "-t", test, "--csv"),
+            *("-r", str(keys), "-d", "128", "-t", test, "--csv"),
         ],
         capture_output=True,
         text=True,

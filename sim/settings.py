@@ -71,6 +71,7 @@ FEATURES: Final = (
     "evictions",  # with "exact": clients delete keys in batches. Only scenarios and settings turn it on
     "tight",  # pages, batches and tables of the core hold only a few items
     "disk",  # disks refuse writes for a while, or when an epoch begins
+    "copies",  # clients answer reads from copies that nodes confirm. Only scenarios and settings turn it on
 )
 #: The features that need nothing but plain keys and the network.
 _MAJORITY_FEATURES: Final = (

@@ -630,9 +630,9 @@ class Client:
         return Decorator(self._operations, policy, key, self._known_functions[self.namespace_name])
 
     def near(
-        self, *, staleness: Duration, entries_max: int = NEAR_ENTRIES_MAX, bytes_max: int = NEAR_BYTES_MAX
+        self, *, staleness: Duration = 0, entries_max: int = NEAR_ENTRIES_MAX, bytes_max: int = NEAR_BYTES_MAX
     ) -> NearCache:
-        """Return a near cache, which keeps values in this process's memory for `staleness`. See `NearCache`."""
+        """Return a near cache, which keeps values in this process. By default it is never stale. See `NearCache`."""
         return NearCache(self, staleness=staleness, entries_max=entries_max, bytes_max=bytes_max)
 
     # --- compare-and-set and locks ---

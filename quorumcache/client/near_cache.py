@@ -1,4 +1,7 @@
-"""A near cache keeps recently read values in this process's memory, for a time that the caller chooses."""
+"""A near cache keeps recently read values in this process's memory.
+
+Without staleness, the nodes confirm each value before it is returned. With staleness, nobody is asked for that long.
+"""
 
 from __future__ import annotations
 
@@ -11,6 +14,7 @@ from typing import Any, Final, NamedTuple, Protocol, TypeVar, overload
 
 from quorumcache.core.client.outcome import Found, Missed, Outcome
 from quorumcache.core.model import header_expires_at
+from quorumcache.driver.namespace.copy_reads import CopyReads
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.runtime.engine import now_us
 from quorumcache.driver.runtime.outcomes import values_of
@@ -47,28 +51,31 @@ class LocalEntry(NamedTuple):
 
 
 class NearCache:
-    """Returns a value from memory if it was read less than `staleness` ago, and otherwise asks the cluster.
+    """Keeps the values that it has read in memory: at most `entries_max` of them, with about `bytes_max` bytes.
 
-        near = NearCache(client, staleness=0.5)
+        near = client.near()
         await near.get("config")
 
-    `get` returns a value that the key had at some time within the last `staleness`, and never keeps a value beyond its
-    expiry. Values written through this object are seen at once. The near cache keeps at most `entries_max` entries and
-    about `bytes_max` bytes, and drops the least recently used first. If the cluster cannot be reached, `get` raises
-    Unavailable after `staleness` at the latest.
+    With `staleness=0`, `get` is never stale, and returns what `Client.get` would. It still takes a round trip, in which
+    the nodes confirm the values of all waiting calls at once, without sending any. The oldest values are dropped first.
+
+    With a `staleness` above 0, `get` returns a value that the key had at some time within the last `staleness`, without
+    asking the cluster. It never keeps a value beyond its expiry. Values written through this object are seen at once.
+    The least recently used values are dropped first. If the cluster cannot be reached, `get` raises Unavailable after
+    `staleness` at the latest.
     """
 
     def __init__(
         self,
         client: Backend,
         *,
-        staleness: Duration,
+        staleness: Duration = 0,
         entries_max: int = NEAR_ENTRIES_MAX,
         bytes_max: int = NEAR_BYTES_MAX,
         clock: Callable[[], float] = lambda: now_us() / 1e6,
     ) -> None:
         """Raises Misuse for an invalid bound. `clock` returns seconds; tests replace it."""
-        staleness_s = seconds_of(staleness, "staleness")
+        staleness_s = seconds_of(staleness, "staleness", or_zero=True)
         if staleness_s == math.inf:
             raise Misuse("with endless staleness, a near cache would never see other clients' writes: give it a limit")
         self._client = client
@@ -84,10 +91,14 @@ class NearCache:
         # The slots that each running `get_many` reads, without those that were written since.
         self._asked: list[set[bytes]] = []
         self._hits = self._misses = 0
+        #: Without staleness, these take the place of `_entries`.
+        self._reads = None if staleness_s else CopyReads(operations, self._entries_max, self._bytes_max)
 
     @property
     def counts(self) -> dict[str, int]:
         """The numbers of hits (from memory), misses (read from the cluster), entries and approximate bytes."""
+        if self._reads is not None:
+            return self._reads.counts
         return {"hits": self._hits, "misses": self._misses, "entries": len(self._entries), "bytes": self._bytes}
 
     # --- reading ---
@@ -100,6 +111,8 @@ class NearCache:
 
     async def get(self, key: Key, default: Any = None) -> Any:
         """Return the key's value, or `default` if there is none. Raises as `Client.get` does."""
+        if self._reads is not None:
+            return await self._reads.get(self._operations, key, default)
         slot = self._operations.slot(key)
         near = self._fresh(slot)
         if near is None:
@@ -111,6 +124,8 @@ class NearCache:
 
     async def get_many(self, keys: Iterable[Key]) -> dict[Key, Any]:
         """Return the values of those keys that have one, in one round trip. Raises as `Client.get_many` does."""
+        if self._reads is not None:
+            return await self._reads.get_many(self._operations, keys)
         found: dict[Key, LocalEntry] = {}
         far: dict[Key, bytes] = {}
         for key in distinct_keys(keys):
@@ -179,6 +194,8 @@ class NearCache:
     def clear(self) -> None:
         """Forget all keys. The cluster keeps them."""
         self._forget(list(self._entries))
+        if self._reads is not None:
+            self._reads.clear()
 
     async def close(self) -> None:
         """Forget all keys and end the reads under way. The client stays open."""
@@ -202,7 +219,7 @@ class NearCache:
         return near
 
     def peek(self, key: Key) -> LocalEntry | None:
-        """Return the key's entry if it is in memory and still valid. Any thread may call this."""
+        """Return the key's entry if it is in memory and valid without a question. Any thread may call this."""
         slot = self._operations.slot(key)
         near = self._entries.get(slot)
         if near is None or self._clock() >= near.until_s or self._configuration is not self._operations.configuration:
@@ -264,6 +281,8 @@ class NearCache:
     def _forget(self, slots: Iterable[bytes]) -> None:
         for slot in slots:
             self._drop(slot)
+            if self._reads is not None:
+                self._reads.forget(slot)
             self._calls.overtake(slot)
             for unwritten in self._asked:
                 unwritten.discard(slot)

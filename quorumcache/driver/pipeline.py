@@ -6,8 +6,9 @@ Operations are plain data, and failures come back as outcomes, not as exceptions
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
+from quorumcache.core.client.copies import Copies, Copy
 from quorumcache.core.client.exact.draft import Changer
 from quorumcache.core.client.failures import CLOSED
 from quorumcache.core.client.outcome import Outcome
@@ -131,6 +132,42 @@ def begin_reads(space: Operations, slots: Sequence[bytes], receiver: Receiver) -
         read(slot, Part(many, index))
     engine.kick()
     return True
+
+
+class CopyReceiver(Protocol):
+    """Takes the results of `begin_with_copies`."""
+
+    def done(self) -> bool:
+        """Return whether the caller has stopped waiting."""
+
+    def set_result(self, result: Outcome | list[Outcome], /) -> None:
+        """Take a `Confirmed`, or the outcomes of the reads. Must not raise."""
+
+
+def begin_with_copies(
+    space: Operations, copies: Copies, wanted: list[Copy], slots: Sequence[bytes], receiver: CopyReceiver
+) -> int:
+    """Have the `wanted` copies confirmed, at most READ_SLOTS_MAX, and read `slots`. Either list may be empty.
+
+    Return how many results `receiver` will get: one for the copies of each group, and one for the reads. Return 0, and
+    start nothing, where `begin_reads` would.
+    """
+    engine = space.connection.engine
+    parts = [wanted] if wanted else []
+    if len(engine.configuration.groups) > 1:
+        by_group: dict[bytes, list[Copy]] = {}
+        for copy in wanted:
+            by_group.setdefault(engine.configuration.group_of(copy.slot).id, []).append(copy)
+        parts = list(by_group.values())
+    if not engine.is_ready or not engine.window.take_all(len(parts), 0):
+        return 0
+    if slots and not begin_reads(space, slots, receiver):
+        engine.window.leave(len(parts))
+        return 0
+    for part in parts:
+        engine.core.confirm(copies, part, receiver)
+    engine.kick()
+    return len(parts) + bool(slots)
 
 
 def _cost_of(part: Operation) -> int:

@@ -181,6 +181,12 @@ class Database:
         """Return the slot of a string. Raises Fault if the key is invalid."""
         return self._string_slot(self._checked(key))
 
+    def string_slots(self, keys: list[bytes]) -> list[bytes]:
+        """Do `string_slot` for each of `keys`, at least one, but faster."""
+        if min(keys) < b"\1" or max(map(len, keys)) + len(self._prefix) > KEY_BYTES_MAX:
+            return [self.string_slot(key) for key in keys]
+        return self.strings.plain_slots([self._prefix + key for key in keys] if self._prefix else keys)
+
     def exact_slot(self, key: bytes) -> bytes:
         """Return the slot of a key for an atomic command. Raises Fault if the key is invalid or not exact."""
         if not self.is_exact:

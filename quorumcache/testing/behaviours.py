@@ -120,7 +120,13 @@ class Stale(Behaviour):
 
     def twist(self, node: Node, request: m.Request, reply: m.Reply) -> m.Reply | None:
         current = node.slots.current
-        if isinstance(request, m.Read) and isinstance(reply, m.ReadReply):
+        if isinstance(request, m.Confirm) and isinstance(reply, m.ConfirmReply):
+            read = m.Read(request.id, request.configuration, request.slots)
+            shown = self.twist(node, read, m.ReadReply(request.id, reply.clock_us, reply.digests, []))
+            assert isinstance(shown, m.ReadReply)
+            if reply.changed or shown.digests != reply.digests:
+                return replace(reply, changed=[], digests=shown.digests)
+        elif isinstance(request, m.Read) and isinstance(reply, m.ReadReply):
             old = {i: held for i, slot in enumerate(request.slots) if (held := self._frozen.get(slot)) is not None}
             old = {i: held for i, held in old.items() if held is not current.get(request.slots[i])}
             if old:

@@ -92,7 +92,11 @@ def _older(node: Liar, slot: bytes) -> Entry | None:
 
 
 def _stale(node: Liar, source: int, request: m.Request, honest: m.Reply) -> m.Reply | None:
-    """Show readers and recovering nodes an older entry, with its valid certificate."""
+    """Show readers and recovering nodes an older entry, with its valid certificate. Hide all changes of copies."""
+    if isinstance(request, m.Confirm) and isinstance(honest, m.ConfirmReply):
+        older = (_older(node, slot) for slot in request.slots)
+        shown = b"".join(ABSENT_DIGEST if entry is None else digest_of(entry.header) for entry in older)
+        return m.ConfirmReply(request.id, honest.clock_us, request.feed or 1, request.after, [], False, shown)
     if isinstance(request, m.Read):
         digests, values = [], []
         for i, slot in enumerate(request.slots):
@@ -128,6 +132,8 @@ def _floor(node: Liar) -> int:
 
 def _absent(node: Liar, source: int, request: m.Request, honest: m.Reply) -> m.Reply | None:
     """Claim to hold nothing. The floor is 0, close to the present, or far in the future."""
+    if isinstance(request, m.Confirm) and isinstance(honest, m.ConfirmReply):
+        return msgspec.structs.replace(honest, lost=True, digests=ABSENT_DIGEST * len(request.slots))
     if isinstance(request, m.Read):
         count = len(request.slots)
         wanted = max(0, min(request.values_to, count) - request.values_from)

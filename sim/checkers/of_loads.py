@@ -64,4 +64,10 @@ class Drafts(_OfLoad):
     name, needs = "drafts", ("drafts",)
 
 
-OF_LOADS: Final = (Watches, Audits, FencedWrites, Silence, Increments, Evictions, Rights, Drafts)
+class ConfirmedCopies(_OfLoad):
+    """A copy is confirmed only if enough correct nodes have its digest, and it has not expired."""
+
+    name, needs = "copies", ("copies",)
+
+
+OF_LOADS: Final = (Watches, Audits, FencedWrites, Silence, Increments, Evictions, Rights, Drafts, ConfirmedCopies)

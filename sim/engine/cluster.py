@@ -221,7 +221,8 @@ class Cluster:
         self._on_ballot = overriding("balloted")
         self._on_ask = overriding("asked")
         self._on_promise = overriding("promised")
-        self._on_serve = overriding("served") if self.epochs is not None else []
+        #: Loads may add to these.
+        self.on_serve = overriding("served") if self.epochs is not None else []
 
     # --- what processes and checkers see of it ---
 
@@ -346,7 +347,7 @@ class Cluster:
 
     def served(self, node: NodeProcess, request: m.Request, reply: m.Reply) -> None:
         """Note that a correct node answered a request. Checkers hear of it only if epochs change."""
-        for hook in self._on_serve:
+        for hook in self.on_serve:
             hook(node, request, reply)
 
     def took(self, node: NodeProcess, request: m.Put, reply: m.PutReply) -> None:

@@ -11,6 +11,7 @@ from typing import Final
 
 from quorumcache.core import messages as m
 from quorumcache.core.client.coordinator import Coordinator
+from quorumcache.core.client.copies import Copies
 from quorumcache.core.client.epoch_change import move_to_epoch
 from quorumcache.core.client.outcome import UNKNOWN, Decided, Failed, Found, Missed, Outcome, Unchanged, Written
 from quorumcache.core.config import Configuration
@@ -75,6 +76,9 @@ class ClientProcess:
         self.exact: ExactClient | None = None
         self.on_end: Callable[[Op], None] | None = None
         self._has_sessions = False
+        #: With the feature "copies": those of the client object, and how many it may keep.
+        self.copies: Copies | None = None
+        self._copies_max = 0
         self._begin()
         network.attach(address, self.receive)
 
@@ -99,6 +103,7 @@ class ClientProcess:
         if self.core.nonce % 2:
             # Real clients ask only q nodes after many smooth reads, which short runs seldom reach.
             self.core.ranking.smooth_count_min = 1
+        self.copies = Copies(self._copies_max, 1 << 30) if self._copies_max else None
         self._choose_protocol()
         if isinstance(self.network, Port) and self.core.epoch_watcher.lacks_history:
             self.core.epoch_watcher.ask_for_next_epoch(self.stopwatch.read_us())
@@ -110,7 +115,11 @@ class ClientProcess:
             self.keyed = KeyedClient(self.core, self.world.random(f"keyed {self.number} {self._life}"), writer)
 
     def _choose_protocol(self) -> None:
-        """Let every second client speak the latest protocol. The others treat all nodes as old ones."""
+        """Let every second client speak the latest protocol. The others treat all nodes as old ones.
+
+        For copies, every third client treats one node as an old one, and all others as new ones.
+        """
+        self.core.confirming = {info.index for info in self.configuration.nodes[self.number % 3 == 2 :]}
         if self.number % 2:
             self.core.upgraded = {info.index for info in self.configuration.nodes}
             if self._has_sessions:
@@ -121,6 +130,22 @@ class ClientProcess:
         """From now on, ask nodes whether they are silent, and take back requests for nodes that cannot be reached."""
         self._has_sessions = True
         self._choose_protocol()
+
+    def use_copies(self, count_max: int) -> None:
+        """From now on, keep up to `count_max` copies, and read plain and exact keys through them."""
+        self._copies_max, self.copies = count_max, Copies(count_max, 1 << 30)
+
+    def keep(self, slot: bytes, outcome: Outcome) -> None:
+        """Keep the outcome of a read as a copy, if the client uses copies."""
+        if self.copies is not None:
+            self.copies.keep(self.core, slot, outcome, outcome, 0)
+
+    def _reads_copy(self, op: Op) -> bool:
+        """Queue the read `op` and return True, if the client has a copy of its slot."""
+        if self.copies is None or (copy := self.copies.find_one(op.slot)) is None:
+            return False
+        self.core.read_copy(self.copies, copy, op)
+        return True
 
     def note_session(self, key: bytes, *, is_open: bool) -> None:
         """Tell the core that the session with the node of this key has begun or ended."""
@@ -195,7 +220,8 @@ class ClientProcess:
         self.open[number] = op
         self.observer.started(op)
         if kind == "read":
-            self.core.read(slot, op, full=full)
+            if full or not self._reads_copy(op):
+                self.core.read(slot, op, full=full)
         else:
             op.writer = self.key.public if self.key is not None else b""
             if ttl_us:
@@ -238,7 +264,8 @@ class ClientProcess:
         self.record.add(op)
         self.open[number] = op
         self.observer.started(op)
-        self.exact.start(op, word, ttl_us)
+        if kind != "read" or not self._reads_copy(op):
+            self.exact.start(op, word, ttl_us)
         self._flush_soon()
         return op
 
@@ -321,6 +348,8 @@ class ClientProcess:
             return
         del self.open[op.id]
         op.end_us = self.world.now_us
+        if op.kind == "read":
+            self.keep(op.slot, outcome)
         if op.type == EXACT and self.exact is not None:
             self.exact.ended(op, outcome)
         elif op.type and self.keyed is not None:

@@ -68,6 +68,8 @@ MESSAGE_KINDS: Final = (
     "SilenceReply",
     "AskRoom",
     "RoomReply",
+    "Confirm",
+    "ConfirmReply",
 )
 KIND_OF: Final[dict[type, int]] = {getattr(m, name): number for number, name in enumerate(MESSAGE_KINDS)}
 MESSAGE_COLUMNS: Final = ("sent_us", "arrived_us", "source", "target", "kind", "id")

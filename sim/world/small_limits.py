@@ -67,6 +67,7 @@ _TIGHT: Final[tuple[_Limit, ...]] = (
     (eviction, "GHOSTS_MIN", 2),
     (eviction, "_STALE_SLACK", 0),
     (exact_recovery, "UNCLEAR_MAX", 0),
+    (feed, "CHANGED_SLOTS_MAX", 1),
 )
 
 

@@ -211,7 +211,7 @@ async def test_a_near_cache_stays_within_its_limits_of_entries_and_bytes(client:
     assert 0 < small.counts["bytes"] <= 2000
     assert small.counts["entries"] == 3
     assert len(await small.get("large")) == 10_000
-    for options in ({"staleness": 0}, {"staleness": float("inf")}, {"staleness": 1, "entries_max": 0}):
+    for options in ({"staleness": -1}, {"staleness": float("inf")}, {"staleness": 1, "entries_max": 0}):
         with pytest.raises(Misuse):
             NearCache(client, **options)  # type: ignore[arg-type]
 

@@ -167,6 +167,8 @@ def every_message() -> list[m.Request | m.Reply]:
         m.BallotReply(11, clock_us, m.LOCKED, b"", START_US, ballot, hand.entry(ballot), locked, "locked"),
         m.ExactReport(12, digest, 7, slots[0]),
         m.ExactReportReply(12, clock_us, START_US, [m.ExactHeld(hand.entry(ballot), locked)], True),
+        m.Confirm(30, digest, START_US, 17, slots[:1]),
+        m.ConfirmReply(30, clock_us, START_US, 19, slots, False, bytes(32)),
         m.AskSilence(17, digest),
         m.SilenceReply(17, clock_us, b"\x81", 21_000_000),
         m.AskRoom(18, digest, b"exact"),

@@ -278,10 +278,11 @@ class SyncClient:
         return other
 
     def near(
-        self, *, staleness: Duration, entries_max: int = NEAR_ENTRIES_MAX, bytes_max: int = NEAR_BYTES_MAX
+        self, *, staleness: Duration = 0, entries_max: int = NEAR_ENTRIES_MAX, bytes_max: int = NEAR_BYTES_MAX
     ) -> SyncNearCache:
+        """Without staleness, each of the client's two drivers gets half of the room."""
         near = self._twin.near(staleness=staleness, entries_max=entries_max, bytes_max=bytes_max)
-        return SyncNearCache(near, self._run)
+        return SyncNearCache(near, self._dispatcher)
 
     def transaction(self) -> SyncTransaction:
         return SyncTransaction(self._twin.transaction(), self._run)

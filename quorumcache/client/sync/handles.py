@@ -6,7 +6,7 @@ import contextlib
 import inspect
 import threading
 import time
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterable
 from types import TracebackType
 from typing import Any, Self, TypeVar, overload
 
@@ -16,11 +16,12 @@ from quorumcache.client.collections.maps import MapHandle
 from quorumcache.client.collections.sets import SetHandle
 from quorumcache.client.collections.siblings import SiblingsHandle
 from quorumcache.client.near_cache import NearCache
-from quorumcache.client.sync.wrappers import Run, blocking, documented_as
+from quorumcache.client.sync.dispatcher import Dispatcher
+from quorumcache.client.sync.wrappers import SHORT_KEYS_MAX, Run, blocking, documented_as
 from quorumcache.client.watch import Change, Gap, Watch
 from quorumcache.driver.exact.locks import Hold, Lock
 from quorumcache.driver.exact.transaction import Retries, Transaction
-from quorumcache.driver.values.arguments import Duration, Key
+from quorumcache.driver.values.arguments import Duration, Key, distinct_keys
 from quorumcache.errors import Misuse, QuorumCacheError, TransactionConflict
 
 
@@ -147,10 +148,13 @@ class SyncLock:
 
 @documented_as(NearCache)
 class SyncNearCache:
-    def __init__(self, near: NearCache, run: Run) -> None:
+    def __init__(self, near: NearCache, dispatcher: Dispatcher) -> None:
         """Internal: use `SyncClient.near`."""
         self._twin = near
-        self._run = run
+        self._dispatcher = dispatcher
+        self._run = dispatcher.thread.run
+        if near._reads is not None:
+            near._reads.share()
 
     @property
     def counts(self) -> dict[str, int]:
@@ -163,12 +167,19 @@ class SyncNearCache:
     def get(self, key: Key, default: T) -> Any | T: ...
 
     def get(self, key: Key, default: Any = None) -> Any:
+        if (reads := self._twin._reads) is not None:
+            return self._dispatcher.run(lambda client: reads.get(client._operations, key, default))
         near = self._twin.peek(key)
         if near is not None:
             return self._twin.value_of(near, default)
         return self._run(self._twin.get(key, default))
 
-    get_many = blocking(NearCache.get_many)
+    def get_many(self, keys: Iterable[Key]) -> dict[Key, Any]:
+        wanted, reads = distinct_keys(keys), self._twin._reads
+        if reads is None or len(wanted) > SHORT_KEYS_MAX:
+            return self._run(self._twin.get_many(wanted))
+        return self._dispatcher.run(lambda client: reads.get_many(client._operations, wanted))
+
     set = blocking(NearCache.set)
     set_many = blocking(NearCache.set_many)
     delete = blocking(NearCache.delete)

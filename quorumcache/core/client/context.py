@@ -59,6 +59,8 @@ class Context(WriteQueue):
         self.upgraded: set[int] = set()
         #: The same for `SILENCE_PROTOCOL`.
         self.telling_silence: set[int] = set()
+        #: The same for `CONFIRM_PROTOCOL`.
+        self.confirming: set[int] = set()
         #: The nodes that may have restarted, and have not said since that they vote in all their shards.
         self.maybe_silent: set[int] = set()
         self._next_id = first_id
@@ -77,6 +79,7 @@ class Context(WriteQueue):
         self._hedges = HedgeBudget(first_id)
         self.counts = {
             "reads_fast": 0,
+            "reads_confirmed": 0,
             "reads_settled": 0,
             "reads_missed": 0,
             "write_attempts": 0,

@@ -2,7 +2,8 @@
 
 A driver, which owns the sockets and the clock, uses the coordinator like this:
 
-- `read`, `write`, `exact`, `scan` and `transactions` queue operations. Each has a token: any object of the driver.
+- `read`, `confirm`, `write`, `exact`, `scan` and `transactions` queue operations. Each has a token: any object of
+  the driver.
 - `flush` starts the queued operations, as one batch for each group.
 - The driver sends the requests in `outbox`, passes replies to `receive`, and calls `wake` at `deadline_us`.
 - The outcomes appear in `done`, with their tokens.
@@ -16,7 +17,9 @@ from itertools import islice
 from typing import Any, Final
 
 from quorumcache.core import messages as m
+from quorumcache.core.client.confirmation import Claim, confirmations_of
 from quorumcache.core.client.context import Context
+from quorumcache.core.client.copies import Copies, Copy
 from quorumcache.core.client.epoch_watcher import EpochWatcher
 from quorumcache.core.client.exact.draft import Changer, Item, Swap
 from quorumcache.core.client.exact.last_entries import LastEntries
@@ -30,8 +33,8 @@ from quorumcache.core.client.fields.generations import Generations
 from quorumcache.core.client.fields.range_read import RangeRead, RangeToken
 from quorumcache.core.client.full_read import FullRead
 from quorumcache.core.client.listing import ScanPart
-from quorumcache.core.client.operation import Operation
-from quorumcache.core.client.outcome import UNAVAILABLE, Failed, Found, Outcome
+from quorumcache.core.client.operation import NEVER_US, Operation
+from quorumcache.core.client.outcome import UNAVAILABLE, Confirmed, Failed, Found, Outcome
 from quorumcache.core.client.pending_write import PendingWrite
 from quorumcache.core.client.primary.router import PrimaryRouter
 from quorumcache.core.client.read import ReadBatch
@@ -85,6 +88,7 @@ class Coordinator(Context):
         super().__init__(configuration, verifier, writer, sign, nonce, random_bytes, first_id, guess_us)
         self._reads: dict[bytes, list[Token]] = {}
         self._full_reads: dict[bytes, list[Token]] = {}
+        self._claims: list[Claim] = []
         self._scans: list[tuple[bytes, bytes, m.Position, int, Token]] = []
         self.generations = Generations(self, self._propose_units)
         self._primary = PrimaryRouter(self)
@@ -112,6 +116,21 @@ class Coordinator(Context):
         else:
             # A read joins another only while that one has not been sent (§4).
             waiting.append(token)
+
+    def confirm(self, copies: Copies, wanted: list[Copy], token: Token) -> None:
+        """Queue the question whether the `wanted` copies are current (§4, copies). The outcome is `Confirmed`.
+
+        They have to be of one group, and 1 to READ_SLOTS_MAX. No other `Copies` may keep any of them.
+        """
+        self._claims.append(Claim(copies, wanted, token))
+
+    def read_copy(self, copies: Copies, copy: Copy, token: Token) -> None:
+        """Queue a read of the slot of `copy`, whose data is an outcome. The read ends with that if it is current."""
+        rights = self.configuration.rights_table
+        if rights.reading_is_open or rights.may_read(self.writer or b"", copy.slot):
+            self._claims.append(Claim(copies, [copy], token, True))
+        else:
+            self.read(copy.slot, token)  # The copy is from an earlier epoch. This denies the read.
 
     def exact(self, slot: bytes, change: Changer, token: Token) -> None:
         """Queue a compare-and-set of `slot`, which has to be in an exact namespace (§17).
@@ -169,6 +188,9 @@ class Coordinator(Context):
         """Send the reads that are queued. Return the batches of fast reads, so that the driver can pace the next."""
         self.ranking.fade(now_us)
         batches: list[Operation] = []
+        if self._claims:
+            claims, self._claims = self._claims, []
+            batches += confirmations_of(self, self.read_at_once, claims, now_us)
         if self._reads:
             reads, self._reads = self._reads, {}
             if self._primary.takes_any(reads):
@@ -209,15 +231,18 @@ class Coordinator(Context):
     def ready_counts(self) -> tuple[int, int, int]:
         """Return the numbers of queued reads, writes and compare-and-sets.
 
-        Reads and writes count once for each slot.
+        Reads and writes count once for each slot. Each token that waits for a confirmation counts as a read.
         """
-        return len(self._reads) + len(self._full_reads), len(self._ready), self._exact.ready_count
+        return len(self._reads) + len(self._full_reads) + len(self._claims), len(self._ready), self._exact.ready_count
 
     def ready_read(self, index: int) -> tuple[bytes, list[Token]]:
         """Return the slot and the tokens of one queued read. `index` is below the number in `ready_counts`."""
         if index < len(self._reads):
             return next(islice(self._reads.items(), index, None))
-        return next(islice(self._full_reads.items(), index - len(self._reads), None))
+        index -= len(self._reads)
+        if index < len(self._claims):
+            return self._claims[index].wanted[0].slot, [self._claims[index].token]
+        return next(islice(self._full_reads.items(), index - len(self._claims), None))
 
     def ready_write(self, index: int) -> tuple[bytes, list[Token]]:
         """Return the slot and the tokens of one queued write."""
@@ -293,6 +318,7 @@ class Coordinator(Context):
         late_us = now_us + 2 * self.configuration.op_time_us
         while not self.is_idle:
             self.transactions.abandon()
+            self._drop_claims()
             for queue in (self._reads, self._full_reads):
                 for tokens in queue.values():
                     self.finish(tokens, CLOSED)
@@ -331,7 +357,7 @@ class Coordinator(Context):
     def is_idle(self) -> bool:
         """Return whether nothing is queued or in flight."""
         queued = self._reads or self._full_reads or self._scans or self._ready or self._exact or self.ranges_done
-        return not (self._routes or queued or self._in_flight or self._swaps or self.transactions)
+        return not (self._routes or queued or self._claims or self._in_flight or self._swaps or self.transactions)
 
     def is_wanted(self, request_id: int) -> bool:
         """Return whether replies to this request still matter."""
@@ -369,7 +395,8 @@ class Coordinator(Context):
         return [operation for operation in found if not operation.finished]
 
     def unsent_reads(self) -> list[tuple[bytes, list[Token], bool]]:
-        """Return the queued reads as (slot, tokens, full), and fail the queued listings."""
+        """Return the queued reads as (slot, tokens, full). Fail the queued listings and confirmations."""
+        self._drop_claims()
         self.finish(
             [scan[-1] for scan in self._scans], Failed(UNAVAILABLE, "the cluster changed its configuration: list again")
         )
@@ -460,9 +487,14 @@ class Coordinator(Context):
             operation.divide = divide
         self.schedule(operation)
 
-    def read_at_once(self, slots: list[bytes], tokens: list[list[Token]], now_us: int) -> None:
-        """Read these slots of one group in a request of their own, without waiting for the next `flush`."""
-        self.schedule(ReadBatch(self, self.settle, self.configuration.group_of(slots[0]), slots, tokens, now_us))
+    def read_at_once(self, slots: list[bytes], tokens: list[list[Token]], now_us: int, end_us: int = NEVER_US) -> None:
+        """Read these slots of one group in a request of their own, without waiting for the next `flush`.
+
+        The read fails at `end_us`, if that comes before the end of its op_time.
+        """
+        batch = ReadBatch(self, self.settle, self.configuration.group_of(slots[0]), slots, tokens, now_us)
+        batch.end_us, batch.deadline_us = min(batch.end_us, end_us), min(batch.deadline_us, end_us)
+        self.schedule(batch)
 
     def _deliver_ranges(self, now_us: int) -> None:
         """Pass the outcome of each finished range to its `RangeRead`."""
@@ -480,6 +512,15 @@ class Coordinator(Context):
         return [batch for group, of_group in groups.values() for batch in self._propose(group, of_group, now_us)]
 
     # --- helpers ---
+
+    def _drop_claims(self) -> None:
+        """Confirm none of the queued copies. Queue ordinary reads for the tokens of `read_copy`."""
+        claims, self._claims = self._claims, []
+        for claim in claims:
+            if claim.is_read:
+                self.read(claim.wanted[0].slot, claim.token)
+            else:
+                self.done.append((claim.token, Confirmed(0, claim.wanted)))
 
     def _may_read(self, namespace: bytes, prefix: bytes, token: Token) -> bool:
         """Return whether the client may read the keys that begin with `prefix`. If not, deny the operation `token`."""

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import msgspec
 
 from quorumcache.core.messages import ChangesReply, Position
@@ -32,6 +34,13 @@ class Missed(msgspec.Struct, frozen=True, gc=False):
 
     vouchers: int
     header: bytes = b""
+
+
+class Confirmed(msgspec.Struct, frozen=True, gc=False):
+    """The end of a confirmation: `count` copies were current. The slots of the `unconfirmed` ones have to be read."""
+
+    count: int
+    unconfirmed: list[Any]
 
 
 class Written(msgspec.Struct, frozen=True, gc=False):
@@ -135,7 +144,19 @@ class Failed(msgspec.Struct, frozen=True):
 
 
 Outcome = (
-    Found | Missed | Written | Listed | Heard | Room | Decided | Unchanged | Versions | Committed | Conflict | Failed
+    Found
+    | Missed
+    | Confirmed
+    | Written
+    | Listed
+    | Heard
+    | Room
+    | Decided
+    | Unchanged
+    | Versions
+    | Committed
+    | Conflict
+    | Failed
 )
 
 

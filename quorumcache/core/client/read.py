@@ -426,7 +426,8 @@ class ReadBatch(Operation):
             self._read_in_full(positions, now_us)  # The values were overwritten in the meantime, or withheld.
 
     def _read_in_full(self, positions: list[int], now_us: int) -> None:
-        self._settle(self._group, *self._take_out(positions), self.began_us, now_us)
+        started_us = self.end_us - self._context.configuration.op_time_us
+        self._settle(self._group, *self._take_out(positions), started_us, now_us)
 
     def _take_out(self, positions: list[int]) -> tuple[list[bytes], list[list[Any]]]:
         """Remove `positions` from the batch, and return their slots and tokens."""

@@ -91,6 +91,9 @@ CHANGES_BYTES_MAX: Final = 256 << 10
 #: A node may hold a request for changes whose id is at least HELD_IDS. It answers at a change, or after HELD_US.
 HELD_IDS: Final = 1 << 62
 HELD_US: Final = 60_000_000
+#: Nodes of this protocol and later answer `Confirm`. Changed slots with more bytes than this count as lost.
+CONFIRM_PROTOCOL: Final = 4
+CHANGED_SLOTS_BYTES_MAX: Final = 128 << 10
 
 # Reasons to refuse one header of a prepare (§3).
 DENIED: Final = 1
@@ -484,6 +487,27 @@ class ChangesReply(Reply, tag=51):
     more: bool
 
 
+class Confirm(Request, tag=70):
+    """Ask which slots have changed from number `after` of the node's feed `feed` on, and for the digests of `slots`."""
+
+    feed: Annotated[int, Meta(ge=0, le=(1 << 62))]
+    after: Annotated[int, Meta(ge=0, le=(1 << 62))]
+    slots: Annotated[list[SlotBytes], Meta(max_length=READ_SLOTS_MAX)]
+
+
+class ConfirmReply(Reply, tag=71):
+    """The slots that got another entry or lost theirs before number `following`, and the digests at that moment.
+
+    `lost`: the node cannot list all these slots, so any slot may have changed. `digests` are as in a `ReadReply`.
+    """
+
+    feed: Annotated[int, Meta(ge=1, le=(1 << 62))]
+    following: Annotated[int, Meta(ge=0, le=(1 << 62))]
+    changed: Annotated[list[SlotBytes], Meta(max_length=CHANGES_MAX)]
+    lost: bool
+    digests: Annotated[bytes, Meta(max_length=32 * READ_SLOTS_MAX)]
+
+
 class Evidence(Request, tag=44):
     """Ask for the node's proofs of misbehaviour, from number `first` on."""
 
@@ -527,6 +551,7 @@ AnyRequest = (
     | ShardSums
     | ShardList
     | Changes
+    | Confirm
     | Evidence
     | Witness
     | Put
@@ -558,6 +583,7 @@ AnyReply = (
     | ShardSumsReply
     | ShardListReply
     | ChangesReply
+    | ConfirmReply
     | EvidenceReply
     | WitnessReply
     | PutReply
@@ -576,7 +602,7 @@ AnyReply = (
 
 def slots_read_by(request: Request) -> list[bytes]:
     """Return the slots whose entries a request asks for."""
-    if isinstance(request, Read | ReadFull | Get | Fences):
+    if isinstance(request, Read | Confirm | ReadFull | Get | Fences):
         return request.slots
     if isinstance(request, Vote | Lock):
         return [header_slot(request.header)]  # The answer may contain the current or the locked entry.
@@ -599,6 +625,7 @@ TABLE: Final[dict[type[Request], type[Reply]]] = {
     ShardSums: ShardSumsReply,
     ShardList: ShardListReply,
     Changes: ChangesReply,
+    Confirm: ConfirmReply,
     Evidence: EvidenceReply,
     Witness: WitnessReply,
     Put: PutReply,

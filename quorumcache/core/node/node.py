@@ -113,6 +113,7 @@ ANSWERS: Final[dict[type[m.Request], Callable[..., m.Reply]]] = {
 }
 #: The same for requests whose answer depends on the peer. The last argument is its proven key, as in `Node.handle`.
 ANSWERS_BY_CLIENT: Final[dict[type[m.Request], Callable[..., m.Reply]]] = {
+    m.Confirm: read.confirm,
     m.Evidence: misbehaviour.evidence,
     m.Put: primary.put,
     m.Forward: primary.forward,

@@ -40,6 +40,22 @@ def read(node: NodeState, request: m.Read, now_us: int) -> m.Reply:
     return m.ReadReply(request.id, now_us, digests, values)
 
 
+def confirm(node: NodeState, request: m.Confirm, now_us: int, client: bytes | None) -> m.Reply:
+    """Answer a `Confirm` with the slots that have changed, and the requested digests (§4, copies)."""
+    feed, digests = node.slots.feed, b""
+    if request.slots:
+        answer = read(node, m.Read(request.id, request.configuration, request.slots), now_us)
+        assert isinstance(answer, m.ReadReply)
+        digests = answer.digests
+    feed.id = feed.id or now_us
+    changed = feed.slots_since(request.after) if request.feed == feed.id else None
+    if changed is None or sum(map(len, changed)) > m.CHANGED_SLOTS_BYTES_MAX:
+        return m.ConfirmReply(request.id, now_us, feed.id, feed.slots_head, [], True, digests)
+    if changed and client is not None and not node.rights.reading_is_open:
+        changed = [slot for slot in changed if node.rights.may_read(client, slot)]
+    return m.ConfirmReply(request.id, now_us, feed.id, feed.slots_head, changed, False, digests)
+
+
 def read_full(node: NodeState, request: m.ReadFull, now_us: int) -> m.Reply:
     """Answer a `ReadFull` with the entries, their certificates, and their shards' floors. Raises Malformed."""
     answers = []

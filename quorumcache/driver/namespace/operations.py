@@ -10,7 +10,7 @@ import copy
 import math
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager
-from functools import partial
+from functools import cache, partial
 from typing import Any, Final, NamedTuple
 
 from quorumcache.core.client.exact.combined import Joining
@@ -82,6 +82,7 @@ class Operations:
         self.serializer = serializer_of(settings.serializer)
         self._encryption = encryption_for(self.configuration, info.name, keyring)
         self._seal = self._encryption.seal if self._encryption is not None else None
+        self.is_encrypted = self._encryption is not None
         self.hides_keys = self._encryption is not None and self._encryption.hides_keys
         self._read_limits()
         if settings.ttl is not None:
@@ -147,7 +148,7 @@ class Operations:
     async def read_many(self, slots: Sequence[bytes]) -> list[Outcome]:
         """Read slots, and return their outcomes in order."""
         connection = self.connection
-        return await self._run_many(
+        return await self.run_many(
             len(slots), lambda token, i: connection.engine.core.read(slots[i], token), is_write=False
         )
 
@@ -196,7 +197,7 @@ class Operations:
 
         if len(writes) == 1:
             return [await self.runner.one(lambda token: begin(token, 0), is_write=True)]
-        return await self._run_many(len(writes), begin, is_write=True)
+        return await self.run_many(len(writes), begin, is_write=True)
 
     async def write_many(self, writes: Sequence[tuple[bytes, bytes]], kind: int, expires_at_us: int) -> list[Outcome]:
         """Do `write` for each pair of slot and value, and return the outcomes in order."""
@@ -208,7 +209,7 @@ class Operations:
             slot, value = writes[i]
             self.queue_write(slot, kind, value, expires_at_us, token)
 
-        return await self._run_many(len(writes), begin, is_write=True)
+        return await self.run_many(len(writes), begin, is_write=True)
 
     def compare_and_set(self, slot: bytes, change: Changer) -> Awaitable[Outcome]:
         """Replace the entry of an exact slot by the result of `change`, atomically."""
@@ -234,7 +235,8 @@ class Operations:
         engine.core.write(slot, kind, value, expires_at_us, token, details, base_expires_at_us, seal=self._seal)
         engine.window.weigh(token, len(value))
 
-    async def _run_many(self, count: int, begin: Begin, *, is_write: bool) -> list[Outcome]:
+    async def run_many(self, count: int, begin: Begin, *, is_write: bool) -> list[Outcome]:
+        """Run the `count` operations that `begin` queues, and return their outcomes in order."""
         if count > MANY_MAX:
             raise Misuse(f"{count} keys in one call; at most {MANY_MAX} are allowed: split it")
         return await self.runner.many(count, begin, is_write=is_write) if count else []
@@ -249,6 +251,13 @@ class Operations:
                 f"client.{FIELD_TYPES[self.type].handle_method}(key), or a namespace of registers"
             )
         return self.base_slot(key)
+
+    def plain_slots(self, keys: list[bytes]) -> list[bytes]:
+        """Do `slot` for each of `keys`, but faster. The caller has checked their lengths."""
+        if self.hides_keys or self.type in FIELD_TYPES:
+            return [self.slot(key) for key in keys]
+        heads = _slot_heads(self._prefix)
+        return [heads[len(key)] + key + b"\0\0" for key in keys]
 
     def exact_slot(self, key: Key) -> bytes:
         """Return the slot of `key` for a compare-and-set. Raises Misuse unless the namespace is exact."""
@@ -387,6 +396,12 @@ class Operations:
     def cluster_us(self) -> int:
         """Return the cluster time in microseconds since 1970."""
         return self.engine.core.clock.time_us(now_us())
+
+
+@cache
+def _slot_heads(prefix: bytes) -> list[bytes]:
+    """Return the bytes before the key in a slot of one namespace, for each length of a key."""
+    return [prefix + length.to_bytes(2, "big") for length in range(KEY_BYTES_MAX + 1)]
 
 
 def _namespace_in(configuration: Configuration, name: str | None) -> NamespaceInfo:

@@ -20,7 +20,7 @@ from quorumcache.core.client.epoch_change import move_to_epoch
 from quorumcache.core.client.outcome import Outcome
 from quorumcache.core.config import Configuration, NodeInfo, SignedConfiguration
 from quorumcache.core.config.succession import valid_configurations
-from quorumcache.core.messages import SILENCE_PROTOCOL, AnyReply
+from quorumcache.core.messages import CONFIRM_PROTOCOL, SILENCE_PROTOCOL, AnyReply
 from quorumcache.core.messages.exact import TOGETHER_PROTOCOL
 from quorumcache.core.proofs.certificate import Verifier
 from quorumcache.driver.runtime.loop_closing import stop_before_close
@@ -178,7 +178,7 @@ class Engine:
         )
         other.signed, other.statistics, other._testifies = self.signed, self.statistics.beside(), False
         other.core.counts, other.core.evidence, other.core.upgraded = core.counts, core.evidence, set(core.upgraded)
-        other.core.telling_silence = set(core.telling_silence)
+        other.core.telling_silence, other.core.confirming = set(core.telling_silence), set(core.confirming)
         return other
 
     def take_findings(self, other: Coordinator) -> None:
@@ -442,7 +442,11 @@ class Engine:
 
     def _note_protocol(self, node: int) -> None:
         core = self.core
-        for protocol, nodes in ((TOGETHER_PROTOCOL, core.upgraded), (SILENCE_PROTOCOL, core.telling_silence)):
+        for protocol, nodes in (
+            (TOGETHER_PROTOCOL, core.upgraded),
+            (SILENCE_PROTOCOL, core.telling_silence),
+            (CONFIRM_PROTOCOL, core.confirming),
+        ):
             if protocol in self.links[node].protocols:
                 nodes.add(node)
             else:

@@ -22,6 +22,7 @@ SAMPLE_US_MIN: Final = 20_000
 _OUTCOME_WORDS: Final[dict[type, str]] = {
     o.Found: "found",
     o.Missed: "missed",
+    o.Confirmed: "confirmed",
     o.Written: "written",
     o.Decided: "written",
     o.Unchanged: "unchanged",
@@ -108,7 +109,7 @@ class Statistics:
             elif type(outcome) is o.Failed:
                 self._failures[outcome.kind] = self._failures.get(outcome.kind, 0) + 1
             else:
-                self._types[type(outcome)] += 1
+                self._types[type(outcome)] += outcome.count if type(outcome) is o.Confirmed else 1
             if timed and token in timed:
                 operation, slot, count, sent_us = timed.pop(token)
                 namespace = slot[1 : 1 + slot[0]].decode()  # Faster than `slot_parts`, which validates the slot.

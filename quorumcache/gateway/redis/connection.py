@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 from quorumcache.gateway.redis.execution.batches import Batches
 from quorumcache.gateway.redis.execution.dispatch import Dispatch
+from quorumcache.gateway.redis.execution.gets import RunningGets, keys_of_gets
 from quorumcache.gateway.redis.protocol.encoding import encode
 from quorumcache.gateway.redis.protocol.output import Output
 from quorumcache.gateway.redis.protocol.parsing import Oversized, ProtocolFault, Requests
@@ -36,7 +37,7 @@ class Connection(asyncio.Protocol):
         self._gateway = gateway
         self._requests = Requests()
         #: The requests that are running.
-        self._dispatch: Dispatch | None = None
+        self._dispatch: Dispatch | RunningGets | None = None
         #: From the admission until the loss of the connection.
         self._is_connected = False
         #: True inside `_go_on`, while the client is behind with reading, and after the last reply.
@@ -181,7 +182,15 @@ class Connection(asyncio.Protocol):
             if self._output.drained is not None:
                 self._output.drained.add_done_callback(self._caught_up)
                 return False
-            batch = [] if self._requests.is_empty and self._batches.is_empty else self._take()
+            if self._requests.is_empty and self._batches.is_empty:
+                batch = []
+            elif keys := self._batches.take_gets():
+                self._account()
+                if self._start_gets(keys):
+                    return True
+                batch = [[b"GET", key] for key in keys]
+            elif (batch := self._take()) and session.is_ordinary and self._start_gets(keys_of_gets(batch)):
+                return True
             if self._wants_end and (not batch or (self._batches.may_block and session.queue is None)):
                 break
             if not batch:
@@ -201,6 +210,14 @@ class Connection(asyncio.Protocol):
         self._send_pushes()
         self._output.close()
         return False
+
+    def _start_gets(self, keys: list[bytes]) -> bool:
+        """Return whether there are `keys`, and their GETs have begun on the fast path."""
+        if not keys or not (gets := RunningGets(self.session, keys, self._answer)).start():
+            return False
+        self.session.replies_bytes = self.session.read_bytes = 0
+        self._dispatch = gets
+        return True
 
     def _caught_up(self, _: object) -> None:
         self._is_held = False

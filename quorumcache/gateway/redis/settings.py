@@ -57,12 +57,16 @@ class Settings:
     script_s_max: float = 2.0
     #: If False, EVAL and SCRIPT are refused, and no Lua worker starts.
     scripts: bool = True
+    #: The memory for copies of the strings that GET has read. Nodes confirm a copy before each use. 0 for no copies.
+    copies_bytes_max: int = 64 << 20
 
     def __post_init__(self) -> None:
         if self.maxmemory_policy not in POLICIES:
             raise Misuse(f"there is no policy {self.maxmemory_policy[:80]!r}: choose one of {', '.join(POLICIES)}")
         if not SCRIPT_S_RANGE[0] <= self.script_s_max <= SCRIPT_S_RANGE[1]:
             raise Misuse("the time limit of scripts has to be between {:g} and {:g} seconds".format(*SCRIPT_S_RANGE))
+        if self.copies_bytes_max < 0:
+            raise Misuse("the memory for copies has to be 0 or more")
         if self.port is None and self.unix_socket is None:
             raise Misuse("the gateway needs a port or a Unix socket")
         if self.password == "":

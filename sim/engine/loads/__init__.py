@@ -7,6 +7,7 @@ from typing import Final
 from sim.engine.cluster import Cluster
 from sim.engine.loads.audits import AuditLoad
 from sim.engine.loads.base import Load
+from sim.engine.loads.copies import CopyLoad
 from sim.engine.loads.disks import DiskLoad
 from sim.engine.loads.drafts import DraftLoad
 from sim.engine.loads.evictions import EvictionLoad
@@ -28,6 +29,7 @@ _LOADS: Final[dict[str, type[Load]]] = {
     "increments": IncrementLoad,
     "evictions": EvictionLoad,
     "disk": DiskLoad,
+    "copies": CopyLoad,
 }
 
 

@@ -6,7 +6,7 @@ from __future__ import annotations
 
 import time
 
-from quorumcache.gateway.redis.execution.table import Command, find
+from quorumcache.gateway.redis.execution.table import COMMANDS, Command, find
 from quorumcache.gateway.redis.protocol.parsing import Oversized, ProtocolFault, Requests
 from quorumcache.gateway.redis.state.session import CALLS_MAX, Session
 
@@ -30,6 +30,16 @@ class Batches:
     def is_empty(self) -> bool:
         """Whether nothing is left over from the last batch."""
         return self._ahead is None and self._fault is None
+
+    def take_gets(self) -> list[bytes]:
+        """Return the keys of the next batch if it has only GETs that nobody observes. Otherwise call `take`."""
+        session = self._session
+        if not self.is_empty or session.reply_mode != "on" or not session.is_ordinary or session.is_observed:
+            return []
+        if keys := self._requests.next_gets(session.calls_max):
+            session.active_s, session.only_publishes, session.is_skipped = time.monotonic(), False, False
+            self._commands.append((COMMANDS[b"get"], [b"GET", keys[-1]]))  # The slow log shows the last command.
+        return keys
 
     def take(self) -> list[list[bytes]]:
         """Return the next batch, which is empty if more bytes are needed. Raises ProtocolFault."""

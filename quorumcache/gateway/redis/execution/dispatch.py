@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any, Final, NamedTuple
 
 from quorumcache.errors import QuorumCacheError
-from quorumcache.gateway.redis.execution.gets import Ended, RunningGets, are_gets
 from quorumcache.gateway.redis.execution.jobs import (
     REPLIES_BYTES_MAX,
     TOO_MUCH,
@@ -27,6 +26,9 @@ from quorumcache.redis_store.errors import NO_AUTH, Fault, fault_of, unknown_com
 #: The limits of a transaction's queue.
 QUEUE_MAX: Final = 16_384
 QUEUE_BYTES_MAX: Final = 16 << 20
+
+#: Takes None when commands have their replies, or an unexpected exception.
+Ended = Callable[[Exception | None], None]
 
 
 class _Together(NamedTuple):
@@ -72,14 +74,6 @@ class Dispatch:
 
     def start(self) -> None:
         """Begin the work."""
-        session = self._session
-        is_ordinary = self._queues and session.queue is None and session.is_authenticated and not session.subscriptions
-        if is_ordinary and are_gets(self._requests):
-            session.ran, session.last_command, self._steps = ["get"] * len(self._requests), "get", self._after_gets()
-            self._running = gets = RunningGets(session, self._requests, self.replies, self._go_on)
-            if gets.start():
-                return
-            session.ran, self._running = [], None
         self._steps = self._all_steps()
         self._go_on(None)
 
@@ -139,7 +133,7 @@ class Dispatch:
         if together:
             yield from self._together(together, their_way)
         session.ran += filter(None, names)
-        _count_errors(session, names, replies)
+        count_errors(session, names, replies)
 
     def _together(self, calls: list[Numbered], way: str | None) -> Iterator[_Step]:
         session, before_bytes = self._session, self._session.replies_bytes
@@ -153,11 +147,6 @@ class Dispatch:
         bound(session, self.replies, calls[0][0])
         if are_jobs:
             session.memory.made(len(calls), session.replies_bytes - before_bytes)
-
-    def _after_gets(self) -> Iterator[_Step]:
-        bound(self._session, self.replies)
-        _count_errors(self._session, self._session.ran, self.replies)
-        yield from ()
 
     # --- taking the steps ---
 
@@ -218,7 +207,7 @@ def _way_of(call: Call) -> str | None:
     return kind if kind == "steps" else None
 
 
-def _count_errors(session: Session, names: list[str], replies: list[Any]) -> None:
+def count_errors(session: Session, names: list[str], replies: list[Any]) -> None:
     """Count the error replies. `names` has the command of each reply, or an empty name if it did not run."""
     for number, reply in enumerate(replies):
         if isinstance(reply, Fault):

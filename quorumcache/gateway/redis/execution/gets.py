@@ -1,58 +1,123 @@
-"""The fast path for GET in exact databases. Most reads find a string, and then need no generator and no timer."""
+"""The fast path for a run of GETs. A key needs no generator, and one with a copy no object at all.
+
+The gateway keeps the encoded replies as copies (§4, copies), and one confirmation serves all connections. The data of a
+copy is empty if the string is missing. Keys without a copy are read. Any outcome other than a short string goes to the
+normal GET (steps.py).
+"""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
 from typing import Any, Final
 
-from quorumcache.core.client.outcome import Found, Outcome
+from quorumcache.core.client.copies import Copy
+from quorumcache.core.client.outcome import Confirmed, Found, Missed, Outcome
 from quorumcache.core.model import SALT_BYTES
-from quorumcache.driver.pipeline import begin_reads
+from quorumcache.driver.pipeline import begin_reads, begin_with_copies
+from quorumcache.gateway.redis.execution.dispatch import Ended, bound, count_errors
 from quorumcache.gateway.redis.execution.steps import RunningSteps
 from quorumcache.gateway.redis.execution.table import COMMANDS, Call
+from quorumcache.gateway.redis.protocol.encoding import encode, joined
 from quorumcache.gateway.redis.state.session import Session
 from quorumcache.redis_store.errors import Fault
+from quorumcache.redis_store.executor.memory import LARGE_VALUE_BYTES, READS_FREE
 from quorumcache.redis_store.executor.store import are_all_absent
 
-Ended = Callable[[Exception | None], None]
 _GET: Final = (b"GET", b"get")
 
 
-def are_gets(requests: list[list[bytes]]) -> bool:
-    """Return whether all requests are valid GET commands."""
-    for words in requests:  # noqa: SIM110 - a generator would take three times as long
+def keys_of_gets(requests: list[list[bytes]]) -> list[bytes]:
+    """Return the keys if all requests are valid GET commands, and otherwise none."""
+    for words in requests:
         if len(words) != 2 or words[0] not in _GET:
-            return False
-    return True
+            return []
+    return [key for _, key in requests]
 
 
 class RunningGets:
-    """Reads the keys of GET `requests`. Any outcome other than a string goes to the normal GET (steps.py)."""
+    """Answers a GET for each of `keys`, and then calls `ended` with None or with an unexpected exception."""
 
-    __slots__ = ("_database", "_ended", "_probed", "_replies", "_requests", "_rest", "_session", "_slots")
+    __slots__ = (
+        "_database",
+        "_ended",
+        "_found",
+        "_is_waiting",
+        "_keys",
+        "_left",
+        "_missing",
+        "_others",
+        "_outcomes",
+        "_probed",
+        "_probes",
+        "_replies",
+        "_rest",
+        "_session",
+        "_slots",
+        "_unconfirmed",
+    )
 
-    def __init__(self, session: Session, requests: list[list[bytes]], replies: list[Any], ended: Ended) -> None:
+    def __init__(self, session: Session, keys: list[bytes], ended: Ended) -> None:
         self._session = session
         self._database = session.gateway.databases[session.database]
-        self._requests = requests
-        self._replies = replies
+        self._keys = keys
         self._ended = ended
-        self._rest: RunningSteps | None = None
+        self._is_waiting = False
+        #: The numbers of the keys without a copy, and the outcomes of their reads.
+        self._missing: list[int] = []
+        self._outcomes: list[Outcome] = []
+        #: The number of a key whose string is missing -> the guesses that it is no map or set either.
+        self._probes: dict[int, list[Copy]] = {}
+        self._unconfirmed: list[Copy] = []
         self._probed: asyncio.Future[list[Outcome]] | None = None
+        self._rest: RunningSteps | None = None
+        #: The replies that are not encoded yet, at the numbers where `_replies` has none.
+        self._others: list[Any] = []
 
     def start(self) -> bool:
-        """Send the reads. Return False, and send nothing, if the commands cannot use the fast path."""
-        gateway, database = self._session.gateway, self._database
-        if not database.is_exact or database.routes or gateway.loop.time() < gateway.replies.careful_until_s:
+        """Send the questions. Return False, and send nothing, if the commands cannot use the fast path."""
+        session, database = self._session, self._database
+        gateway = session.gateway
+        if database.routes or database.strings.is_encrypted:
             return False
         try:
-            self._slots = slots = [database.string_slot(key) for _, key in self._requests]
+            self._slots = slots = database.string_slots(self._keys)
         except Fault:
             return False
-        if len(slots) == 1 and not gateway.executor.eviction.was_used(slots[0]):
-            self._send_probes()
-        return begin_reads(gateway.operations, slots, self)
+        self._found = found = gateway.copies.find(slots)
+        #: The encoded replies.
+        self._replies: list[Any] = [copy and copy.data for copy in found]
+        wanted: list[Any] = found
+        unknown: list[bytes] = []
+        if not all(self._replies):
+            wanted, unknown = self._sort_out(), [slots[number] for number in self._missing]
+            if len(unknown) > READS_FREE and gateway.loop.time() < gateway.replies.careful_until_s:
+                return False
+            if unknown and len(slots) == 1 and database.is_exact and not gateway.executor.eviction.was_used(slots[0]):
+                self._send_probes()
+        self._left = begin_with_copies(gateway.operations, gateway.copies, wanted, unknown, self)
+        if not self._left:
+            return False
+        self._is_waiting = True
+        gateway.deadlines.begin(self)
+        session.ran, session.last_command = ["get"] * len(slots), "get"
+        return True
+
+    def _sort_out(self) -> list[Copy]:
+        """Note the keys that have to be read, and return the copies to confirm."""
+        database, wanted = self._database, []
+        for number, copy in enumerate(self._found):
+            if copy is not None and not copy.data and database.collections:
+                # A key may move from a map to the string's slot. So each node has to answer for both in one step.
+                if len(database.strings.configuration.groups) > 1:
+                    copy = self._found[number] = None
+                else:
+                    probes = self._probes[number] = [Copy(probe.slot) for probe in database.probes(self._keys[number])]
+                    wanted += probes
+            if copy is None:
+                self._missing.append(number)
+            else:
+                wanted.append(copy)
+        return wanted
 
     def _send_probes(self) -> None:
         """Look for the only key among the maps and sets, as a miss has to before it can rule out WRONGTYPE.
@@ -61,43 +126,125 @@ class RunningGets:
         go to other groups of nodes.
         """
         gateway = self._session.gateway
-        if probes := [probe.slot for probe in self._database.probes(self._requests[0][1])]:
+        if probes := [probe.slot for probe in self._database.probes(self._keys[0])]:
             self._probed = gateway.loop.create_future()
             begin_reads(gateway.operations, probes, self._probed)
 
     def stop(self) -> None:
         """Abandon the commands."""
-        self._requests = []
+        self._is_waiting = False
+        self._session.gateway.deadlines.end(self)
         if self._rest is not None:
             self._rest.stop()
 
+    def give_up(self) -> None:
+        """End the commands, because their time is over."""
+        self.stop()
+        timeout_s, count = self._session.gateway.deadlines.timeout_s, len(self._keys)
+        self._replies = [None] * count
+        self._others = [Fault(f"UNAVAILABLE no result within {timeout_s:g} s: too few nodes answered")] * count
+        self._ended(None)
+
+    def encoded(self) -> list[bytes]:
+        """Return the bytes of the replies, in pieces."""
+        if not self._others:
+            return joined(self._replies)
+        session, out = self._session, []
+        bound(session, self._others)
+        count_errors(session, session.ran, self._others)
+        for reply, other in zip(self._replies, self._others, strict=True):
+            if reply:
+                out.append(reply)
+            else:
+                encode(out, other, session.resp3)
+        return joined(out)
+
+    # --- outcomes ---
+
     def done(self) -> bool:
         """Return whether the commands were abandoned."""
-        return not self._requests
+        return not self._is_waiting
 
-    def set_result(self, outcomes: list[Outcome], /) -> None:
-        """Take the outcomes of the reads."""
-        if not self._requests:
+    def set_result(self, result: Outcome | list[Outcome], /) -> None:
+        """Take the outcome of a confirmation, or those of the reads."""
+        if not self._is_waiting:
             return
-        session, rest = self._session, []
-        gateway, memory = session.gateway, session.memory
-        probed = self._probed
-        if probed is not None and probed.done() and are_all_absent(gateway.operations, outcomes + probed.result()):
-            gateway.counts.tally.misses_count += 1
-            self._ended(None)  # The reply is None already.
-            return
-        memory.took(outcomes)
-        for number, outcome in enumerate(outcomes):
-            # A value that begins with 0xC1 may be a root or have an envelope, so the normal GET has to decode it.
-            if type(outcome) is Found and not outcome.salted.startswith(b"\xc1", SALT_BYTES):
-                self._replies[number] = outcome.salted[SALT_BYTES:]
-                gateway.executor.eviction.use(self._slots[number])
-            else:
-                call = Call(COMMANDS[b"get"], self._requests[number], session, self._database, outcome=outcome)
-                rest.append((number, call))
-        gateway.counts.tally.hits_count += len(outcomes) - len(rest)
-        if rest:
-            self._rest = RunningSteps(gateway.operations, gateway.deadlines, memory, rest, self._replies, self._ended)
-            self._rest.start()
+        if isinstance(result, list):
+            self._outcomes = result
         else:
+            assert type(result) is Confirmed
+            self._unconfirmed += result.unconfirmed
+        self._left -= 1
+        if self._left:
+            return
+        self.stop()
+        try:
+            self._rest = self._take_results()
+        except Exception as bug:  # noqa: BLE001 - a bug must not leave a client waiting, or lose others' outcomes
+            self._ended(bug)
+            return
+        if self._rest is None:
             self._ended(None)
+        else:
+            self._rest.start()
+
+    def _take_results(self) -> RunningSteps | None:
+        """Make and count the replies that are known. Return the commands that have to go on, if any."""
+        session, replies, database = self._session, self._replies, self._database
+        gateway, hits, size = session.gateway, self._slots, 0
+        rest: dict[int, Outcome | None] = {}
+        if self._unconfirmed or not all(replies):
+            self._others = others = [None] * len(replies)
+            if self._unconfirmed:
+                rest = dict.fromkeys(self._take_back())
+            size = self._take_reads(rest)
+            hits = [
+                slot for slot, reply, other in zip(hits, replies, others, strict=True) if reply or other is not None
+            ]
+            gateway.counts.tally.misses_count += len(replies) - len(hits) - len(rest)
+        gateway.counts.tally.hits_count += len(hits)
+        session.memory.made(len(replies), size + sum(map(len, filter(None, replies))))
+        if database.is_exact:
+            gateway.executor.eviction.use_all(hits)
+        if not rest:
+            return None
+        calls = [
+            (number, Call(COMMANDS[b"get"], [b"GET", self._keys[number]], session, database, outcome=outcome))
+            for number, outcome in rest.items()
+        ]
+        return RunningSteps(gateway.operations, gateway.deadlines, session.memory, calls, self._others, self._ended)
+
+    def _take_back(self) -> list[int]:
+        """Remove the replies whose copies were not confirmed, and return their numbers."""
+        self._session.gateway.copies.note_failure()
+        failed = set(self._unconfirmed)
+        numbers = [
+            number
+            for number, copy in enumerate(self._found)
+            if copy in failed or not failed.isdisjoint(self._probes.get(number, ()))
+        ]
+        for number in numbers:
+            self._replies[number] = None
+        return numbers
+
+    def _take_reads(self, rest: dict[int, Outcome | None]) -> int:
+        """Take the short strings that were read, and add the other outcomes to `rest`. Return all values' bytes."""
+        gateway, probed, size = self._session.gateway, self._probed, 0
+        copies, core = gateway.copies, gateway.operations.engine.core
+        for number, outcome in zip(self._missing, self._outcomes, strict=True):
+            slot = self._slots[number]
+            if type(outcome) is Found:
+                size += len(outcome.salted)
+                # A value that begins with 0xC1 may be a root or have an envelope, so the normal GET has to decode it.
+                if not outcome.salted.startswith(b"\xc1", SALT_BYTES):
+                    value = self._others[number] = outcome.salted[SALT_BYTES:]
+                    if len(value) <= LARGE_VALUE_BYTES and copies.wants(slot, outcome):
+                        copies.keep(core, slot, outcome, b"$%d\r\n%b\r\n" % (len(value), value), len(value))
+                    continue
+            elif type(outcome) is Missed:
+                if copies.wants(slot, outcome):
+                    copies.keep(core, slot, outcome, b"", 0)
+                if probed and probed.done() and are_all_absent(gateway.operations, [outcome, *probed.result()]):
+                    continue  # The reply is None already.
+            rest[number] = outcome
+        return size

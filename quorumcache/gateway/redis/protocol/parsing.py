@@ -6,6 +6,9 @@ allocates a list as long as a header claims. This parser limits everything (docs
 
 from __future__ import annotations
 
+import re
+from collections.abc import Callable
+from functools import cache
 from typing import Final
 
 ARGUMENTS_MAX: Final = 131_072
@@ -29,6 +32,7 @@ _ARGUMENT_BYTES: Final = 64
 #: The headers of small requests, with their numbers.
 _SMALL_COUNTS: Final = {b"*%d" % count: count for count in range(1, 65)}
 _SMALL_LENGTHS: Final = {b"$%d" % length: length for length in range(2048)}
+_LENGTH_HEADERS: Final = list(_SMALL_LENGTHS)
 
 #: The first words of HTTP requests. A web page could send one to this machine, with Redis commands in its body.
 _HTTP: Final = (b"post", b"host:")
@@ -94,11 +98,8 @@ class Requests:
 
     def next(self) -> list[bytes] | None:
         """Return the next request's arguments, at least one, or None if more bytes are needed. Raises ProtocolFault."""
-        if self._chunks and len(self._data) - self._at + self._waiting >= self._needed:
-            rest = self._data[self._at :]
-            self._data = b"".join((rest, *self._chunks)) if rest or len(self._chunks) > 1 else self._chunks[0]
-            self._at, self._waiting = 0, 0
-            self._chunks.clear()
+        if self._chunks:
+            self._join()
         while True:
             if not self._left:
                 if self._at >= len(self._data):
@@ -130,6 +131,38 @@ class Requests:
             if self._refusal:
                 arguments, self._refusal = Oversized(self._refusal), ""
             return arguments
+
+    def next_gets(self, count_max: int) -> list[bytes]:
+        """Return the keys of the next `count_max` requests, or of all that are left, if these are small GETs.
+
+        Otherwise return none, and leave all requests to `next`.
+        """
+        if self._chunks:
+            self._join()
+        data = self._data
+        if self._left or (run := _gets(count_max)(data, self._at)) is None:
+            return []
+        lines = run[0].split(b"\r\n")
+        keys = lines[4::5]
+        # The pattern takes each key to end at a line break. That is true only if the announced lengths agree.
+        if [_LENGTH_HEADERS[len(key)] for key in keys] != lines[3::5]:
+            return []
+        if run.end() == len(data):
+            self._data, self._at, self._needed = b"", 0, 1
+            self.is_empty = not self._chunks
+        elif len(keys) == count_max:
+            self._at = run.end()
+        else:
+            return []
+        return keys
+
+    def _join(self) -> None:
+        """Append the later bytes, if there are enough of them to parse something."""
+        if len(self._data) - self._at + self._waiting >= self._needed:
+            rest = self._data[self._at :]
+            self._data = b"".join((rest, *self._chunks)) if rest or len(self._chunks) > 1 else self._chunks[0]
+            self._at, self._waiting = 0, 0
+            self._chunks.clear()
 
     def _small(self) -> list[bytes] | None:
         """Return the next request if it is complete, valid and small, as most are. Otherwise change nothing."""
@@ -237,6 +270,13 @@ class Requests:
         if words and words[0].lower() in _HTTP:
             raise ProtocolFault("Protocol error: this is an HTTP request, but the gateway speaks Redis's protocol")
         return words
+
+
+@cache
+def _gets(count_max: int) -> Callable[[bytes, int], re.Match[bytes] | None]:
+    """Return a function that matches 1 to `count_max` GETs of keys without line breaks."""
+    one = rb"\*2\r\n\$3\r\n(?:GET|get)\r\n\$[0-9]{1,4}+\r\n[^\r]{1,1024}+\r\n"
+    return re.compile(rb"(?:%b){1,%d}" % (one, count_max)).match
 
 
 def split_line(line: bytes) -> list[bytes]:

@@ -114,6 +114,12 @@ class Session:
         return self.id in self.gateway.activity.monitors
 
     @property
+    def is_ordinary(self) -> bool:
+        """Whether the client has authenticated, and is neither in a transaction nor a subscriber."""
+        is_subscriber = self.channels or self.patterns or self.shard_channels
+        return self.is_authenticated and self.queue is None and not is_subscriber
+
+    @property
     def is_observed(self) -> bool:
         """Whether a monitor or the tracking needs to know the session's commands."""
         return bool(self.gateway.activity.monitors or self.tracker)

@@ -8,6 +8,7 @@ import time
 from typing import TYPE_CHECKING
 
 from quorumcache.client import Client
+from quorumcache.core.client.copies import COPY_BYTES, Copies
 from quorumcache.gateway.redis.lua.libraries import Libraries
 from quorumcache.gateway.redis.lua.runner import Runner
 from quorumcache.gateway.redis.lua.scripting import Scripts
@@ -45,6 +46,8 @@ class SharedState:
         self.worker = worker
         self.databases = databases_of(self.operations, settings.databases, settings.prefixes)
         self.deadlines = Deadlines(asyncio.get_running_loop(), settings.timeout_s)
+        #: The replies to GETs (execution/gets.py).
+        self.copies = Copies(settings.copies_bytes_max // COPY_BYTES, settings.copies_bytes_max)
         self.channels = Channels()
         parts = [part for database in self.databases.values() for _, part in database.parts]
         self.notifications = Notifications(client, self.channels, parts)

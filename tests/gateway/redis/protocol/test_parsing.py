@@ -5,6 +5,8 @@ See docs/gateways/redis.md.
 
 from __future__ import annotations
 
+import random
+
 import hiredis
 import pytest
 from hypothesis import given
@@ -209,3 +211,41 @@ def test_integers_are_parsed_as_strictly_as_in_redis(word: bytes) -> None:
     """Only texts that Redis accepts as integers are integers."""
     with pytest.raises(Fault, match="not an integer"):
         integer(word)
+
+
+_PIECES = (
+    *(b"*2\r\n$3\r\nGET\r\n$1\r\na\r\n", b"*2\r\n$3\r\nget\r\n$2\r\nb\n\r\n") * 6,
+    *(b"*2\r\n$3\r\nGET\r\n$%d\r\n%b\r\n" % (len(key), key) for key in (b"", b"\r\n", b"k" * 1024, b"k" * 1025)),
+    *(b"*2\r\n$3\r\nGET\r\n$%b\r\na\r\n" % length for length in (b"01", b"0", b"2", b"21", b"-1", b"3000000")),
+    *(b"*2\r\n$3\r\nSET\r\n$1\r\na\r\n", b"*3\r\n$3\r\nGET\r\n$1\r\na\r\n", b"*1\r\n", b"$20\r\n", b"GET a\r\n"),
+)
+
+
+def test_runs_of_gets_are_parsed_as_single_requests_are() -> None:
+    def parsed(chunks: list[bytes], count_max: int) -> list[object]:
+        requests, seen = Requests(), list[object]()
+        try:
+            for chunk in chunks:
+                requests.feed(chunk)
+                while not requests.is_empty:
+                    if count_max and (keys := requests.next_gets(count_max)):
+                        assert len(keys) <= count_max
+                        runs.append(len(keys))
+                        seen += [[b"GET", key] for key in keys]
+                    elif (request := requests.next()) is None:
+                        break
+                    else:
+                        seen.append([request[0].upper(), *request[1:]])
+                seen.append(requests.held_bytes)
+        except ProtocolFault as fault:
+            seen.append(str(fault))
+        return seen
+
+    draw, runs = random.Random(1), list[int]()
+    for _ in range(2000):
+        data = b"".join(draw.choices(_PIECES, k=draw.randint(1, 8)))
+        cuts = sorted(draw.randrange(len(data)) for _ in range(draw.choice((0, 1, 4))))
+        chunks = [data[low:high] for low, high in zip([0, *cuts], [*cuts, len(data)], strict=True) if low < high]
+        assert parsed(chunks, draw.choice((1, 3, 128))) == parsed(chunks, 0), chunks
+    assert len(runs) > 500
+    assert max(runs) > 3

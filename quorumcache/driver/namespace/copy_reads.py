@@ -1,0 +1,132 @@
+"""The reads of a near cache without staleness. They go through copies that nodes confirm (§4, copies)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any
+
+from quorumcache.core.client.copies import Copies, Copy
+from quorumcache.core.client.outcome import Found, Missed, Outcome
+from quorumcache.driver.namespace.operations import Operations
+from quorumcache.driver.runtime.engine import Engine, Token
+from quorumcache.driver.runtime.outcomes import values_of
+from quorumcache.driver.values.arguments import Key, distinct_keys
+from quorumcache.driver.values.envelope import STALE_VALUE
+
+
+class CopyReads:
+    """Reads as `Client` does, and keeps the outcomes as copies.
+
+    Each call names its `operations`: those given here, or after `share` those of a blocking driver.
+    """
+
+    def __init__(self, operations: Operations, count_max: int, bytes_max: int) -> None:
+        self._connection = operations.connection
+        self._bounds = count_max, bytes_max
+        self._copies = Copies(count_max, bytes_max)
+        #: A blocking driver's engine, and its copies. It shares none, because it runs beside the event loop and may be
+        #: interrupted at any step.
+        self._blocking: tuple[Engine, Copies] | None = None
+        self._hits = self._misses = 0
+
+    def share(self) -> None:
+        """Leave half of the room to a blocking driver. Call this before the first read."""
+        count_max, bytes_max = self._bounds
+        self._copies = Copies(count_max // 2, bytes_max // 2)
+        self._bounds = count_max - count_max // 2, bytes_max // 2
+
+    @property
+    def counts(self) -> dict[str, int]:
+        """See `NearCache.counts`."""
+        blocking = self._blocking
+        both = [self._copies] if blocking is None else [self._copies, blocking[1]]
+        entries, size = sum(map(len, both)), sum(copies.bytes_used for copies in both)
+        return {"hits": self._hits, "misses": self._misses, "entries": entries, "bytes": size}
+
+    def forget(self, slot: bytes) -> None:
+        """Drop the event loop's copy of `slot`, which is about to be out of date."""
+        self._copies.forget(slot)
+
+    def clear(self) -> None:
+        """Drop all copies."""
+        self._copies.clear()
+        self._blocking = None
+
+    async def get(self, operations: Operations, key: Key, default: Any) -> Any:
+        """See `NearCache.get`."""
+        slot, connection = operations.slot(key), operations.connection
+        copies = self._copies if connection is self._connection else self._copies_of(connection.engine)
+        copy = copies.find_one(slot)
+        if copy is None:
+            outcome = await operations.read(slot)
+        else:
+            outcome = await operations.runner.one(
+                lambda token: connection.engine.core.read_copy(copies, copy, token), is_write=False
+            )
+        if copy is not None and outcome is copy.data:
+            self._hits += 1
+        else:
+            self._misses += 1
+            if copy is not None:
+                copies.note_failure()
+            if copies.wants(slot, outcome):
+                _keep(operations, copies, slot, outcome)
+        if type(outcome) is Found:
+            value = operations.decode((slot, outcome))
+            return default if value is STALE_VALUE else value
+        operations.check_miss(outcome)
+        return default
+
+    async def get_many(self, operations: Operations, keys: Iterable[Key]) -> dict[Key, Any]:
+        """See `NearCache.get_many`."""
+        wanted, connection = distinct_keys(keys), operations.connection
+        slots = [operations.slot(key) for key in wanted]
+        copies = self._copies if connection is self._connection else self._copies_of(connection.engine)
+        known = copies.find(slots)
+        outcomes = await (
+            _read_through(operations, copies, slots, known) if any(known) else operations.read_many(slots)
+        )
+        found, hits_count = [], 0
+        for key, slot, copy, outcome in zip(wanted, slots, known, outcomes, strict=True):
+            if copy is not None and outcome is copy.data:
+                hits_count += 1
+            elif copies.wants(slot, outcome):
+                _keep(operations, copies, slot, outcome)
+            if type(outcome) is Found:
+                found.append((key, (slot, outcome)))
+            else:
+                operations.check_miss(outcome)
+        self._hits += hits_count
+        self._misses += len(slots) - hits_count
+        if hits_count < len(known) - known.count(None):
+            copies.note_failure()
+        return values_of(found, operations.decode)
+
+    def _copies_of(self, engine: Engine) -> Copies:
+        blocking = self._blocking
+        if blocking is None or blocking[0] is not engine:
+            blocking = self._blocking = engine, Copies(*self._bounds)
+        return blocking[1]
+
+
+async def _read_through(
+    operations: Operations, copies: Copies, slots: list[bytes], known: list[Copy | None]
+) -> list[Outcome]:
+    """Return the outcomes of reads of `slots`. `known` has the copy of each, or None."""
+
+    def begin(token: Token, i: int) -> None:
+        if (copy := known[i]) is None:
+            operations.connection.engine.core.read(slots[i], token)
+        else:
+            operations.connection.engine.core.read_copy(copies, copy, token)
+
+    return await operations.run_many(len(slots), begin, is_write=False)
+
+
+def _keep(operations: Operations, copies: Copies, slot: bytes, outcome: Outcome) -> None:
+    if type(outcome) is Found:
+        # After a full read, the outcome holds on to a whole certificate.
+        found = outcome if outcome.entry is None else Found(outcome.header, outcome.salted)
+        copies.keep(operations.engine.core, slot, found, found, len(found.header) + len(found.salted))
+    elif type(outcome) is Missed:
+        copies.keep(operations.engine.core, slot, outcome, outcome, len(outcome.header))
