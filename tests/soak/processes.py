@@ -11,14 +11,15 @@ from typing import Final
 from quorumcache import Client
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.errors import OutcomeUnknown, Unavailable
+from quorumcache.ops.divergence import diverging
 from quorumcache.testing import LocalCluster
 
 _OP_TIME_S: Final = 1.0
 _MAX_SKEW_S: Final = 0.1
 #: How long nodes remember a deleted key. Outages last up to twice as long.
 _KEPT_S: Final = 3 * _OP_TIME_S + 4 * _MAX_SKEW_S
-#: After the faults, nodes have this long to repair each other.
-_REPAIR_S: Final = 15.0
+#: After the faults, nodes have this long to repair each other. Anti-entropy puts off a shard that is being written.
+_REPAIR_S_MAX: Final = 60.0
 _WRITERS: Final = 4
 _KEYS_EACH: Final = 25
 _TRIES: Final = 5
@@ -101,7 +102,7 @@ async def run(seed: int, seconds: float) -> Findings:
                 tasks.create_task(writer.work(stop))
             await _kill_nodes(cluster, draw, seconds, findings)
             stop.set()
-        await asyncio.sleep(_REPAIR_S)
+        await _await_repair(cluster, findings)
         await cluster.kill(draw.randrange(4))
         await asyncio.gather(*(writer.audit() for writer in writers))
         _check_counter(writers, await writers[0].exact.incr("counter") - 1, findings)
@@ -118,6 +119,17 @@ async def _kill_nodes(cluster: LocalCluster, draw: random.Random, seconds: float
         findings.counts["killed nodes"] += len(nodes)
         await asyncio.sleep(draw.uniform(0, 2 * _KEPT_S))
         await asyncio.gather(*map(cluster.restart, nodes))
+
+
+async def _await_repair(cluster: LocalCluster, findings: Findings) -> None:
+    loop = asyncio.get_running_loop()
+    start_s = loop.time()
+    while not (found := await diverging(cluster.configuration, timeout_s=5)).all_agree:
+        if loop.time() > start_s + _REPAIR_S_MAX:
+            findings.violations.append(f"the nodes still differ {_REPAIR_S_MAX:g} s after the last fault: {found}")
+            break
+        await asyncio.sleep(1)
+    findings.counts["seconds of repair"] += round(loop.time() - start_s)
 
 
 def _check_counter(writers: list[Writer], total: int, findings: Findings) -> None:
