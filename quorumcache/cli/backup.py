@@ -12,7 +12,7 @@ from quorumcache.cli import options
 from quorumcache.cli.formatting import bytes_text, time_text
 from quorumcache.cli.options import ClusterOption, DataKeysOption, KeyOption, TimeoutOption, names_in
 from quorumcache.cli.progress import progress_line
-from quorumcache.errors import InvalidProof, Misuse, QuorumCacheError
+from quorumcache.errors import InvalidProof, Misuse, PermissionDenied, QuorumCacheError
 
 if TYPE_CHECKING:
     from collections import Counter
@@ -62,7 +62,9 @@ def backup(
     with create_backup(file) as writer, progress_line() as show:
         signed = options.follow_epochs(cluster, timeout)[0]
         names = names_in(namespaces) or [space.name for space in signed.configuration.namespaces]
-        names += (homes := _homes_of(names, signed.configuration, secret.public if secret else b""))
+        reader = secret.public if secret else b""
+        _check_rights(names, signed.configuration, reader)
+        names += (homes := _homes_of(names, signed.configuration, reader))
         contents = run_loop(
             back_up(signed, secret, names, writer, timeout_s=timeout, wait_s=wait, directory=file.parent, show=show)
         )
@@ -167,6 +169,18 @@ def verify_backup(file: Path, cluster: Path | None) -> None:
     if cluster is None:
         typer.echo("Anybody can create a cluster of that name. To check that it is yours, add --cluster.")
     _fail_for(faults, "backup", "The signatures are valid, and restore writes all whole keys")
+
+
+def _check_rights(names: list[str], configuration: Configuration, reader: bytes) -> None:
+    """Raise PermissionDenied unless `reader` may read all keys of `names`. Otherwise a denial looks like a timeout."""
+    from quorumcache.core.config.rights import READ
+
+    for space in configuration.namespaces:
+        if space.name in names and not configuration.rights_table.may(reader, READ, space.name.encode(), b""):
+            raise PermissionDenied(
+                f"a backup of {space.name} needs the --key of a writer who may read all its keys. "
+                "Or choose other namespaces with --namespace"
+            )
 
 
 def _homes_of(names: list[str], configuration: Configuration, reader: bytes) -> list[str]:

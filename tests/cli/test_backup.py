@@ -125,3 +125,12 @@ async def test_a_key_with_too_many_siblings_does_not_stop_a_restore(
         assert "restored: 1\n" in await run_beside("restore", file, *options, code=8)
         assert "'many' in s is left out" in caplog.text
         assert await client.siblings("many").values() == [b"v", b"v"]
+
+
+async def test_a_backup_without_the_right_to_read_an_exact_namespace_asks_for_a_key(tmp_path: Path) -> None:
+    file, place = tmp_path / "backup", tmp_path / "c"
+    spaces = (NamespaceInfo("default"), NamespaceInfo("sessions", "exact", readers=()))
+    async with live(tmp_path, namespaces=spaces, is_new=True) as cluster:
+        cluster.founded.write(place)
+        assert "sessions needs the --key" in await run_beside("backup", file, "--cluster", place, code=5)
+        await run_beside("backup", file, "--cluster", place, "--namespace", "default")
