@@ -123,7 +123,11 @@ async def repeat_commit(view: View, loader: Loader) -> dict[bytes, bytes] | None
         return None  # The first commit may have created the key, and its pages may have been deleted with it since.
     roots, changes = view.snapshot.roots, changes_of(view)
     expected = {slot: roots[slot].version for slot in view.names}
-    result = await commit(database_of(view).strings, expected, changes)
+    # Keys that were created and deleted look untouched. A second RPUSH could bring back a job that a worker has taken.
+    may_repeat = any(expected[slot] for slot in changes) or not view.read
+    result = await commit(database_of(view).strings, expected, changes if may_repeat else {})
+    if isinstance(result, Committed) and not may_repeat:
+        return None
     versions = {
         slot: Content(change.salt + change.value, change.expires_at_us).version if change.kind == PUT else b""
         for slot, change in changes.items()

@@ -114,6 +114,7 @@ class Executor:
         self._spawn(self._poll())
         if self._space.writer is not None:
             self._space.engine.core.on_full = self.eviction.on_full
+            self._space.engine.core.transactions.answers_early = True
             self._spawn(self._follow_priority())
             self._spawn(self.sweeper.free_regularly())
             self._spawn(self.sweeper.sweep_regularly())
@@ -121,7 +122,7 @@ class Executor:
     async def stop(self) -> None:
         """Abandon all jobs. Commits that were sent may still take effect."""
         self._is_stopped = True
-        self.eviction.policy = "noeviction"  # The client may outlive the gateway.
+        self.eviction.stop()
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
@@ -175,7 +176,11 @@ class Executor:
                 self._queue.append(job)
         self._busy.update(groups)
         for group in dict.fromkeys(groups.values()):
-            Batch(self._services, group.jobs, group.names, partial(self._end, group)).start()
+            batch = Batch(self._services, group.jobs, group.names, partial(self._end, group))
+            if any(job.is_write for job in group.jobs):
+                self.eviction.enter(group, group.names, batch.start)
+            else:
+                batch.start()
         for job in late:
             job.done(
                 Fault(f"UNAVAILABLE earlier commands held the keys for {self._timeout_s:g} s. Nothing was written")
@@ -183,6 +188,7 @@ class Executor:
 
     def _end(self, group: _Group, has_succeeded: bool) -> None:
         self._busy -= group.holds
+        self.eviction.leave(group)
         if self._queue and not self._is_stopped:
             if has_succeeded:
                 self._freed |= group.holds

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 from redis.asyncio import Redis
-from redis.exceptions import OutOfMemoryError
+from redis.exceptions import OutOfMemoryError, ResponseError
 
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.errors import OutcomeUnknown
@@ -34,10 +34,30 @@ async def test_an_unconfirmed_write_takes_effect_once_during_eviction(
         serving(await cluster.client()) as gateway,
         Redis(port=gateway.port, socket_timeout=None) as r,
     ):
+        await r.set("a", 0)
         gateway.executor.eviction._namespaces["exact"].evicted_s = time.monotonic()
         monkeypatch.setattr(commits, "commit", unconfirmed)
         assert await r.pipeline().incr("a").incr("b").execute() == [1, 1]
         assert await r.mget("a", "b") == [b"1", b"1"]
+
+
+async def test_an_unconfirmed_push_is_not_repeated_after_its_jobs_were_taken(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def unconfirmed(*arguments: Any) -> None:
+        monkeypatch.undo()
+        await commits.commit(*arguments)
+        await client.namespace("exact").delete_many(["a", "b"])
+        raise OutcomeUnknown("too few nodes answered in time")
+
+    async with (
+        LocalCluster(namespaces=[NamespaceInfo("exact", "exact")], tls=False) as cluster,
+        serving(client := await cluster.client()) as gateway,
+        Redis(port=gateway.port, socket_timeout=None) as r,
+    ):
+        gateway.executor.eviction._namespaces["exact"].evicted_s = time.monotonic()
+        monkeypatch.setattr(commits, "commit", unconfirmed)
+        with pytest.raises(ResponseError, match="OUTCOMEUNKNOWN"):
+            await r.pipeline().rpush("a", "job").rpush("b", "job").execute()
+        assert await r.exists("a", "b") == 0
 
 
 async def test_only_cold_keys_are_evicted_and_only_if_the_policy_allows_it() -> None:
