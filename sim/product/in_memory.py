@@ -10,7 +10,7 @@ from quorumcache.gateway.redis import commands
 from quorumcache.gateway.redis.execution.table import Call, find
 from quorumcache.gateway.redis.state.cursors import Cursors
 from quorumcache.redis_store.database import Database
-from quorumcache.redis_store.errors import Fault, unknown_command
+from quorumcache.redis_store.errors import DAMAGED, Fault, unknown_command
 from quorumcache.redis_store.globs import Glob
 from quorumcache.redis_store.keyspace.keys import Blocked, Keys
 from quorumcache.redis_store.keyspace.view import NotLoaded, Snapshot, View
@@ -66,6 +66,8 @@ class InMemory:
             try:
                 reply = command.atomic(call, Keys(self.view, self.database, 1, self._seed))
             except NotLoaded:
+                if not self.view.missing_pages.keys() <= self.pages.keys():
+                    return Fault(DAMAGED)  # A gateway would delete the key.
                 self._load(snapshot)
                 continue
             except (Fault, Blocked) as error:

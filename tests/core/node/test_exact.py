@@ -334,7 +334,9 @@ def test_nothing_is_evicted_from_an_exact_namespace() -> None:
     assert code_of(cluster, hand.commit()) == "OK"
     slots = cluster.nodes[0].slots
     cluster.now_us += 3600 * S
-    assert not slots._may_evict(lock_slot(), cluster.now_us)
+    free_bytes = slots.memory.bytes_max - slots.memory.bytes_used
+    assert not slots.make_room(lock_slot("another"), free_bytes + 1, cluster.now_us)
+    assert lock_slot() in slots.current
 
 
 def test_a_node_without_state_votes_only_after_waiting_and_recovering() -> None:

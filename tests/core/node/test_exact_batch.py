@@ -133,7 +133,7 @@ def test_entries_that_share_a_batch_keep_their_own_writer_and_ballot(count: int)
         held = slots.current[header_slot(each.header)]
         assert Verifier(verify, [configuration]).check_entry(held.entry()).writer == each.writer
         assert held.ballot == held.entry().certificate.ballot == ballot
-    assert len({held.batch for held in slots.current.values()}) == 1 + count // 3
+    assert len({held.batch for held in slots.current.values()}) == 1
 
 
 def test_a_commit_that_names_a_slot_twice_is_rejected() -> None:

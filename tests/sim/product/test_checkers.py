@@ -83,7 +83,7 @@ def test_a_plain_key_may_be_lost_only_while_a_node_lacks_it(
         world.now_us = START_US + at_s * S
         with registers.writing({"name": value}, "writer"):
             world.now_us += 1
-    registers.may_lose(["name"], gap_s and (START_US + gap_s[0] * S, START_US + gap_s[1] * S))
     world.now_us = START_US + 6 * S
     registers.note_read(["name"], {"name": found}, world.now_us, "reader")
+    registers.may_lose(["name"], gap_s and (START_US + gap_s[0] * S, START_US + gap_s[1] * S))
     assert (registers.problem() == "") == is_right
