@@ -32,8 +32,8 @@ COPY_BYTES: Final = 800
 #: After this time, a node is asked for a copy's digest again, which counts as a use of the key.
 STANDS_US_MAX: Final = 2_000_000
 #: Each call earns a credit of 1. A call that has to read after all costs `FAILURE_CREDIT`.
-FAILURE_CREDIT: Final = 20
-SAVED_CREDIT_MAX: Final = 50 * FAILURE_CREDIT
+FAILURE_CREDIT: Final = 40
+SAVED_CREDIT_MAX: Final = 10 * FAILURE_CREDIT
 #: A node is asked for its changes only if it last had at most this many for each copy of the request, plus a few.
 _CHANGES_PER_COPY: Final = 4
 _CHANGES_FEW: Final = 32

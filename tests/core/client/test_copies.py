@@ -290,14 +290,14 @@ def test_memory_is_bounded_and_a_full_store_wants_only_entries_that_are_read_twi
     assert copies.bytes_used == len(copies) == 0
 
 
-def test_one_call_in_twenty_fails_at_most() -> None:
+def test_one_call_in_forty_fails_at_most() -> None:
     core, copies, failures = Cluster().client().core, Copies(9, 1 << 20), 0
     copies.keep(core, *found("a"), None, 0)
     for call in range(4000):
         if copies.find_one(slot("a")) if call % 2 else copies.find([slot("a")])[0]:
             copies.note_failure()
             failures += 1
-    assert 4000 / 20 <= failures <= 4000 / 20 + 51
+    assert 4000 / 40 <= failures <= 4000 / 40 + 11
 
 
 def test_the_feed_gives_the_same_headers_from_both_ends() -> None:
