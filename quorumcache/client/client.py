@@ -177,9 +177,15 @@ class Client:
             )
         finally:
             del key, data_keys  # Keep them out of tracebacks: a caller may give a secret instead of its path.
-        return await client.__aenter__()
+        return await client._connected()
 
     async def __aenter__(self) -> Self:
+        await self._connected()
+        # Other clients may never be closed, and their event loop may end before a release in the background.
+        self._engine.core.transactions.answers_early = True
+        return self
+
+    async def _connected(self) -> Self:
         try:
             await self._operations.connection.open(is_patient=True)
         except BaseException:

@@ -81,7 +81,8 @@ class TransactionLoad:
                 value = outcome.salted[SALT_BYTES:] if isinstance(outcome, Found) else None
                 cluster.accesses.append(Access({slot: value}, {}, start_us, cluster.now_us))
 
-        client.core.read(slot, client.token(end))
+        transactions = client.core.transactions
+        (transactions.read_value if slot in transactions.releasing else client.core.read)(slot, client.token(end))
 
     def _replace(self, client: ClientProcess, slot: bytes) -> None:
         access = Access({}, {}, self._cluster.now_us)
@@ -104,8 +105,8 @@ class TransactionLoad:
                     client.token(self._note(access)),
                 )
                 if "sessions" in self._cluster.features and len(writes) > 1 and self._stalls.random() < _STALL_CHANCE:
-                    # The decision follows about seven round trips later.
-                    delay_us = int(client.core.round_us * self._stalls.uniform(3, 10))
+                    # The decision follows five to seven round trips later.
+                    delay_us = int(client.core.round_us * self._stalls.uniform(2, 8))
                     self._cluster.world.at(self._cluster.now_us + delay_us, self._stall, client)
 
         client.core.transactions.read(read, client.token(commit))

@@ -8,11 +8,12 @@ from quorumcache.core import messages as m
 from quorumcache.core.client import full_read
 from quorumcache.core.client.exact import write
 from quorumcache.core.client.exact.batch import ExactBatch
-from quorumcache.core.client.exact.draft import change_of, visible
+from quorumcache.core.client.exact.draft import Item, change_of, visible
 from quorumcache.core.client.exact.queue import ExactQueue
 from quorumcache.core.client.exact.write import ExactWrite
 from quorumcache.core.client.outcome import Unchanged
 from quorumcache.core.client.tally import LOST, WON
+from quorumcache.core.model import header_slot
 from quorumcache.core.node import exact_batch
 from quorumcache.core.proofs.certificate import Verifier
 from sim.mutants.base import Catalogue, Patches
@@ -136,3 +137,24 @@ def _verdict_ignores_the_line(patches: Patches) -> None:
 )
 def _verdict_is_always_won(patches: Patches) -> None:
     patches.set(write, "verdict_of", lambda *_: WON)
+
+
+@add(
+    '17, "Early votes", rule 3: a client locks a header only once it wants that header',
+    features=("exact", "transactions", "client_crash"),
+)
+def _early_decision_is_locked(patches: Patches) -> None:
+    def make(vote_ahead: Any) -> Any:
+        def ignore(*_arguments: object) -> None:
+            pass
+
+        def mutant(self: ExactBatch, now_us: int) -> None:
+            vote_ahead(self, now_us)
+            for swap in list(self._ahead):
+                items = [Item(header_slot(swap.header), swap, [(swap, None)], self.end_us)]
+                batch = ExactBatch(self._context, self._group, items, now_us, ignore, ignore, ignore, self._ahead)
+                self._context.schedule(batch)
+
+        return mutant
+
+    patches.wrap(ExactBatch, "_vote_ahead", make)

@@ -59,6 +59,28 @@ def _any_miss_counts(patches: Patches) -> None:
     patches.set(Actor, "is_certain", lambda self, miss: True)
 
 
+@searched.add("18, rule 1: a transaction without marks reads its slots again", world="outdated-reads")
+def _recent_entries_replace_every_read(patches: Patches) -> None:
+    def run(self: Commit) -> Any:
+        yield from self._actor.read(self._expected)  # The search needs a step, and the mutant ignores its result.
+        return (yield from self._attempt(self._actor.recent, 0))
+
+    patches.set(Commit, "run", run)
+
+
+@searched.add("18, rule 6: the caller hears of a commit only after the decision", world="reader")
+def _answers_before_the_decision(patches: Patches) -> None:
+    def make(decide: Any) -> Any:
+        def mutant(self: Commit, *arguments: Any) -> Any:
+            self._actor.outcome = self._committed
+            yield from self._actor.read(self._marked)
+            return (yield from decide(self, *arguments))
+
+        return mutant
+
+    patches.wrap(Commit, "_decide", make)
+
+
 @searched.add("18, rule 2: go on only if all marks are stored", world="unknown-outcomes")
 def _decides_without_all_marks(patches: Patches) -> None:
     def make(mark: Any) -> Any:

@@ -18,7 +18,7 @@ from quorumcache.core.client.outcome import UNKNOWN, Committed, Decided, Failed,
 from quorumcache.core.client.read import outcome_of
 from quorumcache.core.client.transaction import resolve
 from quorumcache.core.client.transaction.commit import Commit
-from quorumcache.core.client.transaction.marks import version_of
+from quorumcache.core.client.transaction.marks import Seen, seen_in, version_of
 from quorumcache.core.client.transaction.steps import Actor, Program, Reads, Stop, Swaps
 from quorumcache.core.config.model import EXACT
 from quorumcache.core.model import PUT, SALT_BYTES, encode_header, header_is_delete, slot_of, stamp_of, value_hash_of
@@ -40,7 +40,7 @@ class World(NamedTuple):
 
     Each key is a letter. A transaction is written "reads>writes". For example, "aB>cD" commits if a still has its
     initial value and b is missing. It then writes c and deletes d. So upper case means "missing" before the ">", and
-    "delete" after it.
+    "delete" after it. With "recent " in front, the client has read the initial entries, and need not read them again.
 
     "get a" is a plain read, and "peek a" one by a client that may not write. "put a" and "put A" write and delete by
     compare-and-set.
@@ -63,6 +63,8 @@ WORLDS: Final = {
     "missing-keys": World("b", (("AB>",), ("put a", "put B", "put b", "put A", "put a", "put B")), (LONG_STALL,)),
     "false-miss": World("ab", (("A>", "A>b"),), (FALSE_MISS,)),
     "real-time": World("ab", (("a>b",), ("put a", "get b"))),
+    "outdated-entries": World("a", (("recent aB>ab",), ("put b", "put B", "get a")), (LONG_STALL,)),
+    "outdated-reads": World("ab", (("recent ab>", "recent ab>a"), ("put b", "get a"))),
     "three-keys": World("ab", ((">abc",), ("get b", "get c")), (LATE_SWAP,)),
     "two-helpers": World("ab", ((">ab",), ("get a",), ("get b",))),
     "rivals-with-faults": World("ab", (("c>ab",), ("a>Bc",)), (LATE_SWAP,)),
@@ -82,7 +84,8 @@ class _Point:
         self.name, self.began_us, self.past = name, began_us, past
         #: The next step's slots, each with its swap or None for a read. Empty if the program has ended.
         self.step: dict[bytes, Swap | None] = {}
-        #: At the end: "done", "unknown" or "no effect", and the value that a plain read found.
+        #: At the end: "done", "unknown" or "no effect", and the value that a plain read found. A commit is "done"
+        #: before its release.
         self.result: tuple[str, bytes | None] = ("", None)
 
 
@@ -183,13 +186,13 @@ class TransactionExplorer:
 
     def _take(self, state: _State, outcome: Outcome, point: _Point, slot: bytes) -> _State:
         """Give a program the outcome of one read or swap."""
-        client, at = point.name
+        (client, at), was_told = point.name, point.result[0]
         got = tuple(sorted((*state.clients[client][2], (slot, outcome))))
         if len(got) == len(point.step):
             point, got = self._point(point.name, point.began_us, (*point.past, (got, state.now_us))), ()
         clients = list(state.clients)
         clients[client] = (at, point, got) if point.step else (at + 1, None, ())
-        events = state.events if point.step else (*state.events, (point.name, point.result))
+        events = state.events if was_told or not point.result[0] else (*state.events, (point.name, point.result))
         return state._replace(clients=tuple(clients), events=events)
 
     # --- programs ---
@@ -201,13 +204,13 @@ class TransactionExplorer:
             outcome = self._replay(point)
             if isinstance(outcome, Committed | Decided | Found | Missed):
                 point.result = ("done", outcome.salted[SALT_BYTES:] if isinstance(outcome, Found) else None)
-            else:
+            elif outcome is not None:
                 is_unknown = isinstance(outcome, Failed) and outcome.kind == UNKNOWN
                 point.result = ("unknown" if is_unknown else "no effect", None)
         return point
 
     def _replay(self, point: _Point) -> Outcome | None:
-        """Run the program up to `point`. Return its outcome, or set its next step."""
+        """Run the program up to `point`. Set its next step, and return its outcome if the caller has it by then."""
         text = self._clients[point.name[0]][point.name[1]]
         writer = b"" if text.startswith("peek") else self._writer
         actor = Actor(self._configuration, writer, random.Random(str(point.name)).randbytes)
@@ -228,13 +231,17 @@ class TransactionExplorer:
             return actor.outcome or stop.failed
         assert isinstance(step, Reads | Swaps)
         point.step = dict.fromkeys(step.slots) if isinstance(step, Reads) else dict(step.by_slot)
-        return None
+        return actor.outcome if isinstance(actor.outcome, Committed) else None
 
     def _program(self, actor: Actor, text: str, access: Access) -> Program[Outcome]:
         writes = {slot: change_for(value) for slot, value in access.writes.items()}
         if ">" in text:
             headers = {slot: cell[0] for slot, cell in zip(self._slots, self._first.cells, strict=True)}
             expected = {slot: version_of(headers[slot]) if value else b"" for slot, value in access.reads.items()}
+            if text.startswith("recent "):
+                cells = dict(zip(self._slots, self._first.cells, strict=True))
+                actor.recent = {slot: seen_in(*cells[slot][:2]) if headers[slot] else Seen(b"") for slot in expected}
+                actor.recent_us = actor.cluster_us - self._first.now_us
             return (yield from Commit(actor, expected, writes).run())
         slot = self._slot(text[-1])
         if not writes:
@@ -249,7 +256,7 @@ class TransactionExplorer:
 
     def _access(self, name: _Name, found: bytes | None) -> Access:
         """Return what an operation reads and writes if it takes effect."""
-        text = self._clients[name[0]][name[1]].replace("put ", ">")
+        text = self._clients[name[0]][name[1]].replace("put ", ">").removeprefix("recent ")
         if ">" not in text:
             return Access({self._slot(text[-1]): found}, {}, 0)
         read, written = text.split(">")

@@ -122,6 +122,7 @@ class ClientProcess:
         self.core.confirming = {info.index for info in self.configuration.nodes[self.number % 3 == 2 :]}
         if self.number % 2:
             self.core.upgraded = {info.index for info in self.configuration.nodes}
+            self.core.transactions.answers_early = True
             if self._has_sessions:
                 self.core.telling_silence = set(self.core.upgraded)
                 self.core.maybe_silent = set(self.core.upgraded)

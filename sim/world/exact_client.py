@@ -10,7 +10,7 @@ import random
 from typing import Final
 
 from quorumcache.core.client.coordinator import Coordinator
-from quorumcache.core.client.exact.draft import Change, Changer, Unconditional
+from quorumcache.core.client.exact.draft import Change, Changer, Creating, Unconditional
 from quorumcache.core.client.outcome import Decided, Found, Outcome, Unchanged
 from quorumcache.core.model import DELETE, PUT, header_expires_at, header_stamp, header_writer
 from sim.world.record import MISS, OK, Op
@@ -54,7 +54,7 @@ class ExactClient:
                 return Change(DELETE)
             return Change(PUT, value, cluster_us + ttl_us if ttl_us else 0)
 
-        return Unconditional(change) if word == "set" else change
+        return Unconditional(Creating(change)) if word == "set" else Creating(change)
 
     def ended(self, op: Op, outcome: Outcome) -> None:
         """Copy the outcome of an operation into `op`, and remember the value for "swap"."""

@@ -63,6 +63,8 @@ class Context(WriteQueue):
         self.confirming: set[int] = set()
         #: The nodes that may have restarted, and have not said since that they vote in all their shards.
         self.maybe_silent: set[int] = set()
+        #: Whether all slots were absent in the last batch of `Creating` changes. The next one then votes early.
+        self.expects_absent = True
         self._next_id = first_id
         self._routes: dict[int, Operation] = {}
         self._timers: list[tuple[int, int, Operation]] = []
@@ -106,6 +108,10 @@ class Context(WriteQueue):
         self._next_id = (self._next_id + 1) & (m.HELD_IDS - 1)
         self._routes[first + self._next_id] = operation
         return first + self._next_id
+
+    def route(self, request_id: int, operation: Operation) -> None:
+        """Give further replies to an earlier request to `operation`."""
+        self._routes[request_id] = operation
 
     def unrouted_id(self) -> int:
         """Return a new request id whose replies go to no operation."""

@@ -436,7 +436,7 @@ class Coordinator(Context):
         super().finish(outer, outcome)
 
     def _unmark(self, slot: bytes, then: Callable[[Outcome], None]) -> None:
-        self.transactions.read([slot], Callback(then))
+        self.transactions.unmark(slot, Callback(then))
 
     def settle(
         self,

@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any, Final, TypeVar, cast
 
 from quorumcache.core.client.exact.combined import DIGITS_MAX, Addition, Joining
-from quorumcache.core.client.exact.draft import Change, Changer
+from quorumcache.core.client.exact.draft import Change, Changer, Creating
 from quorumcache.core.client.outcome import Decided, Found, Outcome, Unchanged
 from quorumcache.core.model import PUT, SALT_BYTES, header_expires_at, header_stamp, stamp_time
 from quorumcache.driver.exact.locks import CONTENTION_PAUSE_S, CONTENTION_PAUSE_S_MAX
@@ -33,7 +33,7 @@ UPDATE_TRIES: Final = 64
 async def add(operations: Operations, key: Key, value: Any, ttl: Duration | None) -> int | None:
     slot, data, expires_at_us = operations.exact_slot(key), operations.encode(value), await operations.expiry(ttl)
     outcome = await operations.compare_and_set(
-        slot, lambda header, salted, cluster_us: None if header else Change(PUT, data, expires_at_us)
+        slot, Creating(lambda header, salted, cluster_us: None if header else Change(PUT, data, expires_at_us))
     )
     return _token(outcome)
 
@@ -56,7 +56,7 @@ async def cas(operations: Operations, key: Key, expected: Any, new: Any, ttl: Du
 async def incr(operations: Operations, key: Key, by: int, ttl: Duration | None) -> int:
     slot, expires_at_us = operations.exact_slot(key), await operations.expiry(ttl)
     by = integer_of(by, "by", 1 - 10**DIGITS_MAX, 10**DIGITS_MAX - 1)
-    outcome = await operations.compare_and_set(slot, Joining(Addition(by, expires_at_us)))
+    outcome = await operations.compare_and_set(slot, Joining(Creating(Addition(by, expires_at_us))))
     if isinstance(outcome, Decided):
         return int(outcome.salted[SALT_BYTES:])
     if isinstance(outcome, Unchanged):

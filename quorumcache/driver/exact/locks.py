@@ -11,7 +11,7 @@ from types import TracebackType
 from typing import Any, Final, Self
 from weakref import WeakSet
 
-from quorumcache.core.client.exact.draft import Change, Changer
+from quorumcache.core.client.exact.draft import Change, Changer, Creating
 from quorumcache.core.client.outcome import UNKNOWN, Decided, Failed, Unchanged
 from quorumcache.core.model import DELETE, PUT, SALT_BYTES, header_stamp, stamp_time
 from quorumcache.driver.namespace.operations import Operations
@@ -209,7 +209,7 @@ class Lock:
         tries = 0
         while True:
             expires_at_us = await operations.expiry(self._ttl)
-            outcome = await operations.compare_and_set(slot, _taken(hold.data, expires_at_us))
+            outcome = await operations.compare_and_set(slot, Creating(_taken(hold.data, expires_at_us)))
             if isinstance(outcome, Decided):
                 hold.expires_at_us, hold.token = expires_at_us, stamp_time(header_stamp(outcome.header))
                 if self._left_s(hold):

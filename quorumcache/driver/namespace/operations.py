@@ -14,7 +14,7 @@ from functools import cache, partial
 from typing import Any, Final, NamedTuple
 
 from quorumcache.core.client.exact.combined import Joining
-from quorumcache.core.client.exact.draft import Change, Changer, Swap
+from quorumcache.core.client.exact.draft import Change, Changer, Creating, Swap
 from quorumcache.core.client.outcome import Decided, Found, Missed, Outcome, Written
 from quorumcache.core.client.pending_write import Fence
 from quorumcache.core.config import Configuration, NamespaceInfo
@@ -417,7 +417,7 @@ def _overwrite(kind: int, value: bytes, expires_at_us: int) -> Changer:
     """Return a plain write or delete as a compare-and-set that accepts any current value."""
     # A missing key gets a tombstone too, which tells the running loaders of other clients about the delete.
     change = Change(kind, value, expires_at_us)
-    return Joining(lambda header, salted, cluster_us: change)
+    return Joining(Creating(lambda header, salted, cluster_us: change))
 
 
 class _AsWritten:

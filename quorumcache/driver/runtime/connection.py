@@ -23,7 +23,7 @@ from quorumcache.driver.runtime.single_flight import SharedCall, SingleFlight
 from quorumcache.errors import Misuse, PermissionDenied, Unavailable
 from quorumcache.net.epoch_change import chain_from
 
-#: Once enough nodes are connected, the client waits this long for the others, unless they refuse to connect.
+#: For this long after it began to connect, the client waits for all nodes. Later, it does without the f slowest.
 STRAGGLERS_WAIT_S: Final = 0.25
 #: If nodes are missing for this long, the client asks the connected ones whether there is a later epoch.
 LOOK_S: Final = 1.0
@@ -173,13 +173,12 @@ class Connection:
     async def _reach_nodes(self, is_patient: bool) -> None:
         """Wait until each node is connected or known to be unreachable.
 
-        Once at most f nodes are missing, wait only `STRAGGLERS_WAIT_S` longer. Raises Unavailable if fewer than q nodes
-        are connected at the deadline.
+        After `STRAGGLERS_WAIT_S`, up to f nodes may be missing. Raises Unavailable if fewer than q nodes are
+        connected at the deadline.
         """
         engine, loop = self.engine, self.engine.loop
         began_s = loop.time()
         end_s, look_s = began_s + self._wait_s_max, began_s + min(LOOK_S, self._wait_s_max / 4)
-        enough_s: float | None = None  # Since when at most f nodes are missing.
         while engine.up_count < len(engine.links):
             present_s, until_s = loop.time(), end_s
             if engine.is_lost and not is_patient:
@@ -187,10 +186,8 @@ class Connection:
             if engine.up_count >= len(engine.links) - engine.configuration.f:
                 if all(link.up or link.is_away for link in engine.links.values()):
                     break
-                enough_s = present_s if enough_s is None else enough_s
-                until_s = min(end_s, enough_s + STRAGGLERS_WAIT_S)
+                until_s = min(end_s, began_s + STRAGGLERS_WAIT_S)
             else:
-                enough_s = None
                 if present_s < look_s:
                     until_s = look_s
                 elif engine.up_count:

@@ -46,6 +46,9 @@ LOOK_AGAIN_S: Final = 30.0
 LOOK_ROUNDS: Final = 3
 #: If a group has no reachable quorum for this long, calls stop waiting for the unreachable nodes and fail at once.
 QUORUM_GRACE_S: Final = 0.5
+#: How long a client that closes waits for the release of its transactions' keys.
+RELEASES_S_MAX: Final = 2.0
+_RELEASES_POLL_S: Final = 0.005
 
 
 class Token(Protocol):
@@ -294,6 +297,7 @@ class Engine:
 
     async def _stop(self) -> None:
         await self.loads.stop()
+        await self._finish_releases()
         self._stop_timers()
         self.abandon_operations()
         if self._witness is not None:
@@ -302,6 +306,13 @@ class Engine:
         if self._http is not None:
             await self._http.close()
             self._http = None
+
+    async def _finish_releases(self) -> None:
+        """Wait until committed transactions have released their keys. Otherwise the next reader has to do that."""
+        for _ in range(round(RELEASES_S_MAX / _RELEASES_POLL_S)):
+            if not self.core.transactions.releasing or self.up_count < self.configuration.q:
+                return
+            await asyncio.sleep(_RELEASES_POLL_S)
 
     def abandon_operations(self) -> None:
         """Give each open operation its outcome, as if all nodes were silent. No further operation may begin."""

@@ -14,7 +14,7 @@ from contextlib import closing
 from dataclasses import dataclass
 from typing import Any, Final
 
-from quorumcache.core.client.exact.draft import Change, Unconditional
+from quorumcache.core.client.exact.draft import Change, Creating, Unconditional
 from quorumcache.core.client.outcome import Decided, Failed, Outcome
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.pipeline import ChangeSlot, ReadSlot, line_up_pipeline
@@ -153,7 +153,12 @@ class Batch:
     # --- one key, without a task ---
 
     def _operation(self, slot: bytes) -> ChangeSlot | ReadSlot:
-        return ChangeSlot(slot, Unconditional(self._change)) if self._is_write else ReadSlot(slot)
+        if not self._is_write:
+            return ReadSlot(slot)
+        may_be_new = not self._services.eviction.was_used(slot) and all(job.is_quick for job in self._jobs)
+        return ChangeSlot(
+            slot, Unconditional(Creating(self._change, self._has_unwanted) if may_be_new else self._change)
+        )
 
     def _change(self, header: bytes, salted: bytes, now_us: int) -> Change | None:
         view = self._try_alone(record_of(header, salted), now_us)

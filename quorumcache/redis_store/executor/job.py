@@ -47,6 +47,8 @@ class Job:
     fallback: Callable[[], Awaitable[Any]] | None = None
     #: Whether the job is a RENAME. If its string is too large for one commit, it uses two commits.
     is_rename: bool = False
+    #: Whether the job is one command, and no script. It may then run on the guess that its key is missing.
+    is_quick: bool = False
     #: After this time on the loop's clock, no further attempt begins.
     deadline_s: float = 0.0
     #: Returns True, and from then on always, if the client has given up. The job is then dropped before its commit.

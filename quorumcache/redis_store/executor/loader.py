@@ -76,7 +76,10 @@ class Loader:
         """
         wanted = [(slot, name) for slot, name in names.items() if slot not in self._snapshot.roots]
         known = {slot for slot, _ in wanted if is_known(slot)} if is_known else ()
-        rows = [[ReadSlot(slot), *(() if slot in known else part.probes(key))] for slot, (part, key) in wanted]
+        may_commit = is_known is None and len(names) > 1
+        rows = [
+            [ReadSlot(slot, may_commit), *(() if slot in known else part.probes(key))] for slot, (part, key) in wanted
+        ]
         reads: list[Read] = []
         for (slot, name), (outcome, *probed) in zip(wanted, await self._read(rows), strict=True):
             record = await certain_record(name.database, slot, outcome)

@@ -11,18 +11,19 @@ from typing import Final
 
 import msgspec
 
-from quorumcache.core import merkle
 from quorumcache.core import messages as m
 from quorumcache.core.client.context import Context
 from quorumcache.core.client.exact.draft import (
     Item,
     Proposal,
+    Swap,
     change_of,
     draft,
     first_ballot_us,
     grants_of,
     visible,
 )
+from quorumcache.core.client.exact.early import EarlyVote, vote_for
 from quorumcache.core.client.full_read import commit_of
 from quorumcache.core.client.operation import Operation
 from quorumcache.core.client.outcome import UNAVAILABLE, UNKNOWN, Decided, Failed, Outcome, Unchanged
@@ -35,12 +36,11 @@ from quorumcache.core.model import (
     VALUE_BYTES_MAX,
     Entry,
     Grant,
-    digest_of,
     header_stamp,
     header_time,
 )
 from quorumcache.core.proofs.ballots import SignedTogether, proofs_of
-from quorumcache.core.proofs.certificate import exact_grant_string, intent_string, vote_string
+from quorumcache.core.proofs.certificate import exact_grant_string, vote_string
 from quorumcache.core.round_trips import LATE_US_MIN, VALUE_COST
 
 #: How often a batch starts its vote again without the refused items.
@@ -58,13 +58,16 @@ class ExactBatch(Operation):
     - `ended(item, outcome, now_us)` is called for each item that ends in the batch.
     - `alone(item, is_contended, now_us)` is called for each item that has to continue alone.
     - `after(now_us)` is called after each series of such calls.
+    - `ahead` has the early votes for swaps that have not begun. The batch adds to them, and takes those of its swap.
     """
 
     __slots__ = (
         "_after",
+        "_ahead",
         "_alone",
         "_context",
         "_drops",
+        "_early",
         "_ended",
         "_group",
         "_holders",
@@ -88,6 +91,7 @@ class ExactBatch(Operation):
         ended: Callable[[Item, Outcome, int], None],
         alone: Callable[[Item, bool, int], object],
         after: Callable[[int], object],
+        ahead: dict[Swap, EarlyVote],
     ) -> None:
         super().__init__(now_us, min(item.end_us for item in items))
         self._context = context
@@ -96,15 +100,23 @@ class ExactBatch(Operation):
         self._ended = ended
         self._alone = alone
         self._after = after
+        self._ahead = ahead
+        self._early: EarlyVote | None = None  # The votes that assume that all slots are absent.
         self._drops = 0
         self._lacking: dict[int, set[int]] = {}  # node -> positions that it refused to vote for or lock
         self._values: list[bytes] = []
         self._value_node = context.ranking.first(group)[0]  # This node is also asked for the values.
         if items[0].proposal is not None:
             self._vote([(each.header, each.salted) for each in self._proposals()], now_us)
+        elif len(items) == 1 and type(swap := items[0].change) is Swap and swap in ahead and not ahead[swap].finished:
+            items[0].replaced = swap.header
+            self._take_over(ahead.pop(swap), now_us)
         elif not self._vote_without_read(now_us):
             slots = [item.slot for item in items]
             self._begin(_READ_PHASE, m.Read(context.new_id(self), context.configuration.digest, slots), now_us)
+            if context.expects_absent and context.is_upgraded(group) and all(item.is_creating for item in items):
+                drafts = self._drafts_after([(b"", b"")] * len(items), now_us)
+                self._early = EarlyVote(context, group, drafts, now_us) if drafts else None
 
     def open_items(self) -> list[Item]:
         """Return the items in their present state, so that they can continue in the next epoch."""
@@ -117,6 +129,10 @@ class ExactBatch(Operation):
     # --- rounds ---
 
     def _begin(self, phase: int, request: m.Read | m.VoteAll | m.LockAll | m.CommitAll, now_us: int) -> None:
+        self._await(phase, request, now_us)
+        self._send(self._group.members)
+
+    def _await(self, phase: int, request: m.Read | m.VoteAll | m.LockAll | m.CommitAll, now_us: int) -> None:
         self._phase = phase
         self._request = request
         self.begin_round(now_us)
@@ -125,7 +141,6 @@ class ExactBatch(Operation):
         self._signatures: dict[int, bytes] = {}
         self._holders = [0] * len(self._items)
         self.sleep()
-        self._send(self._group.members)
 
     def _send(self, nodes: tuple[int, ...]) -> None:
         request, value_node = self._request, self._value_node
@@ -179,6 +194,8 @@ class ExactBatch(Operation):
     def _close(self) -> None:
         self.finished = True
         self._context.forget(self._request.id)
+        if self._early is not None:
+            self._early.close()
 
     # --- the read, and the proposals ---
 
@@ -241,25 +258,28 @@ class ExactBatch(Operation):
         The nodes refuse the vote if such an entry is no longer current. A change that returns None causes no vote, so
         it needs the read.
         """
-        if any(item.known is None for item in self._items):
-            return False
+        known = [item.known for item in self._items if item.known is not None]
+        if drafts := self._drafts_after(known, now_us) if len(known) == len(self._items) else []:
+            self._vote(drafts, now_us)
+        return bool(drafts)
+
+    def _drafts_after(self, entries: list[tuple[bytes, bytes]], now_us: int) -> list[tuple[bytes, bytes]]:
+        """Return a draft for each item, if the slots have these headers and salted values. Return none, or all."""
         context, drafts, size = self._context, [], 0
         cluster_us = context.clock.time_us(now_us)
-        for item in self._items:
-            assert item.known is not None
-            change = change_of(item.change, *item.known, cluster_us)
+        for item, (header, salted) in zip(self._items, entries, strict=True):
+            change = change_of(item.change, header, salted, cluster_us)
             size += 0 if change is None else len(change.value)
             if change is None or size > m.TOGETHER_BYTES_MAX or len(change.value) > VALUE_BYTES_MAX:
-                return False
-            item.replaced = item.known[0]
+                return []
+            item.replaced = header
             # A proposal's time is usually just after the replaced entry. With `is_guess`, pass 0 to get the present
             # cluster time instead, because other clients may have written the slot many times since `item.known`.
             # The current entry's line lists only the latest of these writes. If the proposal were older than the
             # whole line, the client could not tell that it has lost (`verdict_of` in result.py).
-            time_us = first_ballot_us(context, 0 if item.is_guess else header_time(item.replaced), now_us)
+            time_us = first_ballot_us(context, 0 if item.is_guess or not header else header_time(header), now_us)
             drafts.append(draft(context, item.slot, item.replaced, change, time_us, 0, now_us))
-        self._vote(drafts, now_us)
-        return True
+        return drafts
 
     def _propose(self, now_us: int) -> None:
         """Compute the replacement of each settled entry, and start the vote."""
@@ -269,6 +289,15 @@ class ExactBatch(Operation):
             context.ranking.note_late(self._value_node)
         cluster_us = context.clock.time_us(now_us)
         plain, others, salted = self._settled()
+        are_absent = not others and not any(item.replaced for item in plain)
+        if are_creating := all(item.is_creating for item in self._items):
+            context.expects_absent = are_absent
+        if (early := self._early) is not None:
+            if are_absent and are_creating and not early.finished:
+                context.forget(self._request.id)
+                self._take_over(early, now_us)
+                return
+            early.close()
         proposed, drafts, unchanged, size = list[Item](), [], [], 0
         for item, value in zip(plain, salted, strict=True):
             change = change_of(item.change, item.replaced, value, cluster_us)
@@ -310,25 +339,32 @@ class ExactBatch(Operation):
 
     def _vote(self, drafts: list[tuple[bytes, bytes]], now_us: int) -> None:
         """Sign `drafts` and ask for votes. Each draft is the header and salted value of one item."""
-        context, group = self._context, self._group.id
-        assert context.sign is not None
-        assert context.writer is not None
-        digest = context.configuration.digest
-        roots = [merkle.root_of(digest_of(header)) for header, _ in drafts]
-        intents = SignedTogether([intent_string(digest, group, root) for root in roots])
-        signature = context.sign(intents.string)
-        for item, (header, salted), root, tail in zip(self._items, drafts, roots, intents.tails(), strict=True):
-            item.proposal = Proposal(header, salted, signature + tail, root, context.writer)
-        self._to_sign = self._strings(_VOTE_PHASE)
-        headers = [header for header, _ in drafts]
-        values = [] if context.is_upgraded(self._group) else [salted for _, salted in drafts]
-        self._begin(_VOTE_PHASE, m.VoteAll(context.new_id(self), digest, group, headers, values, signature), now_us)
+        self._await_votes(*vote_for(self._context, self._context.new_id(self), self._group, drafts), now_us)
+        self._send(self._group.members)
 
-    def _take_signed(self, node: int, reply: m.Reply, now_us: int) -> None:
-        context, configuration, tally = self._context, self._context.configuration, self._tally
-        if type(reply) is not m.BallotsReply:
-            return
-        codes = reply.codes
+    def _await_votes(self, request: m.VoteAll, proposals: list[Proposal], sent_us: int) -> None:
+        for item, proposal in zip(self._items, proposals, strict=True):
+            item.proposal = proposal
+        self._to_sign = self._strings(_VOTE_PHASE)
+        self._await(_VOTE_PHASE, request, sent_us)
+
+    def _take_over(self, early: EarlyVote, now_us: int) -> None:
+        """Continue the round of `early`. Nodes that have refused are asked again, because they may have caught up."""
+        early.close()
+        self._context.route(early.request.id, self)
+        self._await_votes(early.request, early.proposals, early.began_us)
+        replied = [node for node in early.replies if node in self._group.members]
+        for node in replied:
+            if type(reply := early.replies[node]) is m.BallotsReply and not any(reply.codes):
+                self._tally.answer(node, self._checked(node, reply), now_us)
+                if len(self._signatures) >= self._tally.needed:
+                    self._lock(now_us)
+                    return
+        self._send(tuple(node for node in replied if node not in self._tally.answers))
+
+    def _checked(self, node: int, reply: m.BallotsReply) -> bytes:
+        """Keep the signature of `reply` if it covers all items. Return its codes, or refusals if it is a lie."""
+        context, configuration, codes = self._context, self._context.configuration, reply.codes
         if len(codes) != len(self._items) or (
             not any(codes)
             and not context.verifier.is_signed(configuration.nodes[node].key, self._to_sign.string, reply.signature)
@@ -339,6 +375,12 @@ class ExactBatch(Operation):
             self._signatures[node] = reply.signature
         else:
             self._lacking.setdefault(node, set()).update(place for place, code in enumerate(codes) if code)
+        return codes
+
+    def _take_signed(self, node: int, reply: m.Reply, now_us: int) -> None:
+        if type(reply) is not m.BallotsReply:
+            return
+        context, tally, codes = self._context, self._tally, self._checked(node, reply)
         if len(self._signatures) >= tally.needed:
             context.note_round(now_us - self.began_us)
             (self._lock if self._phase == _VOTE_PHASE else self._commit)(now_us)
@@ -386,6 +428,24 @@ class ExactBatch(Operation):
         self._begin(_COMMIT_PHASE, m.CommitAll(*head, slots, leaves, grants), now_us)
         if self._lacking:
             self._pass_on(proofs_of(grants, leaves))
+        self._vote_ahead(now_us)
+
+    def _vote_ahead(self, now_us: int) -> None:
+        """Ask for early votes for the swap that follows this commit. Several such swaps rather share a later batch."""
+        context, ahead = self._context, self._ahead
+        following = [
+            (item.slot, Swap(item.proposal.header, item.change.then))
+            for item in self._items
+            if type(item.change) is Swap and item.change.then is not None and item.proposal is not None
+        ]
+        if len(following) == 1 and context.is_upgraded(self._group):
+            ((slot, swap),) = following
+            assert not swap.change.salt, "an early vote needs a secret salt"
+            while ahead and ahead[oldest := next(iter(ahead))].finished:
+                del ahead[oldest]
+            # The lowest possible ballot does not hinder another swap, if this one is not wanted.
+            made = draft(context, slot, swap.header, swap.change, header_time(swap.header) + 1, 0, now_us)
+            ahead[swap] = EarlyVote(context, self._group, [made], now_us)
 
     def _pass_on(self, proofs: list[tuple[Grant, ...]]) -> None:
         """Send whole entries to the nodes that refused to vote for them or lock them.

@@ -62,6 +62,20 @@ class Unconditional(msgspec.Struct, frozen=True):
         return self.change(header, salted, cluster_us)
 
 
+class Creating(msgspec.Struct, frozen=True):
+    """A `Changer` that may be called as if the slot were absent, before the read has ended (early.py).
+
+    Such a call must have no effect that a user sees. If the changer chooses salts, each call has to draw a random one.
+    """
+
+    change: Changer
+    #: Returns True if the result of that call must no longer be used, although the slot is absent.
+    is_outdated: Callable[[], bool] = bool
+
+    def __call__(self, header: bytes, salted: bytes, cluster_us: int) -> Change | None:
+        return self.change(header, salted, cluster_us)
+
+
 class Swap(msgspec.Struct, frozen=True):
     """A `Changer` that replaces one specific header, or fills an empty slot.
 
@@ -70,6 +84,8 @@ class Swap(msgspec.Struct, frozen=True):
 
     header: bytes
     change: Change
+    #: The change of the swap that will probably follow this one. It has no salt, and may get early votes (early.py).
+    then: Change | None = None
 
     def __call__(self, header: bytes, salted: bytes, cluster_us: int) -> Change | None:
         return self.change if header == self.header else None
@@ -142,6 +158,12 @@ class Item:
     def tokens(self) -> list[Any]:
         """Return the tokens of all callers."""
         return [token for _, token in self.asked]
+
+    @property
+    def is_creating(self) -> bool:
+        """Whether the change is `Creating` and not outdated, and the client knows no entry of the slot."""
+        change = self.change.change if isinstance(self.change, Unconditional) else self.change
+        return type(change) is Creating and self.known is None and not change.is_outdated()
 
 
 def visible(header: bytes, salted: bytes, cluster_us: int) -> tuple[bytes, bytes]:

@@ -19,10 +19,11 @@ _FRESH_PART: Final = 64
 
 
 class LastEntries:
-    """The header and salted value that a client decided last in each slot."""
+    """The header and salted value that a client saw last in each slot. They are fresh for op_time / `fresh_part`."""
 
-    def __init__(self, op_time_us: int) -> None:
+    def __init__(self, op_time_us: int, fresh_part: int = _FRESH_PART) -> None:
         self._op_time_us = op_time_us
+        self.fresh_us = op_time_us // fresh_part
         #: Slot -> its entry, and until when that may be used. The oldest comes first.
         self._entries: OrderedDict[bytes, tuple[tuple[bytes, bytes], int]] = OrderedDict()
         self._bytes = 0
@@ -32,7 +33,7 @@ class LastEntries:
         """Remember `entry` for `slot`, unless it is large or the client has met a rival."""
         self.take(slot, now_us)
         if len(entry[1]) <= SALTED_BYTES_MAX and now_us >= self._off_until_us:
-            self._entries[slot] = entry, now_us + self._op_time_us // _FRESH_PART
+            self._entries[slot] = entry, now_us + self.fresh_us
             self._bytes += len(entry[1])
             while len(self._entries) > ENTRIES_MAX or self._bytes > ALL_BYTES_MAX:
                 self.take(next(iter(self._entries)), now_us)

@@ -14,6 +14,7 @@ from quorumcache.core.client.context import Context
 from quorumcache.core.client.exact.batch import ExactBatch
 from quorumcache.core.client.exact.combined import ROW_MAX, Joining, Row
 from quorumcache.core.client.exact.draft import Asked, Changer, Item, Swap, signed_alone
+from quorumcache.core.client.exact.early import EarlyVote
 from quorumcache.core.client.exact.last_entries import LastEntries
 from quorumcache.core.client.exact.silence import SilenceCheck, may_be_silent
 from quorumcache.core.client.exact.write import ExactWrite
@@ -52,6 +53,7 @@ class ExactQueue:
         self._ready: list[tuple[bytes, Changer, Any]] = []
         self._starting: list[Item] = []
         self._apart_us: dict[bytes, int] = {}  # slot -> until when it stays out of batches
+        self._ahead: dict[Swap, EarlyVote] = {}
 
     def __bool__(self) -> bool:
         return bool(self._ready or self._waiting)
@@ -181,13 +183,17 @@ class ExactQueue:
                 started.append(self._alone(item, False, now_us))
             else:
                 group = self._context.configuration.group_of(item.slot)
-                groups.setdefault(group.id, (group, []))[1].append(item)
+                # Early votes cover one header, so their swap needs a batch of its own.
+                has_votes = self._ahead and type(item.change) is Swap and item.change in self._ahead
+                groups.setdefault(item.slot if has_votes else group.id, (group, []))[1].append(item)
         context = self._context
         for group, items in groups.values():
             count_max = TOGETHER_COUNT_MAX if context.is_upgraded(group) else OLD_TOGETHER_COUNT_MAX
             for at in range(0, len(items), count_max):
                 some = items[at : at + count_max]
-                batch = ExactBatch(context, group, some, now_us, self._ended_together, self._alone, self._start)
+                batch = ExactBatch(
+                    context, group, some, now_us, self._ended_together, self._alone, self._start, self._ahead
+                )
                 context.schedule(batch)
                 started.append(batch)
         return started

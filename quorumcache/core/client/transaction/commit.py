@@ -46,19 +46,38 @@ class Commit:
         #: The entries that rule 1 found, and the marks that are known to have replaced them.
         self._before: dict[bytes, Seen] = {}
         self._marked: dict[bytes, Seen] = {}
+        #: How long before the program's start these entries may have been read.
+        self._age_us = 0
 
     def run(self) -> Program[Outcome]:
         """Return `Committed`, `Conflict` or `Failed`. Raises Stop."""
+        actor, slots = self._actor, list({**self._expected, **self._new})
+        recent = {slot: seen for slot, seen in actor.recent.items() if self._expected.get(slot) == seen.version}
+        if len(recent) == len(slots) and self._written(recent):
+            outcome = yield from self._attempt(recent, actor.recent_us)
+            # A swap of a long outdated entry cannot tell that it has lost, and fails instead.
+            is_unavailable = isinstance(outcome, Failed) and outcome.kind == UNAVAILABLE
+            if outcome != Conflict({}) and not (is_unavailable and actor.spent_us < actor.configuration.op_time_us):
+                return outcome
+            actor.outcome = None
+        return (yield from self._attempt((yield from read_resolved(actor, slots)), 0))
+
+    def _written(self, before: Mapping[bytes, Seen]) -> list[bytes]:
+        """Return the slots that need a mark. Deleting a missing key needs none."""
+        return [slot for slot, new in self._new.items() if new is not None or before[slot].content is not None]
+
+    def _attempt(self, before: dict[bytes, Seen], age_us: int) -> Program[Outcome]:
+        """Commit in place of the entries `before`."""
         actor = self._actor
-        before = self._before = yield from read_resolved(actor, {**self._expected, **self._new})
+        self._before, self._marked, self._age_us = before, {}, age_us
         if (conflict := self._conflict(before)).current:
             return conflict
-        written = [slot for slot, new in self._new.items() if new is not None or before[slot].content is not None]
+        written = self._written(before)
         if not written:
             return (yield from self._confirm_reads()) or self._committed
         # Choose the slot with the smallest values. The anchor's mark is written twice, and also lists the other keys.
         anchor = min(written, key=lambda slot: (_size(before[slot].content) + _size(self._new[slot]), slot))
-        identity = Identity(
+        identity = actor.identity = Identity(
             actor.writer,
             actor.random_bytes(SALT_BYTES),
             actor.cluster_us,
@@ -131,6 +150,8 @@ class Commit:
         refusal: Conflict | Failed | None = self._too_large(swaps)
         if refusal is not None:
             return refusal
+        if others:
+            swaps[anchor] = msgspec.structs.replace(swaps[anchor], then=_decision(marks[anchor]).change(expires_at_us))
         for wave in Swaps(swaps).waves():
             for slot, outcome in (yield wave).items():
                 if isinstance(outcome, Decided):
@@ -175,7 +196,7 @@ class Commit:
 
     def _too_late(self) -> Failed | None:
         limit_us = OP_TIMES_MAX * self._actor.configuration.op_time_us
-        if self._actor.spent_us < limit_us:
+        if self._age_us + self._actor.spent_us < limit_us:
             return None
         detail = f"nothing was written: the transaction took more than {limit_us / 1e6:g} s. If it is large, split it"
         return Failed(UNAVAILABLE, detail)
@@ -184,7 +205,7 @@ class Commit:
         """Commit with one swap of the anchor (rule 5). Return None if it won. Raises Stop if that stays unknown."""
         actor, pending = self._actor, self._marked[anchor]
         assert pending.mark is not None
-        decision = msgspec.structs.replace(pending.mark, old=None, is_committed=True)
+        decision = _decision(pending.mark)
         if decision.others:
             step = Swaps({anchor: Swap(pending.header, decision.change(expires_at_us))})
         else:
@@ -228,6 +249,11 @@ class Commit:
 def is_unchanged(before: Seen, now: Seen) -> bool:
     """Return whether a slot had one content all the time between two reads, and has no mark (rule 3)."""
     return now.header == before.header if before.content is None else now.version == before.version
+
+
+def _decision(mark: Mark) -> Mark:
+    """Return the committed form of an anchor's mark."""
+    return msgspec.structs.replace(mark, old=None, is_committed=True)
 
 
 def _size(content: Content | None) -> int:

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 from typing import Final
 
 from quorumcache.core.client.outcome import NO_PERMISSION, Decided, Failed, Found, Missed, Outcome, Versions
-from quorumcache.core.client.transaction.marks import Identity, Mark, Seen
+from quorumcache.core.client.transaction.marks import Content, Identity, Mark, Seen
 from quorumcache.core.client.transaction.steps import Actor, Program, Stop, Swaps
 from quorumcache.core.config.rights import WRITE
 from quorumcache.core.model import (
@@ -25,9 +25,16 @@ PATIENCE_PART: Final = 4
 HELD: Final = "an unfinished transaction holds the key"
 
 
-def read_value(actor: Actor, slot: bytes) -> Program[Outcome]:
-    """Finish a plain read that found a mark. A value that is still inside a mark has no `entry`."""
-    seen = (yield from read_resolved(actor, [slot], may_peek=True))[slot]
+def read_value(actor: Actor, slot: bytes, committed: Identity | None = None) -> Program[Outcome]:
+    """Read a slot that may have a mark. A value that is still inside a mark has no `entry`.
+
+    The client knows that the transaction `committed` is committed, so it does not wait for that mark (rule 7).
+    """
+    seen = (yield from actor.read([slot]))[slot]
+    if seen.mark is not None and seen.mark.identity == committed:
+        seen = _standing_for(actor, seen, seen.mark.new)
+    else:
+        seen = (yield from _without_marks(actor, {slot: seen}, may_peek=True))[slot]
     content, header = seen.content, seen.header
     if content is None:
         return Missed(actor.configuration.q)
@@ -43,12 +50,16 @@ def read_versions(actor: Actor, slots: Iterable[bytes]) -> Program[Outcome]:
     return Versions({slot: each.versioned() for slot, each in seen.items()})
 
 
-def read_resolved(actor: Actor, slots: Iterable[bytes], *, may_peek: bool = False) -> Program[dict[bytes, Seen]]:
-    """Read each of `slots` until it has no mark. Raises Stop.
+def read_resolved(actor: Actor, slots: Iterable[bytes]) -> Program[dict[bytes, Seen]]:
+    """Read each of `slots` until it has no mark. Raises Stop."""
+    return (yield from _without_marks(actor, (yield from actor.read(slots))))
+
+
+def _without_marks(actor: Actor, seen: dict[bytes, Seen], *, may_peek: bool = False) -> Program[dict[bytes, Seen]]:
+    """Return `seen` after reading its marked slots until they have no mark. Raises Stop.
 
     With `may_peek`, a mark that the client cannot remove is returned with the content that it stands for.
     """
-    seen = yield from actor.read(slots)
     left = [slot for slot, each in seen.items() if each.mark is not None]
     while left:
         for identity, marked in _overdue(actor, seen, left).items():
@@ -152,6 +163,11 @@ def _peek(actor: Actor, identity: Identity, slots: list[bytes]) -> Program[dict[
     peeked = {}
     for slot, mark in marks_of(identity, seen).items():
         content = mark.new if mark.is_committed or (decision is not None and decision.is_committed) else mark.old
-        is_expired = content is not None and content.is_expired(actor.cluster_us)
-        peeked[slot] = Seen(seen[slot].header, None if is_expired else content, mark)
+        peeked[slot] = _standing_for(actor, seen[slot], content)
     return peeked
+
+
+def _standing_for(actor: Actor, seen: Seen, content: Content | None) -> Seen:
+    """Return the mark `seen` with `content`, unless that has expired."""
+    is_expired = content is not None and content.is_expired(actor.cluster_us)
+    return Seen(seen.header, None if is_expired else content, seen.mark)

@@ -11,6 +11,7 @@ import msgspec
 
 from quorumcache.core.client.clock import ClusterClock
 from quorumcache.core.client.exact.draft import Change, Changer, Swap
+from quorumcache.core.client.exact.last_entries import LastEntries
 from quorumcache.core.client.failures import CLOSED
 from quorumcache.core.client.outcome import (
     NO_PERMISSION,
@@ -20,20 +21,29 @@ from quorumcache.core.client.outcome import (
     Conflict,
     Decided,
     Failed,
+    Found,
+    Missed,
     Outcome,
     Unchanged,
+    is_gone,
 )
 from quorumcache.core.client.transaction import resolve
 from quorumcache.core.client.transaction.commit import Commit
-from quorumcache.core.client.transaction.marks import WRITES_MAX, WRITTEN_BYTES_MAX, Seen, seen_in, version_of
+from quorumcache.core.client.transaction.marks import WRITES_MAX, WRITTEN_BYTES_MAX, Identity, Seen, seen_in, version_of
 from quorumcache.core.client.transaction.steps import Actor, Pause, Program, Reads, Stop
 from quorumcache.core.client.transaction.streaks import Streaks
 from quorumcache.core.config import Configuration
 from quorumcache.core.config.rights import DELETE_ROLE, WRITE
-from quorumcache.core.model import DELETE, slot_parts
+from quorumcache.core.model import DELETE, header_is_mark, slot_parts
 
 #: The most slots that one transaction reads or writes.
 _TRANSACTION_SLOTS_MAX: Final = 16_384
+#: A commit may begin with entries that the client has seen within op_time / `_RECENT_PART` (§18, rule 1).
+_RECENT_PART: Final = 4
+#: The most slots that a client releases in the background, and the most bytes of new values in one such transaction.
+#: Beyond these limits, the caller waits for the release.
+_RELEASING_MAX: Final = 256
+_RELEASED_BYTES_MAX: Final = 256 << 10
 
 
 class Callback(msgspec.Struct, frozen=True, eq=False):
@@ -69,6 +79,8 @@ class _Job(msgspec.Struct, eq=False):
     needs: Collection[bytes]
     holds: Collection[bytes]
     reads_in_full: bool = False
+    may_answer_early: bool = False
+    step_began_us: int = 0
     queued_us: int | None = None
     started_us: int | None = None
     #: The outcomes of the current step so far, and how many are missing. None before the first step.
@@ -81,6 +93,11 @@ class Transactions:
 
     def __init__(self, host: Host) -> None:
         self.host = host
+        #: Whether commits end before their release. A driver sets this if it waits for `releasing` before it closes.
+        self.answers_early = False
+        #: The slots that still have a mark of a commit that has ended.
+        self.releasing: dict[bytes, Identity | None] = {}
+        self._recent = LastEntries(host.configuration.op_time_us, _RECENT_PART)
         self._jobs: dict[_Job, None] = {}
         self._ready: list[_Job] = []
         #: A slot that a running commit writes -> the jobs that wait for that commit, so that they do not abort it.
@@ -104,6 +121,14 @@ class Transactions:
         else:
             self._add(lambda actor: resolve.read_versions(actor, slots), [token], slots)
 
+    def read_value(self, slot: bytes, token: Any) -> None:
+        """Queue a read of an exact slot, which saves a commit its first read. It does not wait for `releasing`.
+
+        The outcome is `Found`, `Missed` or `Failed`. Use only the version and the expiry of its header.
+        """
+        committed = self.releasing.get(slot)
+        self._add(lambda actor: resolve.read_value(actor, slot, committed), [token], [] if committed else [slot])
+
     def commit(self, expected: Mapping[bytes, bytes], writes: Mapping[bytes, Change], token: Any) -> None:
         """Queue `writes`, to be applied together if all slots in `expected` have these versions.
 
@@ -115,7 +140,9 @@ class Transactions:
         elif len(slots) == 1 and writes:
             self._commit_one(slots[0], expected.get(slots[0]), writes[slots[0]], token)
         else:
-            self._add(lambda actor: Commit(actor, expected, writes).run(), [token], slots, list(writes))
+            job = self._add(lambda actor: Commit(actor, expected, writes).run(), [token], slots, list(writes))
+            is_small = sum(len(change.value) for change in writes.values()) <= _RELEASED_BYTES_MAX
+            job.may_answer_early = self.answers_early and is_small
 
     def _refusal(self, slots: list[bytes], writes: Mapping[bytes, Change]) -> Failed | None:
         for count, most, what in (
@@ -156,6 +183,11 @@ class Transactions:
         """Finish plain reads that found a mark in `slot`."""
         self._add(lambda actor: resolve.read_value(actor, slot), tokens, [slot]).reads_in_full = full
 
+    def unmark(self, slot: bytes, token: Any) -> None:
+        """Give `token` an outcome when the mark in `slot` is probably gone. An own release needs no read for that."""
+        slots = [] if slot in self.releasing else [slot]
+        self._add(lambda actor: resolve.read_versions(actor, slots), [token], [slot])
+
     def has_ready(self) -> bool:
         """Return whether any program waits for `advance`."""
         return bool(self._ready)
@@ -190,7 +222,7 @@ class Transactions:
     def abandon(self) -> None:
         """End all programs where they are. Other clients remove their marks."""
         jobs, self._jobs = self._jobs, {}
-        self._ready, self._paused, self._held = [], [], {}
+        self._ready, self._paused, self._held, self.releasing = [], [], {}, {}
         for job in jobs:
             self.host.finish(job.tokens, job.actor.outcome or CLOSED)
 
@@ -230,6 +262,14 @@ class Transactions:
             heapq.heappush(self._paused, (due_us, self._pause_count, job))
 
     def _step(self, job: _Job, started_us: int, now_us: int) -> None:
+        if job.outcomes is None:
+            self._recall(job, now_us)
+        else:
+            self._remember(job, job.outcomes)
+            if not job.tokens:
+                released = [slot for slot, outcome in job.outcomes.items() if isinstance(outcome, Decided)]
+                self._streaks.committed(released, started_us, now_us)
+                self._free(job, released)
         try:
             step = next(job.program) if job.outcomes is None else job.program.send(job.outcomes)
         except StopIteration as end:
@@ -237,12 +277,14 @@ class Transactions:
                 self._streaks.committed(job.holds, started_us, now_us)
             elif isinstance(end.value, Conflict):
                 self._streaks.conflicted(now_us)
+                self._recent.note_rival(now_us)
             self._end(job, end.value)
             return
         except Stop as stop:
             self._end(job, job.actor.outcome or stop.failed)
             return
-        job.outcomes = {}
+        job.outcomes, job.step_began_us = {}, now_us
+        self._answer_early(job)
         if isinstance(step, Pause):
             self._continue_at(job, now_us + step.length_us, now_us)
         elif isinstance(step, Reads):
@@ -259,6 +301,38 @@ class Transactions:
                 if len(jobs) == 1:
                     self.host.exact(slot, swap, Callback(partial(self._swapped, slot, swap)))
 
+    def _recall(self, job: _Job, now_us: int) -> None:
+        """Give a commit the entries that the client has recently seen in its slots."""
+        actor = job.actor
+        actor.recent_us = self._recent.fresh_us
+        for slot in job.needs if job.holds else ():
+            if (entry := self._recent.take(slot, now_us)) is not None:
+                header, salted = entry
+                is_live = salted and not is_gone(header, actor.cluster_us)
+                actor.recent[slot] = seen_in(header, salted) if is_live else Seen(header)
+
+    def _remember(self, job: _Job, outcomes: Mapping[bytes, Outcome]) -> None:
+        for slot, outcome in outcomes.items():
+            if isinstance(outcome, Found | Decided) and not header_is_mark(outcome.header):
+                self._recent.put(slot, (outcome.header, outcome.salted), job.step_began_us)
+            elif isinstance(outcome, Missed) and job.actor.is_certain(outcome):
+                self._recent.put(slot, (outcome.header, b""), job.step_began_us)
+
+    def _answer_early(self, job: _Job) -> None:
+        """Report a commit that is decided. Its job goes on without tokens, and releases the marks (rule 6)."""
+        outcome, has_room = job.actor.outcome, len(self.releasing) + len(job.holds) <= _RELEASING_MAX
+        if job.may_answer_early and job.tokens and has_room and isinstance(outcome, Committed):
+            self.releasing.update(dict.fromkeys(job.holds, job.actor.identity))
+            tokens, job.tokens = job.tokens, []
+            self.host.finish(tokens, outcome)
+
+    def _free(self, job: _Job, slots: Collection[bytes]) -> None:
+        """Let other jobs use `slots`, which `job` holds."""
+        for slot in slots:
+            self._ready += self._held.pop(slot)
+            self.releasing.pop(slot, None)
+        job.holds = [slot for slot in job.holds if slot in self._held]
+
     def _swapped(self, slot: bytes, swap: Swap, outcome: Outcome) -> None:
         for job in self._swapping.pop((slot, swap)):
             self._take(job, slot, outcome)
@@ -272,6 +346,5 @@ class Transactions:
 
     def _end(self, job: _Job, outcome: Outcome) -> None:
         del self._jobs[job]
-        for slot in job.holds:
-            self._ready += self._held.pop(slot)
+        self._free(job, job.holds)
         self.host.finish(job.tokens, outcome)

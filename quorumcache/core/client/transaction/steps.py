@@ -13,7 +13,7 @@ import msgspec
 
 from quorumcache.core.client.exact.draft import Swap
 from quorumcache.core.client.outcome import UNAVAILABLE, Failed, Found, Missed, Outcome
-from quorumcache.core.client.transaction.marks import Content, Seen, change_to, seen_in
+from quorumcache.core.client.transaction.marks import Content, Identity, Seen, change_to, seen_in
 from quorumcache.core.config import Configuration
 from quorumcache.core.config.rights import DELETE_ROLE
 from quorumcache.core.messages.exact import TOGETHER_BYTES_MAX
@@ -80,6 +80,11 @@ class Actor:
         self.spent_us = 0
         #: The outcome to report if the program stops here. None as long as it has had no effect.
         self.outcome: Outcome | None = None
+        #: Entries that this client saw at most `recent_us` before the program began. They may replace a first read.
+        self.recent: dict[bytes, Seen] = {}
+        self.recent_us = 0
+        #: The identity of the program's own transaction, once it has one.
+        self.identity: Identity | None = None
         self._pause_us = MARK_POLL_US
 
     def may(self, role: str, slot: bytes) -> bool:

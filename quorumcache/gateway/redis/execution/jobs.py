@@ -152,6 +152,7 @@ def _job_of(call: Call, done: Callable[[Any], None], *, may_wait: bool) -> Job:
     command = call.command
     names = names_of(call.database, command.keys_of(call.arguments))
     job = Job(names, partial(_run, call, random.getrandbits(60), may_wait), done, command.is_write)
+    job.is_quick = command.group != "scripting"
     if "divisible" in command.flags:
         job.fallback = partial(_run_plain, call)
     elif "renames" in command.flags:

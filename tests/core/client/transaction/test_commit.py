@@ -7,15 +7,16 @@ from dataclasses import replace
 
 import pytest
 
+from quorumcache.core import messages as m
 from quorumcache.core.client.coordinator import Coordinator
 from quorumcache.core.client.exact.draft import Change, Changer
-from quorumcache.core.client.outcome import Committed, Conflict, Failed, Versioned, Versions
+from quorumcache.core.client.outcome import Committed, Conflict, Failed, Found, Versioned, Versions
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.core.model import PUT
 from quorumcache.core.node.state import NodeLimits
-from tests.support.cluster import Cluster
+from tests.support.cluster import Client, Cluster
 from tests.support.exact import exact_configuration, lock_slot
-from tests.support.transactions import begin, marks_in, outcome_of, play, run, stall, value_of
+from tests.support.transactions import begin, marks_in, outcome_of, play, run, stall, upgraded_client, value_of
 
 A, B, C = map(lock_slot, "abc")
 
@@ -163,3 +164,76 @@ def test_a_refused_decision_leaves_no_mark(monkeypatch: pytest.MonkeyPatch) -> N
     assert isinstance(outcome_of(client, begin(client, {"a": b"1", "b": b"1"})), Failed)
     assert not marks_in(cluster)
     assert value_of(client, "a") is None
+
+
+def read_and_begin(client: Client, read: str = "ab") -> object:
+    """Read keys, and queue a commit that expects their versions and writes a and b."""
+    found = run(client, lambda token: client.core.transactions.read(list(map(lock_slot, read)), token))
+    assert isinstance(found, Versions)
+    return begin(client, {"a": b"new", "b": b"new"}, {slot: each.version for slot, each in found.by_slot.items()})
+
+
+def rounds_until(client: Client, token: object) -> int:
+    for rounds in range(1, 30):
+        play(client, 1)
+        client.core.flush(client.cluster.now_us)
+        if token in client.outcomes or token in dict(client.core.done):
+            return rounds
+    raise AssertionError("the operation does not end")
+
+
+@pytest.mark.parametrize(
+    ("read", "pause_us", "rounds"), [("ab", 0, 5), ("abc", 0, 6), ("ab", 1_300_000, 6), ("a", 0, 6)]
+)
+def test_an_early_answer_holds_although_the_owner_dies(read: str, pause_us: int, rounds: int) -> None:
+    cluster = Cluster(configuration=exact_configuration())
+    client, writer, reader = upgraded_client(cluster), cluster.client("w2"), cluster.client(None)
+    token = read_and_begin(client, read)
+    cluster.now_us += pause_us
+    assert rounds_until(client, token) == rounds
+    assert isinstance(dict(client.core.done)[token], Committed)
+    assert marks_in(cluster) == 2
+    cluster.clients.remove(client)
+    assert [value_of(each, key) for each in (reader, writer) for key in "ba"] == [b"new"] * 4
+    assert not marks_in(cluster)
+
+
+def test_the_owner_reads_its_values_during_the_release() -> None:
+    cluster = Cluster(configuration=exact_configuration())
+    client = upgraded_client(cluster)
+    rounds_until(client, read_and_begin(client))
+    client.core.transactions.read_value(A, token := object())
+    assert rounds_until(client, token) == 1
+    found = outcome_of(client, token)
+    assert isinstance(found, Found)
+    assert found.salted[16:] == b"new"
+    assert not marks_in(cluster)
+    assert not client.core.transactions.releasing
+    assert client.core.is_idle
+
+
+@pytest.mark.parametrize("changed", "abc")
+@pytest.mark.parametrize("writes", [1, 40])
+def test_rule_1_an_outdated_entry_gives_a_conflict_that_names_its_key(changed: str, writes: int) -> None:
+    cluster = Cluster(configuration=exact_configuration())
+    client, other = upgraded_client(cluster), cluster.client("w2")
+    token = read_and_begin(client, "abc")
+    for _ in range(writes):
+        cluster.now_us += 5000
+        outcome_of(other, begin(other, {changed: b"theirs"}))
+    conflict = outcome_of(client, token)
+    assert isinstance(conflict, Conflict)
+    assert list(conflict.current) == [lock_slot(changed)]
+    assert not marks_in(cluster)
+    assert [value_of(other, key) for key in "abc"] == [b"theirs" if key == changed else None for key in "abc"]
+
+
+def test_rule_4_the_age_of_recent_entries_counts(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("quorumcache.core.client.transaction.commit.OP_TIMES_MAX", 1)
+    cluster = Cluster(configuration=exact_configuration())
+    client = upgraded_client(cluster)
+    token = read_and_begin(client)
+    play(client, 1)
+    cluster.now_us += 4_000_000
+    assert m.Read in play(client, 99), "the first attempt is too late, and the second begins with a read"
+    assert isinstance(outcome_of(client, token), Committed)
