@@ -145,7 +145,7 @@ class Instances:
 
     def table_is_full(self, now_us: int) -> None:
         """Note that a vote or lock found no memory. Old locks then go, because deletions need that memory too."""
-        self.isolation.lacks_room(now_us)
+        self.isolation.lacks_room_for_locks(now_us)
         self._awaited_until_us.clear()
 
     def put(self, slot: bytes, instance: Instance) -> None:
@@ -223,7 +223,7 @@ class Instances:
     def may_forget(self, slot: bytes, now_us: int) -> bool:
         """Return whether the slot's latest ballot is old enough to forget the slot, and the node is not catching up."""
         due_us = max(self.due_us(slot), self._awaited_until_us.get(slot, 0))
-        return due_us < now_us and not self.isolation.keeps_all(now_us)
+        return due_us < now_us and not self.isolation.keeps_all(now_us, is_locked=self.get(slot).locked is not None)
 
     def retry_us(self, slot: bytes, now_us: int) -> int:
         """Return when to call `may_forget` again, after it returned False."""

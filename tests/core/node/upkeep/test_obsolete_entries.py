@@ -461,3 +461,19 @@ def test_a_comparison_covers_nothing_above_the_nodes_own_fence_at_that_time() ->
     slots.raise_floor(slots.shards[0], group.now_us - 30 * S)
     assert group.fence(C).fence_us
     assert not group.fence(C).obsolete_us
+
+
+def test_a_full_node_keeps_its_lock_while_it_is_cut_off() -> None:
+    group = Group()
+    group.live(3)
+    half_done = Hand(group.configuration, group.now_us)
+    for index in group.nodes:
+        group.answer(index, half_done.lock())
+        group.instances(index).isolation.lacks_room(group.now_us + 60 * S)
+    for index in (A, B):
+        group.answer(index, half_done.commit())
+    group.down = {A, B}
+    group.live(60)
+    group.down = set()
+    group.live(6)
+    assert group.holders() == {A, B, C, Z}
