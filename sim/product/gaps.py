@@ -1,15 +1,17 @@
 """Notes when a key outside the exact namespace may be lost as a whole.
 
 If one node lacks such a key, one more slow or lying node can make it count as evicted (§6,
-"What a generation does not promise"). Checkers allow that only for these keys, and only during these times.
+"What a generation does not promise"). So can a liar while another node is out of reach. Checkers allow that only for
+these keys, and only during these times.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from typing import Final
+from typing import Any, Final
 
+from quorumcache.core.client.fields.generations import Generations
 from quorumcache.core.model import slot_of
 from quorumcache.core.types.base import is_base_slot
 from sim.product.cluster import Cluster
@@ -24,10 +26,27 @@ class Gaps:
         self._cluster = cluster
         self._times_us: dict[bytes, tuple[int, int]] = {}
         cluster.stage.spawn(self._watch())
+        cluster.stage.patches.wrap(Generations, "_wipe", self._noting)
 
     def of(self, namespace: str, key: str) -> tuple[int, int] | None:
-        """Return from when to when some node lacked a key that more than f others had, or None."""
+        """Return from when to when the key may have been lost, or None."""
         return self._times_us.get(slot_of(namespace.encode(), key.encode()))
+
+    def _noting(self, wipe: Any) -> Any:
+        """Return `wipe`, which also notes the keys that a writer ends while one node lies and one is out of reach."""
+
+        def noted(generations: Generations, slot: bytes, *rest: Any) -> None:
+            cluster, now_us = self._cluster, self._cluster.stage.world.now_us
+            op_time_us = cluster.signed.configuration.op_time_us
+            if cluster.stage.plan.node_fault == "lying" and now_us < cluster.disturbed_until_us + op_time_us:
+                self._note(slot, now_us, now_us + op_time_us)
+            wipe(generations, slot, *rest)
+
+        return noted
+
+    def _note(self, slot: bytes, from_us: int, until_us: int) -> None:
+        first_us, last_us = self._times_us.get(slot, (from_us, until_us))
+        self._times_us[slot] = first_us, max(last_us, until_us)
 
     async def _watch(self) -> None:
         cluster, before = self._cluster, set[bytes]()
@@ -37,6 +56,5 @@ class Gaps:
             uneven = {slot for slot, count in counts.items() if 1 < count < len(cluster.nodes) and is_base_slot(slot)}
             now_us = cluster.stage.world.now_us
             for slot in uneven & before:  # A single look may meet a write that is on its way.
-                first_us, _ = self._times_us.get(slot, (now_us - 2 * _GAP_STEP_US, 0))
-                self._times_us[slot] = first_us, now_us + _GAP_STEP_US
+                self._note(slot, now_us - 2 * _GAP_STEP_US, now_us + _GAP_STEP_US)
             before = uneven
