@@ -22,8 +22,8 @@ class ReadSlot(NamedTuple):
     """A read of a plain key, of a whole key with fields (its base slot), or of one field."""
 
     slot: bytes
-    #: Whether a transaction with this exact slot will probably follow. It then need not read the slot again.
-    is_for_commit: bool = False
+    #: For an exact slot: miss only if q nodes vouch for that. A transaction that follows need not read the slot again.
+    is_certain: bool = False
 
 
 class WriteSlot(NamedTuple):
@@ -182,7 +182,7 @@ def _cost_of(part: Operation) -> int:
 def _queue(engine: Engine, part: Operation, token: Token) -> None:
     if type(part) is ReadSlot:
         transactions = engine.core.transactions
-        if part.is_for_commit or part.slot in transactions.releasing:
+        if part.is_certain or part.slot in transactions.releasing:
             transactions.read_value(part.slot, token)
         else:
             engine.core.read(part.slot, token)

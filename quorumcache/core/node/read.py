@@ -11,8 +11,22 @@ from quorumcache.core.node import fields
 from quorumcache.core.node.state import NodeState
 
 
+def refusal_while_joining(node: NodeState, request: m.Read | m.ReadFull, now_us: int) -> m.Reject | None:
+    """Refuse to call an exact slot empty before the previous group has reported it (§17, epoch rule 7)."""
+    slots, instances = node.slots, node.slots.instances
+    if instances is None or not instances.joining:
+        return None
+    for slot in request.slots:
+        slot_parts(slot)  # Raises Malformed.
+        if instances.of(slot) and slot not in slots.current and slots.shard(slot).number in instances.joining:
+            return m.Reject(request.id, now_us, m.OVERLOADED, "it has just joined, and still fetches exact keys")
+    return None
+
+
 def read(node: NodeState, request: m.Read, now_us: int) -> m.Reply:
     """Answer a `Read` with the digests of all its slots and the requested values."""
+    if (refusal := refusal_while_joining(node, request, now_us)) is not None:
+        return refusal
     current = node.slots.current
     slots = request.slots
     types = node.slots.types
@@ -45,7 +59,8 @@ def confirm(node: NodeState, request: m.Confirm, now_us: int, client: bytes | No
     feed, digests = node.slots.feed, b""
     if request.slots:
         answer = read(node, m.Read(request.id, request.configuration, request.slots), now_us)
-        assert isinstance(answer, m.ReadReply)
+        if not isinstance(answer, m.ReadReply):
+            return answer
         digests = answer.digests
     feed.id = feed.id or now_us
     changed = feed.slots_since(request.after) if request.feed == feed.id else None
@@ -58,6 +73,8 @@ def confirm(node: NodeState, request: m.Confirm, now_us: int, client: bytes | No
 
 def read_full(node: NodeState, request: m.ReadFull, now_us: int) -> m.Reply:
     """Answer a `ReadFull` with the entries, their certificates, and their shards' floors. Raises Malformed."""
+    if (refusal := refusal_while_joining(node, request, now_us)) is not None:
+        return refusal
     answers = []
     for slot in request.slots:
         slot_parts(slot)  # Raises Malformed. Only a well-formed slot has a shard.

@@ -9,13 +9,14 @@ import msgspec
 import pytest
 
 from quorumcache.core import messages as m
-from quorumcache.core.client.outcome import NO_PERMISSION, Decided, Failed
+from quorumcache.core.client.outcome import NO_PERMISSION, Decided, Failed, Found
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.core.model import DELETE, Malformed, digest_of, header_stamp, stamp_of
 from quorumcache.core.node.state import NodeLimits
 from quorumcache.core.proofs.lineage import FIRST, lineage_of, successor_of
 from tests.support.cluster import START_US, Client, Cluster, configuration_of, key_of
 from tests.support.exact import GAP_US, LIFE_US, Hand, ask, exact_configuration, lock_slot, put, recover, restart
+from tests.support.transactions import run
 
 S = 1_000_000
 
@@ -474,3 +475,18 @@ def test_reports_come_in_pages() -> None:
     assert len(slots.current) == 100
     assert slots.instances is not None
     assert len(slots.instances) == 50
+
+
+def test_a_joining_node_does_not_vouch_for_a_miss() -> None:
+    """Node 3 joins, node 2 has missed the write, and node 1 lies that it has too."""
+    cluster = cluster_of()
+    assert code_of(cluster, Hand(cluster.configuration, START_US).commit()) == "OK"
+    instances, digest = cluster.nodes[3].slots.instances, cluster.configuration.digest
+    assert instances is not None
+    instances.join(range(cluster.configuration.shards))
+    asked = [lock_slot()]
+    for request in (m.Read(1, digest, asked), m.ReadFull(1, digest, asked), m.Confirm(1, digest, 0, 0, asked)):
+        assert isinstance(cluster.answer(3, request), m.Reject)
+    client = cluster.client()
+    outcome = run(client, lambda token: client.core.read(lock_slot(), token))
+    assert isinstance(outcome, Found)

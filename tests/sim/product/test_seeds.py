@@ -75,3 +75,7 @@ def test_a_failure_prints_the_command_that_replays_it(capsys: pytest.CaptureFixt
 @pytest.mark.parametrize("name", PRODUCT_MUTANTS)
 def test_random_seeds_catch_the_mutant(name: str) -> None:
     assert hunt(name, LIKELY_SEEDS.get(name, 0), 100) is not None
+
+
+def test_get_does_not_report_a_string_as_missing_because_of_a_liar_and_a_dead_node() -> None:
+    assert not run_seed(2333488, "strings").violations

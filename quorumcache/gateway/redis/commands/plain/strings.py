@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from quorumcache.core.client.outcome import Found, Outcome
+from quorumcache.core.client.outcome import Found, Missed, Outcome
 from quorumcache.core.model import DELETE, SALT_BYTES
 from quorumcache.driver.pipeline import ReadSlot, WriteSlot
 from quorumcache.gateway.redis.commands.strings import (
@@ -38,6 +38,8 @@ def get(call: Call) -> Steps:
     database, key = call.database, call.arguments[1]
     slot = database.string_slot(key)
     (outcome,) = (yield [ReadSlot(slot)]) if call.outcome is None else [call.outcome]
+    if database.is_exact and type(outcome) is Missed and outcome.vouchers < database.strings.configuration.q:
+        (outcome,) = yield [ReadSlot(slot, is_certain=True)]
     value = database.string_in(slot, outcome)
     if value is None and database.other_kind_in(outcome) == STRING:
         outcome, value = yield from _read_long_string(call, slot, outcome)
@@ -74,12 +76,12 @@ def _read_long_string(call: Call, slot: bytes, outcome: Outcome) -> Steps:
         missing = [each for each in slots.values() if each not in pages]
         for at in range(0, len(missing), _READ_AT_ONCE):
             some = missing[at : at + _READ_AT_ONCE]
-            reads = zip(some, (yield [ReadSlot(each) for each in some]), strict=True)
+            reads = zip(some, (yield [ReadSlot(each, is_certain=True) for each in some]), strict=True)
             pages |= {each: page.salted[SALT_BYTES:] for each, page in reads if database.is_there(page)}
         if all(each in pages for each in slots.values()):
             contents |= {number: pages[each] for number, each in slots.items()}
             return outcome, text.read(0, len(text))
-        before, (outcome,) = outcome, (yield [ReadSlot(slot)])
+        before, (outcome,) = outcome, (yield [ReadSlot(slot, is_certain=True)])
         if isinstance(outcome, Found) and outcome.header == before.header:
             return outcome, None
     raise Fault("UNAVAILABLE the string changed again and again while it was read. Try again")
