@@ -233,7 +233,8 @@ class Link:
             attempt = loop.create_task(self._attempt(is_first), name=f"dialing {self.node.name}")
             self._attempts.append(attempt)
             attempt.add_done_callback(self._attempts.remove)
-            is_first, next_s = False, loop.time() + liveness.DIAL_EVERY_S
+            every_s = liveness.DIAL_EVERY_S if self.protocols else liveness.FIRST_DIAL_EVERY_S
+            is_first, next_s = False, loop.time() + every_s
             while not self._spares and not attempt.done() and (left_s := next_s - loop.time()) > 0:
                 await asyncio.wait(self._attempts, timeout=left_s, return_when=asyncio.FIRST_COMPLETED)
             if self._spares or not attempt.done():

@@ -29,6 +29,8 @@ BYTES_PER_LOOK: Final = 64 << 10
 SLOW_LOOKS_MAX: Final = 8
 
 DIAL_EVERY_S: Final = 0.8
+#: The same before the first session. When many links start at once, further handshakes would only slow down all.
+FIRST_DIAL_EVERY_S: Final = 4.0
 DIALS_MAX: Final = 3
 CONNECT_S_MAX: Final = 5.0
 RETRY_S_MIN: Final = 0.1
