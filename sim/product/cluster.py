@@ -63,8 +63,6 @@ class Cluster:
         self.nodes = [self._start(number) for number in range(_NODES)]
         #: The headers of exact entries that some node lacked at the end of a fault, while another had lost its disk.
         self.missed_during_loss: set[bytes] = set()
-        #: The end of the latest fault that keeps a node out of reach.
-        self.disturbed_until_us = 0
         self._kinds = stage.world.random(f"kinds of faults {name}")
         self._faulty: int | None = None
         self._fault_tasks: list[asyncio.Task[None]] = []
@@ -135,7 +133,6 @@ class Cluster:
                 return
             number = wiped if wiped is not None and draw.random() < 0.5 else draw.randrange(_NODES)
             duration_us, kind = plan.duration_us(draw), self._kinds.random()
-            self.disturbed_until_us = stage.world.now_us + duration_us
             stage.report.result.counts["long faults of nodes"] += duration_us > plan.fault_s_max * 1e6
             if kind < plan.power_cut_share:
                 stage.report.event("all nodes lose their power", "power cuts")

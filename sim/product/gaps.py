@@ -1,7 +1,7 @@
 """Notes when a key outside the exact namespace may be lost as a whole.
 
 If one node lacks such a key, one more slow or lying node can make it count as evicted (§6,
-"What a generation does not promise"). So can a liar while another node is out of reach. Checkers allow that only for
+"What a generation does not promise"). So can a liar while another node answers late. Checkers allow that only for
 these keys, and only during these times.
 """
 
@@ -33,12 +33,12 @@ class Gaps:
         return self._times_us.get(slot_of(namespace.encode(), key.encode()))
 
     def _noting(self, wipe: Any) -> Any:
-        """Return `wipe`, which also notes the keys that a writer ends while one node lies and one is out of reach."""
+        """Return `wipe`, which also notes the keys that a writer ends while a node lies."""
 
         def noted(generations: Generations, slot: bytes, *rest: Any) -> None:
             cluster, now_us = self._cluster, self._cluster.stage.world.now_us
             op_time_us = cluster.signed.configuration.op_time_us
-            if cluster.stage.plan.node_fault == "lying" and now_us < cluster.disturbed_until_us + op_time_us:
+            if any(node.machine.behaviour for node in cluster.nodes):
                 self._note(slot, now_us, now_us + op_time_us)
             wipe(generations, slot, *rest)
 
