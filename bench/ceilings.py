@@ -116,7 +116,7 @@ async def empty_cluster() -> AsyncIterator[EmptyClient]:
 async def rows(seconds: float) -> AsyncIterator[Row]:
     """Yield the comparisons with redis-py."""
     goals = {name: goal for name, tasks, goal in CLIENT_GOALS if tasks == 1}
-    async with empty_cluster() as client, redis_pair(1) as (get, put):
+    async with empty_cluster() as client, redis_pair() as (get, put):
         for name, ours, peer, goal in (
             ("get/s", client.get, get, goals["get"]),
             ("set/s, one round", client.set_in_one_round, put, goals["set"]),

@@ -74,6 +74,7 @@ def running_gateway(
     ours, theirs = context.Pipe()
     process = context.Process(target=_gateway_process, args=(signed, writer.seed, settings, theirs))
     process.start()
+    theirs.close()  # Otherwise `recv` would wait for ever if the gateway fails.
     assert process.pid is not None
     try:
         yield ours.recv(), process.pid

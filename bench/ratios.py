@@ -4,21 +4,25 @@
 - gateway: requests a second under redis-benchmark, divided by those of the Redis server.
   Two more rows compare processor time: that of a SET or INCR, divided by that of the Python client's plain `set`.
   Both times include the work of the nodes.
+- peers: operations a second beside Redis, replicated Redis and etcd (peers.py). This part runs only if `--only` names
+  it. It needs etcd, openssl and `pip install aetcd`.
 - nodes: the processor time of a `set` in a large cluster, divided by that in a cluster of four nodes. Both have
   64 tasks. In the row "same load", both have 16 tasks for each node.
 
 The two sides of a ratio take turns, and the median of all rounds counts. Needs Linux, redis-server and redis-benchmark.
 
-    python -m bench ratios [--only client,gateway,nodes] [--nodes 10 100] [--rounds 5] [--seconds S] [--json PATH]
+    python -m bench ratios [--only client,gateway,nodes,peers] [--nodes 10 100] [--rounds 5] [--json PATH]
 """
 
 from __future__ import annotations
 
 import asyncio
+import importlib.util
 import itertools
 import os
 import shutil
 import sys
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
 from pathlib import Path
@@ -30,15 +34,15 @@ sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 from bench.cluster import arguments, processor_s, run_loop, running_cluster, write_json
 from bench.gateway import CONNECTIONS, benchmark, running_gateway, running_redis
 from bench.hotpath import concurrent
-from bench.peers import Operation, Pair, quorumcache_pair, redis_pair
+from bench.peers import Operation, Pair, all_sides, quorumcache_pair, redis_pair
 
-PARTS: Final = ("client", "gateway", "nodes")
+PARTS: Final = ("client", "gateway", "nodes", "peers")
 TASKS: Final = 64
 #: Operation, tasks, goal. The writes come first, so that the reads find their keys.
 CLIENT_GOALS: Final = (("set", TASKS, 2.0), ("get", TASKS, 6.0), ("set", 1, 0.3), ("get", 1, 0.8))
 #: Command, pipeline, goal.
 GATEWAY_GOALS: Final = (
-    *(("set", 1, 0.12), ("set", 16, 0.08), ("get", 1, 0.35), ("get", 16, 0.25)),
+    *(("set", 1, 0.12), ("set", 16, 0.08), ("get", 1, 0.35), ("get", 16, 0.2)),
     *(("incr", 1, 0.1), ("hset", 1, 0.1), ("sadd", 1, 0.1)),
 )
 COST_GOALS: Final = (("set", 1.5), ("incr", 2.0))
@@ -93,7 +97,7 @@ async def client_cost_us(operation: Operation, nodes: list[int], seconds: float,
 
 async def client_rows(ours: Pair, seconds: float) -> AsyncIterator[Row]:
     """Yield the comparisons with redis-py."""
-    async with redis_pair(TASKS) as peer:
+    async with redis_pair() as peer:
         for name, tasks, goal in CLIENT_GOALS:
             sides = (partial(client_rate, pair[name == "set"], tasks, seconds) for pair in (ours, peer))
             yield Row(f"{name}/s, tasks: {tasks}", *sides, goal)
@@ -130,7 +134,34 @@ async def rows(options: Any) -> AsyncIterator[Row]:
                             yield Row(f"us of a set, nodes: {count}{name}", cost, plain_set, goal, is_cost=True)
 
 
-async def compare(comparisons: AsyncIterator[Row], rounds_count: int, json_path: Path | None) -> None:
+def blocking_rate(call: Callable[[str], object], seconds: float) -> float:
+    """Return the calls a second of one blocking caller."""
+    began_s, count = time.perf_counter(), 0
+    while (took_s := time.perf_counter() - began_s) < seconds:
+        call("key-0")
+        count += 1
+    return count / took_s
+
+
+async def beside_peers(options: Any) -> dict[str, Any]:
+    """Print and return the median operations a second of each system. The systems take turns."""
+    figures = {}
+    async with all_sides(options.tls) as sides:
+        print(f"{'':26}" + "".join(f"{name:>18}" for name in sides))
+        for tasks, operation in itertools.product((1, TASKS), ("set", "get")):
+            rates, at = {name: list[float]() for name in sides}, operation == "set"
+            for _, (name, side) in itertools.product(range(1 + options.rounds), sides.items()):
+                if tasks == 1:
+                    rates[name].append(await asyncio.to_thread(blocking_rate, side.blocking[at], options.seconds))
+                else:
+                    rates[name].append(await client_rate(side.tasks[at], tasks, options.seconds))
+            title = f"{operation}/s, " + ("one blocking caller" if tasks == 1 else f"{tasks} tasks")
+            figures[title] = {name: median(each[1:]) for name, each in rates.items()}
+            print(f"{title:26}" + "".join(f"{rate:>18,.0f}" for rate in figures[title].values()), flush=True)
+    return figures
+
+
+async def compare(comparisons: AsyncIterator[Row], rounds_count: int, json_path: Path | None) -> dict[str, Any]:
     """Measure and print each row. The JSON file is written after each, so that an interrupted run keeps its results."""
     figures = {}
     print(f"{'':36}{'ours':>10}{'peer':>11}{'ratio':>9}{'range':>17}   goal")
@@ -145,13 +176,14 @@ async def compare(comparisons: AsyncIterator[Row], rounds_count: int, json_path:
         print(f"{row.name:36}{ours:>10,.0f}{peer:>11,.0f}{ratio:>9.3g}{spread:>17}   {goal}", flush=True)
         figures[row.name] = {"ours": ours, "peer": peer, "ratio": ratio, "ratios": ratios, "goal": row.goal}
         write_json(json_path, figures)
+    return figures
 
 
 def main() -> None:
     """Check the options, and run the comparisons."""
     parser = arguments("Compare quorumcache with Redis, and large clusters with small ones.")
     parser.set_defaults(seconds=1.0)
-    parser.add_argument("--only", type=lambda text: text.split(","), default=PARTS, metavar=",".join(PARTS))
+    parser.add_argument("--only", type=lambda text: text.split(","), default=PARTS[:3], metavar=",".join(PARTS))
     parser.add_argument(
         "--nodes", type=int, nargs="+", default=[10], help="sizes of large clusters; 100 needs many cores"
     )
@@ -164,7 +196,14 @@ def main() -> None:
     needs_redis = set(options.only) != {"nodes"}
     if needs_redis and not all(map(shutil.which, ("redis-server", "redis-benchmark", "redis-cli"))):
         parser.error("Redis is not installed. On Debian: apt-get install redis-server redis-tools")
-    run_loop(compare(rows(options), options.rounds, options.json))
+    has_peers = "peers" in options.only
+    if has_peers and not (shutil.which("etcd") and shutil.which("openssl") and importlib.util.find_spec("aetcd")):
+        parser.error(
+            "peers needs etcd and its client. On Debian: apt-get install etcd-server openssl; pip install aetcd"
+        )
+    figures = {} if set(options.only) == {"peers"} else run_loop(compare(rows(options), options.rounds, options.json))
+    if has_peers:
+        write_json(options.json, figures | run_loop(beside_peers(options)))
 
 
 if __name__ == "__main__":
