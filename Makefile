@@ -100,7 +100,7 @@ INSTALL := $(PY) -m pip install --quiet --disable-pip-version-check -c constrain
 .venv/.runs: pyproject.toml constraints.txt
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || { \
 	  echo "quorumcache needs Python 3.11 or later, and $(PYTHON) is not. Name one: make PYTHON=/path/to/python3.11" >&2; exit 1; }
-	@echo "Installing into .venv, this once: about 20 seconds."
+	@echo "Installing into .venv, this once: about half a minute."
 	@$(PYTHON) -m venv .venv
 	@$(INSTALL) --no-compile -e '.[cli,scripts]'
 	@touch $@
