@@ -25,10 +25,12 @@ async def test_a_lying_a_slow_and_a_dead_node(browser: webdriver.Chrome, tmp_pat
             while text not in await asyncio.to_thread(browser.execute_script, script, element):
                 await client.set_many({f"<b>{i}": b"value" for i in range(20)})
                 await client.get_many([f"<b>{i}" for i in range(25)])
+                await asyncio.sleep(1)
+                if element != "commands":
+                    continue  # With three faulty nodes, a transaction takes longer than redis-py waits.
                 pipe = redis.pipeline(transaction=False).set("page", "text", ex=60).incr("visits")
                 await pipe.hset("user", "name", "Ada").zadd("scores", {"Ada": 1}).execute()
                 await asyncio.gather(*(redis.get("page" if i else "none") for i in range(8)), redis.hgetall("user"))
-                await asyncio.sleep(1)
 
     spaces = [NamespaceInfo("exact", "exact")]
     async with (
