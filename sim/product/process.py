@@ -12,6 +12,7 @@ from collections.abc import Callable, Coroutine
 from contextvars import Context
 from typing import Any, Final, TypeVar
 
+from quorumcache.errors import QuorumCacheError
 from sim.world.clock import START_US, World
 
 T = TypeVar("T")
@@ -94,9 +95,7 @@ class Process(asyncio.AbstractEventLoop):
 
     def end(self) -> None:
         """Report the errors that no task has awaited, and unwind all tasks. Call this after the run."""
-        for task in self._tasks:
-            if task.done() and task._log_traceback:
-                self._on_error(f"{self.name}: a task has failed", task.exception())
+        failed, report = [task for task in self._tasks if task.done() and task._log_traceback], self._on_error
         self._on_error, self._has_turn = lambda text, error: None, True
         outer = asyncio._get_running_loop()
         asyncio._set_running_loop(self)
@@ -113,6 +112,9 @@ class Process(asyncio.AbstractEventLoop):
                     break
         finally:
             asyncio._set_running_loop(outer)
+        for task in failed:  # `gather` takes a failed call only when its last task ends, so look again.
+            if task._log_traceback or not isinstance(task.exception(), QuorumCacheError):
+                report(f"{self.name}: a task has failed", task.exception())
 
     # --- the event loop ---
 
