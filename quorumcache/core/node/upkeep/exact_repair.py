@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from quorumcache.core import messages as m
+from quorumcache.core.model import TIME_US_MAX
 from quorumcache.core.node.fences import of_shards, reached_by
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.store.instances import Instances
@@ -142,6 +143,9 @@ class ExactRepair:
             return
         del self._shared[number]
         self._compared[self._peer].append(number)
+        if self._fences_us[self._peer].get(number) == 0:
+            # One doubtful slot leaves the peer without a fence for the shard. Its other slots may still have one.
+            fence_us = TIME_US_MAX
         for slot in shard.slots if fence_us else ():
             if slot not in shared and instances.of(slot) and current[slot].time_us <= fence_us:
                 self.disputes.add(slot, self._peer)

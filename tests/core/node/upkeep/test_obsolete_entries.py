@@ -477,3 +477,12 @@ def test_a_full_node_keeps_its_lock_while_it_is_cut_off() -> None:
     group.down = set()
     group.live(6)
     assert group.holders() == {A, B, C, Z}
+
+
+def test_an_obsolete_entry_leaves_although_all_peers_doubt_another_slot_of_its_shard() -> None:
+    group = missed_deletion({A})
+    for index in (B, C, Z):
+        group.instances(index).doubtful.add(lock_slot("another"))
+    group.reboot(A)
+    group.live(30)
+    assert not group.holders()
