@@ -43,9 +43,8 @@ class Context(WriteQueue):
         first_id: int,
         guess_us: int,
     ) -> None:
-        super().__init__(configuration, sign)
+        super().__init__(configuration, writer, sign)
         self.verifier = verifier
-        self.writer = writer
         self.nonce = nonce
         self.random_bytes = random_bytes
         self.clock = ClusterClock(configuration.q, guess_us, configuration.max_skew_us // 2)

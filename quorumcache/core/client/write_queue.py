@@ -15,7 +15,8 @@ from quorumcache.core.client.fields.range_read import RangeToken
 from quorumcache.core.client.outcome import NO_PERMISSION, UNAVAILABLE, Failed, Outcome, Unchanged
 from quorumcache.core.client.pending_write import Fence, FieldWrite, PendingWrite
 from quorumcache.core.config import Configuration
-from quorumcache.core.model import DELETE, METADATA_BYTES_MAX, TIME_US_MAX, VALUE_BYTES_MAX, Sign
+from quorumcache.core.config.rights import DELETE_ROLE, WRITE
+from quorumcache.core.model import DELETE, METADATA_BYTES_MAX, TIME_US_MAX, VALUE_BYTES_MAX, Sign, slot_parts
 from quorumcache.core.types import FieldType, types_by_prefix
 from quorumcache.core.types.base import GENERATION_BYTES, is_base_slot
 
@@ -31,8 +32,9 @@ class WriteQueue:
     two attempts counts as in flight.
     """
 
-    def __init__(self, configuration: Configuration, sign: Sign | None) -> None:
+    def __init__(self, configuration: Configuration, writer: bytes | None, sign: Sign | None) -> None:
         self.configuration = configuration
+        self.writer = writer
         self.sign = sign
         #: Statistics by name.
         self.counts: dict[str, int] = {}
@@ -155,6 +157,12 @@ class WriteQueue:
         """Queue `write`. If another write of its slot is waiting, the two become one."""
         queue = self._behind if write.slot in self._in_flight else self._ready
         before = queue.get(write.slot)
+        if before is not None and before.kind != write.kind:
+            # They need different rights, so one must not get the other's outcome.
+            if self._ends_as_forbidden(write):
+                return
+            if self._ends_as_forbidden(before):
+                before = None
         if before is not None:
             if write.fence is not None and before.fence is None:
                 self.finish(write.tokens, GAVE_WAY)
@@ -167,6 +175,17 @@ class WriteQueue:
             if isinstance(write, FieldWrite) and isinstance(before, FieldWrite):
                 write.committed = write.committed or before.committed
         queue[write.slot] = write
+
+    def _ends_as_forbidden(self, write: PendingWrite) -> bool:
+        """Deny a caller's write that no node has heard of, if the client lacks its right. Return whether it did."""
+        if not write.tokens or write.was_sent or (isinstance(write, FieldWrite) and write.committed):
+            return False
+        rights, role = self.configuration.rights_table, DELETE_ROLE if write.kind == DELETE else WRITE
+        asked = (self.writer or b"", role, *slot_parts(write.slot)[:2])
+        if rights.may(*asked):
+            return False
+        self.finish(write.tokens, Failed(NO_PERMISSION, rights.missing(*asked)))
+        return True
 
     def is_in_flight(self, slot: bytes) -> bool:
         """Return whether a write of `slot` is in flight, or ready for the next flush."""

@@ -461,3 +461,14 @@ def test_a_right_to_read_opens_a_key_of_a_closed_namespace() -> None:
     outcome = reader.outcomes["read"]
     assert isinstance(outcome, Found)
     assert outcome.salted[16:] == b"secret"
+
+
+@pytest.mark.parametrize("kinds", [(DELETE, PUT), (PUT, DELETE)])
+def test_a_forbidden_delete_and_a_write_of_the_same_key_do_not_share_their_outcome(kinds: tuple[int, int]) -> None:
+    client = Cluster(configuration=configuration()).client("w2")
+    tokens = {kind: client.delete("mine/k") if kind == DELETE else client.write("mine/k", b"v") for kind in kinds}
+    client.run()
+    denied = client.outcomes[tokens[DELETE]]
+    assert isinstance(denied, Failed)
+    assert denied.kind == NO_PERMISSION
+    assert isinstance(client.outcomes[tokens[PUT]], Written)
