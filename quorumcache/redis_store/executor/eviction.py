@@ -232,7 +232,8 @@ class Eviction:
         if self.policy == "noeviction" or (not is_refused and (told is None or now_s < namespace.resting_until_s)):
             admission.open()
             return False
-        admission.update(room, grown_bytes)
+        # The cost of a write is only an estimate. So writes wait while half of the headroom is still free.
+        admission.update(room, grown_bytes - headroom // 2)
         needed_bytes = max(refused_bytes, admission.needed_bytes)
         short_bytes = headroom + needed_bytes - room.free_bytes
         if told is None or (is_refused and short_bytes <= headroom // 4):
