@@ -45,6 +45,15 @@ def _fork_nodes(request: pytest.FixtureRequest) -> Iterator[None]:
         yield
 
 
+@pytest.fixture(autouse=True, scope="module")
+def _wait_for_all_nodes(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Let new clients wait longer for the last node, because many tests need all sessions. Seeds do not."""
+    with pytest.MonkeyPatch.context() as patch:
+        if not request.node.nodeid.startswith(("tests/sim/", "tests/soak/")):
+            patch.setattr("quorumcache.driver.runtime.connection.STRAGGLERS_WAIT_S", 1.5)
+        yield
+
+
 @pytest.fixture(autouse=True, scope="session")
 def _verify_each_signature_once() -> Iterator[None]:
     """Let the nodes and clients of this process share valid signatures. A bad one raises, so it is never cached."""

@@ -10,6 +10,7 @@ import pytest
 from quorumcache import Client
 from quorumcache.errors import Unavailable
 from quorumcache.net import liveness, pings
+from quorumcache.net.link import Link
 from quorumcache.net.liveness import PING_LOOKS, SLOW_LOOKS_MAX, STALLED_LOOKS, Liveness, Redial
 from tests.support.cut_network import CutCluster, cut_cluster
 
@@ -115,6 +116,20 @@ async def test_a_client_works_after_a_cut_that_has_ended_its_session(monkeypatch
                 with contextlib.suppress(Unavailable):
                     assert await client.get("k") is None
                     break
+
+
+@pytest.mark.usefixtures("_short_timers")
+async def test_a_slow_first_handshake_gets_no_rival(monkeypatch: pytest.MonkeyPatch) -> None:
+    open_session = Link._open
+
+    async def slow(link: Link) -> object:
+        session = await open_session(link)
+        await asyncio.sleep(3 * liveness.DIAL_EVERY_S)
+        return session
+
+    monkeypatch.setattr(Link, "_open", slow)
+    async with cut_cluster(0) as cluster, await client_of(cluster):
+        assert cluster.proxies[0].connections_count == 1
 
 
 @pytest.mark.thorough

@@ -23,7 +23,7 @@ from quorumcache.driver.runtime.single_flight import SharedCall, SingleFlight
 from quorumcache.errors import Misuse, PermissionDenied, Unavailable
 from quorumcache.net.epoch_change import chain_from
 
-#: For this long after it began to connect, the client waits for all nodes. Later, it does without the f slowest.
+#: For this long after its first session, the client waits for all nodes. Later, it does without the f slowest.
 STRAGGLERS_WAIT_S: Final = 0.25
 #: If nodes are missing for this long, the client asks the connected ones whether there is a later epoch.
 LOOK_S: Final = 1.0
@@ -173,20 +173,23 @@ class Connection:
     async def _reach_nodes(self, is_patient: bool) -> None:
         """Wait until each node is connected or known to be unreachable.
 
-        After `STRAGGLERS_WAIT_S`, up to f nodes may be missing. Raises Unavailable if fewer than q nodes are
-        connected at the deadline.
+        `STRAGGLERS_WAIT_S` after the first session, up to f nodes may be missing. Raises Unavailable if fewer than q
+        nodes are connected at the deadline.
         """
         engine, loop = self.engine, self.engine.loop
         began_s = loop.time()
         end_s, look_s = began_s + self._wait_s_max, began_s + min(LOOK_S, self._wait_s_max / 4)
+        stragglers_s = end_s
         while engine.up_count < len(engine.links):
             present_s, until_s = loop.time(), end_s
+            if engine.up_count:
+                stragglers_s = min(stragglers_s, present_s + STRAGGLERS_WAIT_S)
             if engine.is_lost and not is_patient:
                 break
             if engine.up_count >= len(engine.links) - engine.configuration.f:
                 if all(link.up or link.is_away for link in engine.links.values()):
                     break
-                until_s = min(end_s, began_s + STRAGGLERS_WAIT_S)
+                until_s = stragglers_s
             else:
                 if present_s < look_s:
                     until_s = look_s

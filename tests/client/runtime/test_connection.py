@@ -17,7 +17,9 @@ from collections.abc import Callable
 import pytest
 
 from quorumcache.client import Client, SyncClient
+from quorumcache.driver.runtime import connection
 from quorumcache.errors import Misuse, Unavailable
+from quorumcache.net.link import Link
 from quorumcache.testing import LocalCluster
 
 forks = pytest.mark.skipif(not hasattr(os, "fork"), reason="this system has no fork")
@@ -146,3 +148,16 @@ def test_a_client_that_never_connected_is_dropped_and_closed_in_silence() -> Non
     SyncClient(signed).close()
     asyncio.run(Client(signed).close())
     gc.collect()
+
+
+async def test_a_slow_start_does_not_use_up_the_wait_for_the_last_node(monkeypatch: pytest.MonkeyPatch) -> None:
+    open_session = Link._open
+
+    async def late(link: Link) -> object:
+        session = await open_session(link)
+        await asyncio.sleep(connection.STRAGGLERS_WAIT_S + 0.1 * (link.node.index == 3))
+        return session
+
+    async with LocalCluster(tls=False) as cluster:
+        monkeypatch.setattr(Link, "_open", late)
+        assert (await cluster.client()).unreachable == {}
