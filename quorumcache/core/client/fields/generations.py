@@ -219,7 +219,8 @@ class Generations:
         context = self._context
         writes = self._without_ended(read, outcome, self._learning.pop(slot).take(), now_us)
         if not writes:
-            self._known.pop(slot, None)
+            if slot not in self._creating:  # The base that this client is writing is newer than the read.
+                self._known.pop(slot, None)
             return
         if isinstance(outcome, Found):
             assert outcome.entry is not None
@@ -410,7 +411,7 @@ class Generations:
             else:
                 write.creates = base
                 unit.append(write)
-        self._creating[slot] = _Waiting(context, rest, base)
+        self._wait_for(base, rest)
         self._propose([unit], now_us)
 
     def _wipe(self, slot: bytes, writes: list[FieldWrite], now_us: int) -> None:
@@ -422,9 +423,16 @@ class Generations:
         self._context.mark_in_flight(tombstone)
         for write in writes:
             write.blocked = b""
-        self._creating[slot] = _Waiting(self._context, writes, tombstone)
+        self._wait_for(tombstone, writes)
         self.forget(slot)
         self._propose([[tombstone]], now_us)
+
+    def _wait_for(self, base: PendingWrite, writes: list[FieldWrite]) -> None:
+        """Let `writes` wait for `base`. Writes that wait for a read of the old base join them."""
+        if (reading := self._learning.get(base.slot)) is not None:
+            writes = writes + reading.take()
+            self._learning[base.slot] = _Waiting(self._context, [])
+        self._creating[base.slot] = _Waiting(self._context, writes, base)
 
     def _base_ended(self, base: PendingWrite, outcome: Outcome) -> None:
         """Release the writes that waited for the new base or tombstone `base`, whether it succeeded or not."""
