@@ -267,7 +267,7 @@ class Transactions:
         else:
             self._remember(job, job.outcomes)
             if not job.tokens:
-                released = [slot for slot, outcome in job.outcomes.items() if isinstance(outcome, Decided)]
+                released = [slot for slot in job.holds if isinstance(job.outcomes.get(slot), Decided)]
                 self._streaks.committed(released, started_us, now_us)
                 self._free(job, released)
         try:
