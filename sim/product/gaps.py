@@ -15,8 +15,11 @@ from quorumcache.core.client.fields.generations import Generations
 from quorumcache.core.model import slot_of
 from quorumcache.core.types.base import is_base_slot
 from sim.product.cluster import Cluster
+from sim.product.process import Process, current
 
 _GAP_STEP_US: Final = 50_000
+#: The time to connect again, and the patience of a write.
+_RECENT_US: Final = 2_000_000
 
 
 class Gaps:
@@ -33,16 +36,23 @@ class Gaps:
         return self._times_us.get(slot_of(namespace.encode(), key.encode()))
 
     def _noting(self, wipe: Any) -> Any:
-        """Return `wipe`, which also notes the keys that a writer ends while a node lies."""
+        """Return `wipe`, which also notes the keys that a writer ends while one node lies and another is late."""
 
         def noted(generations: Generations, slot: bytes, *rest: Any) -> None:
             cluster, now_us = self._cluster, self._cluster.stage.world.now_us
             op_time_us = cluster.signed.configuration.op_time_us
-            if any(node.machine.behaviour for node in cluster.nodes):
+            honest = [node.process for node in cluster.nodes if not node.machine.behaviour]
+            if len(honest) < len(cluster.nodes) and any(map(self._is_late, honest)):
                 self._note(slot, now_us, now_us + op_time_us)
             wipe(generations, slot, *rest)
 
         return noted
+
+    def _is_late(self, node: Process) -> bool:
+        """Return whether a fault has recently kept `node` from answering the running process."""
+        stage = self._cluster.stage
+        late_us = stage.network.late_until_us.get(frozenset((current().name, node.name)), 0)
+        return node.is_dead or max(late_us, node.paused_until_us) > stage.world.now_us - _RECENT_US
 
     def _note(self, slot: bytes, from_us: int, until_us: int) -> None:
         first_us, last_us = self._times_us.get(slot, (from_us, until_us))

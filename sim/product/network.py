@@ -35,6 +35,8 @@ class Network:
         self.faulty_until_us = 0
         #: The end of the last partition or long stall.
         self.blocked_until_us = 0
+        #: By the names of two processes: until when a connection between them was last stalled, blocked or broken.
+        self.late_until_us: dict[frozenset[str], int] = {}
         #: Each partition: its end, and whether it separates the first of two named processes from the second.
         self._partitions: list[tuple[int, Callable[[str, str], bool]]] = []
         self._plan = plan
@@ -55,7 +57,7 @@ class Network:
     def carry(self, socket: Socket, message: WSMessage) -> None:
         """Send a message to the other end of `socket`."""
         plan, draw = self._plan, self._random
-        delay_us = round(plan.latency_us * (0.5 + draw.expovariate(2)))
+        delay_us = usual_us = round(plan.latency_us * (0.5 + draw.expovariate(2)))
         if self.world.now_us < self.faulty_until_us and draw.random() < plan.stall_chance:
             if draw.random() < 0.2:
                 socket.cut()
@@ -65,16 +67,25 @@ class Network:
                 self.blocked_until_us = max(self.blocked_until_us, self.world.now_us + stall_us)
         delay_us += self._blocked_us(socket.process, socket.peer.process)
         socket.arrival_us = max(socket.arrival_us, self.world.now_us + delay_us)
+        if delay_us > usual_us or message is _CLOSED:
+            self._note_late(socket.process, socket.peer.process, socket.arrival_us)
         self.world.at(socket.arrival_us, socket.peer.process.wake, socket.peer.deliver, message)
+
+    def _note_late(self, first: Process, second: Process, until_us: int) -> None:
+        pair = frozenset((first.name, second.name))
+        self.late_until_us[pair] = max(self.late_until_us.get(pair, 0), until_us)
 
     async def ws_connect(self, url: str, **_options: Any) -> Socket:
         """Open a connection from the running process, as `aiohttp.ClientSession.ws_connect` does."""
         await asyncio.sleep(2 * self._plan.latency_us / 1e6)
         address = urlsplit(url).netloc
-        while address in self.listeners and (wait_us := self._blocked_us(current(), self.listeners[address][0])):  # noqa: ASYNC110
+        while address in self.listeners and (wait_us := self._blocked_us(current(), self.listeners[address][0])):
+            self._note_late(current(), self.listeners[address][0], self.world.now_us + wait_us)
             await asyncio.sleep(wait_us / 1e6)
         process, accept = self.listeners.get(address, (None, None))
         if process is None or accept is None or process.is_dead:
+            if process is not None:
+                self._note_late(current(), process, self.world.now_us)
             raise aiohttp.ClientOSError("Connection refused")
         near, far = Socket(self, current()), Socket(self, process)
         near.peer, far.peer = far, near
