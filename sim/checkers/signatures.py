@@ -28,7 +28,7 @@ class NoProofPossible(Checker):
         super().__init__(view)
         self.intents: dict[bytes, bytes] = {}
         self.grants: dict[tuple[int, bytes], bytes] = {}
-        self.held: dict[tuple[int, int, bytes], Witnessed] = {}
+        self.held: dict[tuple[int, bytes, bytes], Witnessed] = {}
 
     def asked(self, request: m.Prepare) -> None:
         """Check the headers that a correct client signed."""
@@ -54,12 +54,10 @@ class NoProofPossible(Checker):
         self._witness(node, (header_slot(item.header) for bundle in request.bundles for item in bundle.items))
 
     def _witness(self, node: NodeProcess, slots: Iterable[bytes]) -> None:
-        # A restarted node is not bound by the statements that it signed before.
-        incarnation = node.life
         for slot in slots:
             if is_base_slot(slot) and may_witness(node.configuration, slot):
                 now = statement_of(node.node, slot, b"", 0)
-                name = (node.number, incarnation, slot)
+                name = (node.number, now.incarnation, slot)
                 before = self.held.get(name)
                 self.held[name] = now
                 if before is not None and (how := retracts(before, now)):

@@ -9,10 +9,11 @@ from collections.abc import Iterable
 
 from quorumcache.core import merkle
 from quorumcache.core import messages as m
-from quorumcache.core.model import Header, Malformed, parse_header
+from quorumcache.core.model import Header, Malformed, digest_of, parse_header
 from quorumcache.core.node.state import NodeState
 from quorumcache.core.node.store.held import Held, Promise
 from quorumcache.core.proofs.evidence import (
+    INCARNATION_BYTES,
     Equivocation,
     Proof,
     Retraction,
@@ -100,7 +101,12 @@ def statement_of(node: NodeState, slot: bytes, challenge: bytes, now_us: int) ->
     held = node.slots.current.get(slot)
     floor_us = node.slots.shard(slot).floor_us
     header = b"" if held is None else held.header
-    return Witnessed(node.incarnation, challenge, now_us, floor_us, slot, header, b"")
+    return Witnessed(node.signing_incarnation, challenge, now_us, floor_us, slot, header, b"")
+
+
+def renew_incarnation(node: NodeState) -> None:
+    """Let no later signed answer count against an earlier one. Call this if an older entry may have come back."""
+    node.signing_incarnation = digest_of(node.signing_incarnation)[:INCARNATION_BYTES]
 
 
 def evidence(node: NodeState, request: m.Evidence, now_us: int, client: bytes | None) -> m.Reply:

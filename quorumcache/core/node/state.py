@@ -76,6 +76,8 @@ class NodeState:
         self.configuration = configuration
         self.index = index
         self.incarnation = incarnation
+        #: The incarnation in signed answers. It also changes when the node takes an entry below its floor (§16).
+        self.signing_incarnation = incarnation
         self.key = configuration.nodes[index].key
         self.limits = limits or NodeLimits()
         self.verifier = verifier

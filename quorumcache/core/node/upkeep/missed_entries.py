@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 
 from quorumcache.core import messages as m
 from quorumcache.core.model import ABSENT_DIGEST, Entry, Header, Malformed, header_expires_at, header_is_delete
+from quorumcache.core.node import misbehaviour
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.store.held import Held
 from quorumcache.core.node.upkeep.overdue_promises import DIGEST_BYTES
@@ -256,4 +257,5 @@ class MissedRegisters(MissedEntries):
         if not slots.store(header.slot, held, now_us):
             return False
         slots.settle_promises(header.slot, header.stamp)
+        misbehaviour.renew_incarnation(self._node)
         return True
