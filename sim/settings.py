@@ -132,6 +132,8 @@ SCRIPT_NEEDS: Final = {
     "handed_over": Needs(epochs=True),
     "loss_accepted": Needs("exact", epochs=True),
     "deleted_then_lost": Needs("exact", epochs=True),
+    "read_while_joining": Needs("exact", epochs=True, keeps_state=True),
+    "deleted_at_one_node": Needs(keeps_state=True),
 }
 
 

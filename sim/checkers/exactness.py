@@ -188,6 +188,21 @@ class Exactness(Checker):
                     self.fail(f"{describe(op)} replaced another entry than its client had read")
         elif op.outcome == MISS and op.kind != "read":
             self._check_order(op, state)
+        if op.outcome == MISS and op.vouchers >= self.view.configuration.q:
+            self._check_miss(op, state)
+
+    def _check_miss(self, op: Op, state: _Slot) -> None:
+        """Check that q nodes have not vouched for the miss of a live entry that an earlier operation reported."""
+        view, at = self.view, bisect.bisect_left(state.ended_us, op.start_us)
+        if not at or state.highest[at - 1] != state.line[-1].stamp:
+            return
+        header = state.line[-1].header
+        if header_is_delete(header) or 0 < header_expires_at(header) <= view.now_us + 2 * view.max_skew_us:
+            return
+        if not view.keeps_state:
+            self.leave_out("misses that a node without its state may vouch for")
+        elif header_writer(header) not in view.revoked:
+            self.fail(f"{describe(op)}: q nodes vouched for the miss of {self._told(state.line[-1])}")
 
     def _check_order(self, op: Op, state: _Slot) -> None:
         assert op.end_us is not None

@@ -6,6 +6,7 @@ from typing import Any, Final
 
 from quorumcache.core import messages as m
 from quorumcache.core.model import parse_header
+from quorumcache.core.node import misbehaviour
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.store.held import Held
 from quorumcache.core.node.store.journal import Journal
@@ -210,3 +211,8 @@ def _register_from_f_plus_one(patches: Patches) -> None:
 @add("8, rule 10: a write may still count the answer that the node gave before it forgot", scenario="reaped_too_soon")
 def _register_taken_at_once(patches: Patches) -> None:
     patches.set(missed_entries, "settling_us", lambda configuration: 0)
+
+
+@add("16, retractions: a node that takes a missed register begins a new incarnation", scenario="deleted_at_one_node")
+def _missed_register_convicts(patches: Patches) -> None:
+    patches.set(misbehaviour, "renew_incarnation", lambda node: None)

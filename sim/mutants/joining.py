@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from quorumcache.core.model import parse_header
+from quorumcache.core.node import read
 from quorumcache.core.node.store.comparisons import Comparisons
 from quorumcache.core.node.store.instances import Instances
 from quorumcache.core.node.store.slots import Slots
@@ -115,3 +116,8 @@ def _comparison_covers_listed_slots(patches: Patches) -> None:
 )
 def _reported_locks_unverified(patches: Patches) -> None:
     patches.set(exact_recovery, "verify_lock", lambda verifier, configuration, locked: parse_header(locked.header))
+
+
+@add("17, epoch rule 7: a joining node does not call an unknown slot empty", scenario="read_while_joining")
+def _joining_node_vouches_for_misses(patches: Patches) -> None:
+    patches.set(read, "refusal_while_joining", lambda node, request, now_us: None)

@@ -53,5 +53,7 @@ SCRIPTS: Final = {
         joining.handed_over,
         losses.loss_accepted,
         losses.deleted_then_lost,
+        exact_epochs.read_while_joining,
+        recovery.deleted_at_one_node,
     )
 }

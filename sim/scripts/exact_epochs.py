@@ -7,8 +7,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from quorumcache.core import messages as m
 from quorumcache.core.model import stamp_of
 from sim.adversary.exact import ExactProposal
+from sim.adversary.scripted_answers import Role
 from sim.scripts.director import LANE, Director
 from sim.scripts.epochs import replace_node, roles_of, until_joined
 from sim.scripts.exact import proposed, write_first_entry
@@ -97,6 +99,20 @@ def votes_of_who_joined(director: Director) -> Iterator[int]:
     joining.restart(wipe=True)
     yield director.between(100_000, 300_000)
     yield from _add_by_rival(director, here)
+
+
+def read_while_joining(director: Director) -> Iterator[int]:
+    """A reader hears only a liar, a node that missed the entry, and a joining node that has no reports yet."""
+    here, there, leaving, joining = _begin(director)
+    director.cut([director.writer], [there])
+    yield from write_first_entry(director)
+    for liar in director.liars:
+        liar.role = Role(director.exact_slot)
+    director.hold(m.ExactReportReply, [here, there, leaving], [joining])
+    replace_node(director, leaving, joining, here)
+    yield from until_joined(director, joining, 600_000, recovered=False)
+    director.cut([here, leaving], [director.reader])
+    yield from director.ended(director.start_exact(director.reader, "read"))
 
 
 def revoked_lock(director: Director) -> Iterator[int]:

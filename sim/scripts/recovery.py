@@ -142,3 +142,18 @@ def reaped_too_soon(director: Director) -> Iterator[int]:
     director.release([director.writer], director.keepers)
     yield from director.ended(op)
     yield from director.read_without_keepers()
+
+
+def deleted_at_one_node(director: Director) -> Iterator[int]:
+    """Only one node gets a deletion, and reaps it. It then takes the older entry that all its peers show (§16)."""
+    for liar in director.liars:
+        liar.role = None
+    yield from director.write_first_entry()
+    others = [node for node in director.cluster.nodes if node is not director.forgetful]
+    director.cut([director.forgetful], others)
+    director.hold(m.Commit, [director.writer], others)
+    yield from director.ended(director.start(director.writer, "delete"))
+    yield 4 * director.op_time_us
+    director.mend()
+    yield 16 * director.op_time_us
+    yield from director.ended(director.start(director.reader, "write"))

@@ -367,6 +367,7 @@ class ClientProcess:
             op.expires_at_us = header_expires_at(outcome.header)
         elif isinstance(outcome, Missed):
             op.outcome = record.MISS
+            op.vouchers = outcome.vouchers
             op.detail = f"{outcome.vouchers} vouchers"
         elif isinstance(outcome, Written):
             op.outcome = record.OK

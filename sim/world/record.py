@@ -112,6 +112,7 @@ class Op:
         "start_us",
         "type",
         "value",
+        "vouchers",
         "writer",
     )
 
@@ -134,6 +135,8 @@ class Op:
         #: For a miss: True if the key cannot have been lost, for example by eviction. Checkers then take the miss as
         #: the claim that the key has no value (§5.4).
         self.proven = False
+        #: For a miss: how many nodes vouched for it.
+        self.vouchers = 0
         self.detail = ""
         #: True for keys in mode primary.
         self.primary = False
