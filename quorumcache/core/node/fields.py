@@ -277,12 +277,13 @@ def read_keys(node: NodeState, request: m.Read, now_us: int) -> m.Reply:
     values: list[bytes] = []
     size = 0
     for slot in request.slots[request.values_from : request.values_to]:
-        fits = size + slots.lacking_bytes <= m.REPLY_VALUES_BYTES_MAX
-        header, salted = _value_at(slots, slot) if fits else (b"", b"")
-        if len(salted) > m.REPLY_VALUES_BYTES_MAX:
-            header, salted = b"", b""
+        lacked_bytes = slots.lacking_bytes
+        header, salted = _value_at(slots, slot) if size <= m.REPLY_VALUES_BYTES_MAX else (b"", b"")
+        value_bytes = len(salted) + slots.lacking_bytes - lacked_bytes
+        if value_bytes > m.REPLY_VALUES_BYTES_MAX:
+            header, salted, value_bytes = b"", b"", 0
         values += (header, salted)
-        size += len(salted)
+        size += value_bytes
     if not slots.lacking_bytes:
         slots.memory.touched(map(slots.place_of, request.slots))
     return m.ReadReply(request.id, now_us, digests, values)

@@ -6,7 +6,7 @@ fields.py reads keys with fields.
 from __future__ import annotations
 
 from quorumcache.core import messages as m
-from quorumcache.core.model import ABSENT_DIGEST, slot_parts
+from quorumcache.core.model import ABSENT_DIGEST, header_salted_bytes, slot_parts
 from quorumcache.core.node import fields
 from quorumcache.core.node.state import NodeState
 
@@ -46,7 +46,7 @@ def read(node: NodeState, request: m.Read, now_us: int) -> m.Reply:
                 salted = held.salted
                 if not salted:
                     salted = node.slots.value_of(held)
-                    size += held.size
+                    size += header_salted_bytes(held.header)
                 values += (held.header, salted)
                 size += len(salted)
     if not node.slots.lacking_bytes:  # If values are missing, the driver repeats the request. Count the use only once.

@@ -2,6 +2,7 @@
 
 The core reads no files. If an answer needs a value from disk, the node notes the entry in `missing`. The driver fetches
 the value, calls `warm`, and repeats the request. Headers, digests and certificates always stay in memory.
+The repeated answer must need no further value. So the limit of a reply counts a value the same, wherever it is.
 
 A value leaves memory only after storage has written it. In each pool the oldest value leaves first, but each use of its
 key earns another turn (CLOCK, Corbató 1968). A fetched value stays only if there is room or its key was used before. A
@@ -73,7 +74,7 @@ class Values:
     def lacks(self, held: Held) -> None:
         """Note that an answer needs the value of `held` from disk."""
         self.missing[held] = None
-        self.lacking_bytes += held.size
+        self.lacking_bytes += header_salted_bytes(held.header)
 
     # --- called by `Slots` ---
 

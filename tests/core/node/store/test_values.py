@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -154,8 +155,12 @@ def test_a_namespace_at_its_quota_lets_go_of_its_own_values() -> None:
     kept.check()
 
 
-def test_answers_are_complete_after_missing_values_are_fetched() -> None:
-    """A node with values on disk gives the same answers as a node that has all values in memory."""
+@pytest.mark.parametrize("reply_bytes", [20, 100, 1 << 20])
+def test_answers_are_complete_after_missing_values_are_fetched(
+    reply_bytes: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """After one fetch, a node gives the same answers as one with all values in memory, even if the reply is full."""
+    monkeypatch.setattr(m, "REPLY_VALUES_BYTES_MAX", reply_bytes)
     hot, cold = Alone(), Alone()
     cold.node.leave_values_to_storage(kept_bytes_max=SALT_BYTES)
     values = cold.node.slots.values
