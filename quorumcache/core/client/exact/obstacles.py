@@ -7,6 +7,7 @@ from quorumcache.core.client.context import Context
 from quorumcache.core.messages.verification import verify_lock
 from quorumcache.core.model import Entry, Malformed, header_stamp, stamp_of, stamp_time
 from quorumcache.core.proofs.lineage import is_ballot
+from quorumcache.core.types.base import metadata_of
 
 
 class Obstacles:
@@ -15,10 +16,11 @@ class Obstacles:
     - `above`: the highest ballot that was seen.
     - `floor`: the highest floor that refused a ballot, as a stamp.
     - `locked`: the lock with the highest ballot.
+    - `misleading`: the nodes that showed a lock which nobody can finish.
     - `blocker`: the highest entry above the one that the proposal replaces.
     """
 
-    __slots__ = ("_context", "_forgotten", "_slot", "above", "blocker", "floor", "locked")
+    __slots__ = ("_context", "_forgotten", "_shown_by", "_slot", "above", "blocker", "floor", "locked", "misleading")
 
     def __init__(self, context: Context, slot: bytes) -> None:
         self._context = context
@@ -31,9 +33,11 @@ class Obstacles:
         self.above = self.floor = b""
         self.locked: m.Locked | None = None
         self.blocker: Entry | None = None
+        self.misleading: set[int] = set()
+        self._shown_by = -1
 
-    def take(self, node: int, reply: m.BallotReply, credible_us: int) -> None:
-        """Note the ballot or lock in a refusal. Ignore claimed times after `credible_us`, because they are lies."""
+    def take(self, node: int, reply: m.BallotReply, proposed: bytes, credible_us: int) -> None:
+        """Note the ballot or lock in a refusal of the header `proposed`. Times after `credible_us` are lies."""
         if reply.code == m.LOCKED and reply.locked is not None:
             context = self._context
             try:
@@ -43,7 +47,10 @@ class Obstacles:
                 context.note_lie(node)
                 return
             self.above = max(self.above, reply.locked.ballot)
-            self.lock(reply.locked)
+            if node not in self.misleading and metadata_of(reply.locked.header) == metadata_of(proposed):
+                self.lock(reply.locked)
+                if self.locked is reply.locked:
+                    self._shown_by = node
         elif reply.code == m.BUSY and is_ballot(reply.ballot):
             if stamp_time(reply.ballot) <= credible_us:
                 self.above = max(self.above, reply.ballot)
@@ -54,6 +61,11 @@ class Obstacles:
         """Keep `locked` if it has the highest ballot so far."""
         if self.locked is None or self.locked.ballot < locked.ballot:
             self.locked = locked
+
+    def pass_over_lock(self) -> None:
+        """Drop `locked`, and ignore further locks of the node that showed it. A liar may have kept many old ones."""
+        self.locked = None
+        self.misleading.add(self._shown_by)
 
     def take_entry(self, node: int, entry: Entry, replaced: bytes) -> bool:
         """Note the current `entry` of a node that refused to replace the header `replaced`.

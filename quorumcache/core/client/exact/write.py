@@ -473,7 +473,8 @@ class ExactWrite(Operation):
         else:
             if self._ticket and reply.time_us and reply.code in (m.BUSY, m.LOCKED):
                 self._turns_us[node] = reply.time_us
-            self._obstacles.take(node, reply, credible_us)
+            assert self._mine is not None
+            self._obstacles.take(node, reply, self._mine.header, credible_us)
         return True
 
     def _take_stale(self, node: int, entry: Entry | None) -> bool:
@@ -554,7 +555,12 @@ class ExactWrite(Operation):
         if blocker is not None or self._lacks_before:
             self._read(now_us)
             return
-        if self._answers_with(m.DENIED, _REJECTED) > len(self._group.members) - q:
+        denied_count, spare_count = self._answers_with(m.DENIED, _REJECTED), len(self._group.members) - q
+        if self._proposal is not self._mine and denied_count + len(self._floors) > spare_count:
+            self._obstacles.pass_over_lock()
+            self._pause(now_us)
+            return
+        if denied_count > spare_count:
             self._give_up(now_us, None)
             return
         full_count = self._answers_with(m.FULL)
@@ -565,7 +571,8 @@ class ExactWrite(Operation):
             return
         my_time_us = header_time(self._mine.header)
         too_low = sum(floor_us >= my_time_us for floor_us in self._floors.values())
-        if self._proposal is self._mine and not self._replaced and self._obstacles.locked is None and too_low >= q:
+        has_seen_lock = self._obstacles.locked is not None or self._obstacles.misleading
+        if self._proposal is self._mine and not self._replaced and not has_seen_lock and too_low >= q:
             # f+1 correct nodes have no entry and a floor above the header. So the header can never be decided.
             self._floor_us = max(self._floor_us, sorted(self._floors.values())[-1 - self._context.configuration.f])
             self._is_sent, self._item.has_dropped = False, True

@@ -224,6 +224,35 @@ def test_a_change_that_only_some_nodes_deny_ends_unknown(kinds: tuple[type, ...]
     assert after.salted[16:] == (b"mine" if kinds is LOCKS else b"another's")
 
 
+@pytest.mark.parametrize("exists", [True, False])
+def test_a_replayed_lock_does_not_hold_up_a_write(exists: bool) -> None:
+    """§17, client rule 2: The lock replaces another entry, or is below the floors. So nobody can finish it."""
+    cluster = cluster_of()
+    old, client = Hand(cluster.configuration, cluster.now_us), cluster.client()
+    locked = m.Locked(old.header, old.salted, old.signature, old.stamp, old.signed(old.stamp, (0, 1, 2)))
+    cluster.advance(LIFE_US)
+    for node in cluster.nodes.values():
+        node.slots.raise_floor(node.slots.shard(lock_slot()), header_time(old.header))
+    if exists:
+        ask(client, put(b"first"))
+        client.run()
+    free_us = cluster.now_us + 1000
+
+    def replay(request: m.Request, reply: m.Reply) -> m.Reply:
+        if isinstance(request, m.Vote):
+            return m.BallotReply(request.id, cluster.now_us, m.LOCKED, locked=locked)
+        return refused(request, cluster.now_us, m.LOCKED) if isinstance(request, VOTES) else reply
+
+    def busy_at_first(request: m.Request, reply: m.Reply) -> m.Reply:
+        is_busy = isinstance(request, VOTES) and cluster.now_us < free_us
+        return refused(request, cluster.now_us, m.BUSY) if is_busy else reply
+
+    cluster.lies.update({0: replay, 1: busy_at_first})
+    token = ask(client, put(b"mine"))
+    cluster.advance(LIFE_US + 1)
+    assert isinstance(client.outcomes[token], Decided)
+
+
 def test_a_change_fails_at_once_if_all_nodes_are_full() -> None:
     """If all nodes are full, the operation ends at once.
 
