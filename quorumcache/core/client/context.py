@@ -185,7 +185,9 @@ class Context(WriteQueue):
         The client accuses the node. So call this only for answers that no correct node gives, however late it is.
         """
         self.counts["lies_rejected"] += 1
-        self.lies[node, WITHHELD_VALUE if weight == WITHHELD_WEIGHT else offence] += 1
+        # Accuse nobody while earlier configurations are missing, because honest entries of their epochs look forged.
+        if any(each.epoch <= self.configuration.oldest_epoch for each in self.verifier.chain.values()):
+            self.lies[node, WITHHELD_VALUE if weight == WITHHELD_WEIGHT else offence] += 1
         self.ranking.suspect(node, weight)
 
     def check_entry(self, node: int, entry: Entry, slot: bytes) -> bool:

@@ -77,11 +77,9 @@ class Witness:
             self._posting.cancel()
 
     def _take_lies(self, core: Coordinator, now_us: int) -> None:
-        # Report nothing while earlier configurations are missing, because honest entries of their epochs look forged.
-        if not core.epoch_watcher.lacks_history:
-            for (node, offence), count in core.lies.items():
-                self._lies.note(core.configuration.nodes[node].key, offence, core.clock.time_us(now_us), count)
-                self._has_unreported = True
+        for (node, offence), count in core.lies.items():
+            self._lies.note(core.configuration.nodes[node].key, offence, core.clock.time_us(now_us), count)
+            self._has_unreported = True
         core.lies.clear()
 
     def _testify(self, core: Coordinator, links: Iterable[Link], now_us: int, timeout_s: float) -> None:
