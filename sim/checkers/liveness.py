@@ -7,7 +7,7 @@ Large keys are read in several ranges, and each range has its own op_time.
 from __future__ import annotations
 
 from quorumcache.core import messages as m
-from quorumcache.core.model import DELETE, header_slot
+from quorumcache.core.model import DELETE, header_is_delete, header_slot
 from quorumcache.core.node.store.memory import batch_cost
 from quorumcache.core.types.base import base_slot_of
 from sim.checkers.base import Checker, View, describe
@@ -24,6 +24,28 @@ _EXCUSES = ("denied", "has no room", "is busy")
 BLOCKED = "exact keys that nodes cannot repair"
 
 
+def is_half_forgotten(view: View, slot: bytes) -> bool:
+    """Return whether no quorum agrees on the slot's entry in a compare-and-set namespace.
+
+    More than f nodes still have an old entry, and more than f have already forgotten its successor. §17
+    allows this (see "What can block a slot" there).
+    """
+    held, absent_us = [], []
+    for number in view.configuration.group_of(slot).members:
+        process = view.node_at(number)
+        if process.is_byzantine or process.node is None:
+            continue
+        entry = process.node.slots.current.get(slot)
+        if entry is None:
+            absent_us.append(process.node.slots.shard(slot).floor_us)
+        else:
+            held.append(entry)
+    if len({entry.digest for entry in held}) != 1:
+        return False
+    gone = sum(floor_us >= held[0].time_us for floor_us in absent_us)
+    return gone > view.configuration.f < len(held)
+
+
 class Liveness(Checker):
     """Measures how long operations take, and checks how they end after the faults."""
 
@@ -37,6 +59,8 @@ class Liveness(Checker):
         self.full_us = 0
         #: By base slot: the last time that a Byzantine writer's open base made a correct node answer BUSY.
         self._held_us: dict[bytes, int] = {}
+        #: By slot: the last time that a correct node was sent a tombstone.
+        self._deleted_us: dict[bytes, int] = {}
 
     def promised(self, node: NodeProcess, request: m.Prepare, reply: m.PrepareReply) -> None:
         """Record when a Byzantine writer kept a correct client from beginning a key."""
@@ -49,7 +73,11 @@ class Liveness(Checker):
                     self._held_us[slot] = self.view.now_us
 
     def committed(self, node: NodeProcess, request: m.Commit, reply: m.CommitReply) -> None:
-        """Record when a node was full. It may stay full until its entries are old enough to be dropped."""
+        """Record deletions, and when a node was full. It may stay full until its entries are old enough to go."""
+        for bundle in request.bundles if "far" in self.view.features else ():
+            for item in bundle.items:
+                if header_is_delete(item.header):
+                    self._deleted_us[header_slot(item.header)] = self.view.now_us
         if m.COMMIT_FULL in reply.codes:
             self.full_us = self.view.now_us
 
@@ -70,7 +98,7 @@ class Liveness(Checker):
             return
         if self._is_crowded(op):
             self.leave_out("keys that nodes have no room for")
-        elif self._is_half_forgotten(op):
+        elif op.type == "exact" and is_half_forgotten(self.view, op.slot):
             self.leave_out(BLOCKED)
         else:
             self.fail(f"{describe(op)} failed although the network had healed")
@@ -87,30 +115,11 @@ class Liveness(Checker):
             # §6, "What a generation does not promise".
             self.leave_out("writes of keys that a Byzantine writer holds")
             return False
+        if op.type and op.client == 0 and self._deleted_us.get(op.base, 0) >= op.start_us:
+            # The same section: this can take more than the ten round trips that the distant client has.
+            self.leave_out("a distant client's keys that were deleted meanwhile")
+            return False
         return True
-
-    def _is_half_forgotten(self, op: Op) -> bool:
-        """Return whether no quorum agrees on the slot's entry in a compare-and-set namespace.
-
-        More than f nodes still have an old entry, and more than f have already forgotten its successor. §17
-        allows this (see "What can block a slot" there).
-        """
-        if op.type != "exact":
-            return False
-        held, absent_us = [], []
-        for number in self.view.configuration.group_of(op.slot).members:
-            process = self.view.node_at(number)
-            if process.is_byzantine or process.node is None:
-                continue
-            entry = process.node.slots.current.get(op.slot)
-            if entry is None:
-                absent_us.append(process.node.slots.shard(op.slot).floor_us)
-            else:
-                held.append(entry)
-        if len({entry.digest for entry in held}) != 1:
-            return False
-        gone = sum(floor_us >= held[0].time_us for floor_us in absent_us)
-        return gone > self.view.configuration.f < len(held)
 
     def _is_crowded(self, op: Op) -> bool:
         """Return whether nodes had no room for an exact key or a key with fields.

@@ -46,7 +46,7 @@ class PrimaryConvergence(Checker):
         if not self.view.compares:
             return
         for node in self.view.nodes:
-            if not node.is_byzantine:
+            if not (node.is_byzantine or node.down):  # A node that was replaced may never start again.
                 for slot, held in node.node.slots.current.items():
                     if self.view.configuration.is_primary(slot) and node.serves(slot):
                         self._highest[slot] = max(held, self._highest.get(slot, held), key=_order)

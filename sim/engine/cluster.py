@@ -350,6 +350,12 @@ class Cluster:
         for hook in self.on_serve:
             hook(node, request, reply)
 
+    def put(self, configuration: Configuration, nodes: tuple[int, ...], request: m.Put) -> None:
+        """Note that a correct client sent a put. A liar may guess its id, and acknowledge it before it arrives."""
+        for index in nodes:
+            if (node := self.node_at(index, configuration)).is_byzantine:
+                self.took(node, request, m.PutReply(request.id, 0, bytes(len(request.headers)), []))
+
     def took(self, node: NodeProcess, request: m.Put, reply: m.PutReply) -> None:
         """Note that a node answered a put in mode primary."""
         for hook in self._on_take:

@@ -305,6 +305,8 @@ class ClientProcess:
                 for nodes, request in outbox:
                     if type(request) is m.Prepare:
                         self.observer.asked(request)
+                    elif type(request) is m.Put:
+                        self.observer.put(self.configuration, nodes, request)
                     if self.keyed is not None and type(request) is m.Prepare:
                         for header, ops in self.keyed.signed(request.headers):
                             self.observer.signed(header, ops)

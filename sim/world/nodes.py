@@ -71,6 +71,9 @@ class Observer(Protocol):
     def asked(self, request: m.Prepare) -> None:
         """A correct client signed this prepare and asked for promises."""
 
+    def put(self, configuration: Configuration, nodes: tuple[int, ...], request: m.Put) -> None:
+        """A correct client sent this put to these nodes of `configuration`."""
+
     def promised(self, node: NodeProcess, request: m.Prepare, reply: m.PrepareReply) -> None:
         """A correct node answered a prepare."""
 
@@ -333,6 +336,7 @@ class NodeProcess:
                 self.state.fetch(values)
                 values.lacking_bytes = 0
                 reply = lifecycle.handle(request, now_us, client)
+                assert self.is_byzantine or not values.lacking_bytes, "a real node would leave this request unanswered"
                 values.lacking_bytes = 0
             values.settle()
         assert reply is not None, "only a move to another epoch stops a node"

@@ -55,9 +55,10 @@ def test_a_seed_that_found_a_bug_passes(entry: dict[str, Any]) -> None:
 
 
 @pytest.mark.thorough
-def test_a_distant_writer_of_a_field_does_not_starve() -> None:
-    """In seed 6800 a Byzantine writer also holds the key for a while, which would excuse a failure."""
-    found = sim.run(SimConfig(), 6800)
+@pytest.mark.parametrize("seed", [6800, 10929, 8001069])
+def test_a_distant_writer_of_a_field_does_not_starve(seed: int) -> None:
+    """In these seeds the key is also held or deleted meanwhile, which would excuse a failure."""
+    found = sim.run(SimConfig(), seed)
     assert (found.violations, found.raw.excuses["liveness"]) == ([], "")
 
 
