@@ -95,6 +95,9 @@ class Observer(Protocol):
     def begun(self, node: NodeProcess, before: Configuration, step: Step) -> None:
         """A node noted that the epoch after `before` has begun."""
 
+    def fail(self, checker: str, text: str) -> None:
+        """A node broke the property `checker`."""
+
     def restarted(self) -> None:
         """A node restarts after a crash."""
 
@@ -336,7 +339,8 @@ class NodeProcess:
                 self.state.fetch(values)
                 values.lacking_bytes = 0
                 reply = lifecycle.handle(request, now_us, client)
-                assert self.is_byzantine or not values.lacking_bytes, "a real node would leave this request unanswered"
+                if values.lacking_bytes and not self.is_byzantine:  # A real node would send nothing.
+                    self.observer.fail("liveness", f"node {self.number} still lacks a value after it has read its disk")
                 values.lacking_bytes = 0
             values.settle()
         assert reply is not None, "only a move to another epoch stops a node"
