@@ -53,6 +53,7 @@ _ROUNDS_LEFT: Final = 6
 _PROPOSALS_MAX: Final = 3
 #: How often a write retries without a pause after it learned of another generation. Pauses let its rivals win.
 _LOOKUPS_AT_ONCE_MAX: Final = 12
+_PAUSE_US_MIN: Final = 1000
 _VACANT_MAX: Final = 1024
 #: Limits for the fields in the batch of a new base. Further fields wait until the base is written.
 _WITH_BASE_MAX: Final = 256
@@ -524,5 +525,6 @@ class Generations:
             # then, because open promises are limited.
             wait_us = min(wait_us, patient_us) if write.attempt < _PROPOSALS_MAX else patient_us
         else:
-            wait_us = min(wait_us, self._context.configuration.op_time_us // 32)  # Little time is left.
+            share_us = max(_PAUSE_US_MIN, (write.deadline_us - now_us) // 8)  # Little time is left.
+            wait_us = min(wait_us, self._context.configuration.op_time_us // 32, share_us)
         self._context.retry(write, now_us + wait_us, now_us)
