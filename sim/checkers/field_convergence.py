@@ -54,6 +54,8 @@ class ConvergedKeys(Checker):
         last = self.last.get(op.base)
         if last is None or last.outcome != OK:
             return
+        if last.start_us > op.start_us:  # A large key is read in many steps, and the next write did not wait for them.
+            return
         if not self.there[op.base]:
             if op.outcome != MISS:
                 self.fail(f"{describe(op)} found a key that was deleted, after the healing: {describe(last)}")

@@ -57,13 +57,13 @@ class Liveness(Checker):
         super().__init__(view)
         #: The last time that a correct node had no room for an entry.
         self.full_us = 0
-        #: By base slot: the last time that a Byzantine writer's open base made a correct node answer BUSY.
+        #: By base slot: the last time that a Byzantine writer's open promises made a correct node answer BUSY.
         self._held_us: dict[bytes, int] = {}
         #: By slot: the last time that a correct node was sent a tombstone.
         self._deleted_us: dict[bytes, int] = {}
 
     def promised(self, node: NodeProcess, request: m.Prepare, reply: m.PrepareReply) -> None:
-        """Record when a Byzantine writer kept a correct client from beginning a key."""
+        """Record when a Byzantine writer kept a correct client from beginning or writing a key."""
         evil = self.view.evil_writers
         for refusal in reply.refusals:
             if refusal.code == m.BUSY and request.writer not in evil:
@@ -71,6 +71,8 @@ class Liveness(Checker):
                 rivals = (promise.header for promise in node.node.slots.open.get(slot, ()))
                 if any(each.writer in evil and each.kind != DELETE and not each.metadata for each in rivals):
                     self._held_us[slot] = self.view.now_us
+                if evil and "promised in this key" in refusal.detail:
+                    self._held_us[base_slot_of(slot)] = self.view.now_us
 
     def committed(self, node: NodeProcess, request: m.Commit, reply: m.CommitReply) -> None:
         """Record deletions, and when a node was full. It may stay full until its entries are old enough to go."""

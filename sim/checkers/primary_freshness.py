@@ -11,8 +11,10 @@ conditions hold:
 
 from __future__ import annotations
 
+from quorumcache.core import messages as m
 from quorumcache.core.model import DELETE, header_slot
 from sim.checkers.base import Checker, View, describe
+from sim.world.nodes import NodeProcess
 from sim.world.record import MISS, OK, Op
 
 
@@ -27,6 +29,8 @@ class PrimaryFreshness(Checker):
         super().__init__(view)
         self._highest: dict[tuple[bytes, bool], bytes] = {}
         self._mortal: set[bytes] = set()
+        #: By slot and writer, and then by node: the times of the last two answers STALE.
+        self._stale_us: dict[tuple[bytes, bytes], dict[int, tuple[int, int]]] = {}
         self._far: set[bytes] = set()  # the slots that client 0 has used after the faults
 
     def started(self, op: Op) -> None:
@@ -41,7 +45,7 @@ class PrimaryFreshness(Checker):
         """Check a read, or record an acknowledged write."""
         if op.kind != "read":
             where = (op.slot, op.phase == "final")
-            if op.outcome == OK:
+            if op.outcome == OK and not self._has_passed_over_a_node(op):
                 self._highest[where] = max(self._highest.get(where, b""), op.stamp)
             return
         if not op.bound or not self._must_be_fresh(op):
@@ -50,6 +54,20 @@ class PrimaryFreshness(Checker):
             self.fail(f"{describe(op)} returned an entry older than an acknowledged one: stamp {op.bound[:8].hex()}")
         if op.outcome == MISS and not self._is_mortal(op.slot):
             self.fail(f"{describe(op)} found nothing, though a write was acknowledged: stamp {op.bound[:8].hex()}")
+
+    def took(self, node: NodeProcess, request: m.Put, reply: m.PutReply) -> None:
+        """Record when a node told a writer of a newer entry."""
+        for header, code in zip(request.headers, reply.codes, strict=True):
+            if code == m.STALE:
+                times_us = self._stale_us.setdefault((header_slot(header), request.writer), {})
+                times_us[node.number] = times_us.get(node.number, (0, 0))[1], self.view.now_us
+
+    def _has_passed_over_a_node(self, op: Op) -> bool:
+        """Return whether a node claimed a newer entry twice during the write. The client then does not wait for it."""
+        if all(first_us < op.start_us for first_us, _ in self._stale_us.get((op.slot, op.writer), {}).values()):
+            return False
+        self.leave_out("writes that lost two races at one node")
+        return True
 
     def _must_be_fresh(self, op: Op) -> bool:
         """Return whether the conditions hold under which a read must be fresh."""
