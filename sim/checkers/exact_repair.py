@@ -80,7 +80,7 @@ class LiveEntriesStay(Checker):
         lost_count, before = self._seen.pop((process.number, slot), (0, None))
         if before is None or lost_count != process.lost_count or before.digest not in self._told:
             return
-        if process.node.index not in process.node.configuration.group_of(slot).members:
+        if not process.serves(slot):
             return  # The node has left the group, and handed the entry over.
         if _is_live(before.header, self.view) and self._granted.get(slot, b"") <= before.stamp:
             self.fail(f"node {process.number} dropped the live entry of {slot[-8:]!r}")

@@ -55,6 +55,7 @@ class ConvergedKeys(Checker):
         if last is None or last.outcome != OK:
             return
         if last.start_us > op.start_us:  # A large key is read in many steps, and the next write did not wait for them.
+            self.leave_out("reads that overlap the last write")
             return
         if not self.there[op.base]:
             if op.outcome != MISS:

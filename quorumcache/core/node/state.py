@@ -57,8 +57,8 @@ class NodeState:
     - A node with stored state passes None, and the caller fills `slots` before the first request.
     - A node that starts for the first time ever also passes None. It cannot have forgotten anything.
 
-    `incarnation`, 16 random bytes, names this start in signed answers. Without it, the node signs no answers. `ballots`
-    signs votes and grants. A driver may pass one that signs several of them together.
+    `incarnation`, 16 random bytes, names this start. Without it, the node signs no answers. `ballots` signs votes and
+    grants. A driver may pass one that signs several of them together.
     """
 
     def __init__(
