@@ -34,7 +34,7 @@ class Obstacles:
         self.locked: m.Locked | None = None
         self.blocker: Entry | None = None
         self.misleading: set[int] = set()
-        self._shown_by = -1
+        self._shown_by: dict[bytes, int] = {}  # the header of each lock that was `locked` -> the node that showed it
 
     def take(self, node: int, reply: m.BallotReply, proposed: bytes, credible_us: int) -> None:
         """Note the ballot or lock in a refusal of the header `proposed`. Times after `credible_us` are lies."""
@@ -50,7 +50,7 @@ class Obstacles:
             if node not in self.misleading and metadata_of(reply.locked.header) == metadata_of(proposed):
                 self.lock(reply.locked)
                 if self.locked is reply.locked:
-                    self._shown_by = node
+                    self._shown_by[reply.locked.header] = node
         elif reply.code == m.BUSY and is_ballot(reply.ballot):
             if stamp_time(reply.ballot) <= credible_us:
                 self.above = max(self.above, reply.ballot)
@@ -62,10 +62,11 @@ class Obstacles:
         if self.locked is None or self.locked.ballot < locked.ballot:
             self.locked = locked
 
-    def pass_over_lock(self) -> None:
-        """Drop `locked`, and ignore further locks of the node that showed it. A liar may have kept many old ones."""
-        self.locked = None
-        self.misleading.add(self._shown_by)
+    def pass_over_lock(self, header: bytes) -> None:
+        """Ignore all locks of the node that showed the lock of `header`. A liar may have kept many old ones."""
+        self.misleading.add(node := self._shown_by.get(header, -1))
+        if self.locked is not None and self._shown_by.get(self.locked.header, -1) == node:
+            self.locked = None
 
     def take_entry(self, node: int, entry: Entry, replaced: bytes) -> bool:
         """Note the current `entry` of a node that refused to replace the header `replaced`.

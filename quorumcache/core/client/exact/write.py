@@ -557,7 +557,8 @@ class ExactWrite(Operation):
             return
         denied_count, spare_count = self._answers_with(m.DENIED, _REJECTED), len(self._group.members) - q
         if self._proposal is not self._mine and denied_count + len(self._floors) > spare_count:
-            self._obstacles.pass_over_lock()
+            assert self._proposal is not None
+            self._obstacles.pass_over_lock(self._proposal.header)
             self._pause(now_us)
             return
         if denied_count > spare_count:

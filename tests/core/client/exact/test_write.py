@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from quorumcache.core import messages as m
+from quorumcache.core.client.exact.obstacles import Obstacles
 from quorumcache.core.client.exact.result import BEYOND_LINE, FORGOTTEN, verdict_of
 from quorumcache.core.client.outcome import UNKNOWN, Decided, Failed, Found, Missed, Unchanged
 from quorumcache.core.client.tally import LOST, WON
@@ -532,3 +533,15 @@ def test_a_floor_that_only_a_liar_claims_does_not_move_the_clients_stamps() -> N
     token = ask(late, put(b"second"))
     cluster.advance(2 * LIFE_US)
     assert isinstance(late.outcomes[token], Decided)
+
+
+def test_passing_over_a_replayed_lock_keeps_the_higher_lock_of_another_node() -> None:
+    cluster = cluster_of()
+    obstacles = Obstacles(cluster.client().core, lock_slot())
+    old, live = Hand(cluster.configuration, cluster.now_us), Hand(cluster.configuration, cluster.now_us + 10)
+    for node, hand in enumerate((old, live)):
+        locked = m.Locked(hand.header, hand.salted, hand.signature, hand.stamp, hand.signed(hand.stamp, (0, 1, 2)))
+        obstacles.take(node, m.BallotReply(1, cluster.now_us, m.LOCKED, locked=locked), old.header, cluster.now_us)
+    obstacles.pass_over_lock(old.header)
+    assert obstacles.locked is locked
+    assert obstacles.misleading == {0}
