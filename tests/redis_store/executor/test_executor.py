@@ -189,7 +189,10 @@ async def test_large_values_are_copied_and_their_pages_are_hidden_and_freed(two:
     assert await pages_of(client, first) > 4
     assert (await two.a.rename("large", "moved"), await two.a.dbsize()) == (True, before + 1)
     await two.gateways[0].executor.sweeper.free(at_once=True)
-    assert (await pages_of(client, first), await two.b.hgetall("moved")) == (0, LARGE)
+    async with asyncio.timeout(30):  # The gateway's own job may have taken the pages first, and still be deleting them.
+        while await pages_of(client, first):  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+    assert await two.b.hgetall("moved") == LARGE
 
 
 async def test_the_second_sweep_frees_pages_that_no_root_points_to(two: Two, client: Client) -> None:
