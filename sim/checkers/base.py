@@ -78,6 +78,9 @@ class View(Protocol):
     def chain(self) -> list[Configuration]:
         """Return all configurations that correct nodes have used, the oldest first."""
 
+    def round_trips_of(self, client: int) -> int:
+        """Return how many round trips between the client and its nearest node fit into op_time."""
+
     def configuration_of(self, client: int) -> Configuration:
         """Return the configuration that the client uses."""
 

@@ -7,7 +7,7 @@ Large keys are read in several ranges, and each range has its own op_time.
 from __future__ import annotations
 
 from quorumcache.core import messages as m
-from quorumcache.core.model import DELETE, header_is_delete, header_slot
+from quorumcache.core.model import DELETE, header_is_delete, header_slot, header_writer
 from quorumcache.core.node.store.memory import batch_cost
 from quorumcache.core.types.base import base_slot_of
 from sim.checkers.base import Checker, View, describe
@@ -18,6 +18,8 @@ from sim.world.record import FAILED, PENDING, UNKNOWN, Op
 _SLACK_US = 2_000
 #: A range of 256 buckets is halved this often until it has one bucket, as in world/small_limits.py.
 _HALVINGS = 8
+#: An operation on a key that is deleted meanwhile may need more round trips than these (§6).
+_ROUND_TRIPS_FEW = 10
 #: A failure whose text has one of these is not a violation, because the node may refuse for longer than op_time.
 _EXCUSES = ("denied", "has no room", "is busy")
 #: The reason to leave a key out if an exact key is in a state of §17, "What can block a slot".
@@ -59,8 +61,8 @@ class Liveness(Checker):
         self.full_us = 0
         #: By base slot: the last time that a Byzantine writer's open promises made a correct node answer BUSY.
         self._held_us: dict[bytes, int] = {}
-        #: By slot: the last time that a correct node was sent a tombstone.
-        self._deleted_us: dict[bytes, int] = {}
+        #: By slot and then by writer: the last time that a correct node was sent a tombstone.
+        self._deleted_us: dict[bytes, dict[bytes, int]] = {}
 
     def promised(self, node: NodeProcess, request: m.Prepare, reply: m.PrepareReply) -> None:
         """Record when a Byzantine writer kept a correct client from beginning or writing a key."""
@@ -71,15 +73,18 @@ class Liveness(Checker):
                 rivals = (promise.header for promise in node.node.slots.open.get(slot, ()))
                 if any(each.writer in evil and each.kind != DELETE and not each.metadata for each in rivals):
                     self._held_us[slot] = self.view.now_us
-                if evil and "promised in this key" in refusal.detail:
-                    self._held_us[base_slot_of(slot)] = self.view.now_us
+                if "promised in this key" in refusal.detail:
+                    base, promised = base_slot_of(slot), (each.header for each in node.node.slots.promises)
+                    if any(each.writer in evil and base_slot_of(each.slot) == base for each in promised):
+                        self._held_us[base] = self.view.now_us
 
     def committed(self, node: NodeProcess, request: m.Commit, reply: m.CommitReply) -> None:
         """Record deletions, and when a node was full. It may stay full until its entries are old enough to go."""
         for bundle in request.bundles if "far" in self.view.features else ():
             for item in bundle.items:
                 if header_is_delete(item.header):
-                    self._deleted_us[header_slot(item.header)] = self.view.now_us
+                    times_us = self._deleted_us.setdefault(header_slot(item.header), {})
+                    times_us[header_writer(item.header)] = self.view.now_us
         if m.COMMIT_FULL in reply.codes:
             self.full_us = self.view.now_us
 
@@ -117,11 +122,16 @@ class Liveness(Checker):
             # §6, "What a generation does not promise".
             self.leave_out("writes of keys that a Byzantine writer holds")
             return False
-        if op.type and op.client == 0 and self._deleted_us.get(op.base, 0) >= op.start_us:
+        if op.type and self._was_deleted_during(op) and self.view.round_trips_of(op.client) <= _ROUND_TRIPS_FEW:
             # The same section: this can take more than the ten round trips that the distant client has.
             self.leave_out("a distant client's keys that were deleted meanwhile")
             return False
         return True
+
+    def _was_deleted_during(self, op: Op) -> bool:
+        """Return whether the key got a tombstone while `op` ran. The own tombstone of a delete does not count."""
+        times_us = self._deleted_us.get(op.base, {})
+        return any(at_us >= op.start_us for by, at_us in times_us.items() if op.kind != "delete" or by != op.writer)
 
     def _is_crowded(self, op: Op) -> bool:
         """Return whether nodes had no room for an exact key or a key with fields.

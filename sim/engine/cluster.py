@@ -237,6 +237,11 @@ class Cluster:
         """The configurations in which correct nodes have been, oldest first."""
         return [self.configuration] if self.epochs is None else self.epochs.chain
 
+    def round_trips_of(self, client: int) -> int:
+        """See `View.round_trips_of`."""
+        edges = self.graph[self.clients[client].address]
+        return self.op_time_us // max(1, 2 * min(int(edges[node.number]["latency_us"]) for node in self.nodes))
+
     def configuration_of(self, client: int) -> Configuration:
         """Return the configuration that a client works under."""
         return self.clients[client].configuration
