@@ -134,6 +134,8 @@ SCRIPT_NEEDS: Final = {
     "deleted_then_lost": Needs("exact", epochs=True),
     "read_while_joining": Needs("exact", epochs=True, keeps_state=True),
     "deleted_at_one_node": Needs(keeps_state=True),
+    "read_while_silent": Needs("exact"),
+    "split_accepted": Needs("exact", epochs=True, keeps_state=True),
 }
 
 

@@ -209,7 +209,7 @@ def _print_disputed(disputed: Disputed) -> None:
     if disputed.keys:
         console.print(
             "  Start the nodes that are down. Nodes repair most such keys within a minute. If a key stays blocked, "
-            "more than f nodes have lost it: see docs/operate/lost-memory.md."
+            "quorumcache admin accept-loss unblocks it: see docs/operate/lost-memory.md."
         )
     if not disputed.is_complete:
         console.print("[yellow]The search for blocked keys ended early,[/yellow] so there may be more.")

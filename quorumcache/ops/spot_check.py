@@ -122,9 +122,9 @@ class _Checker:
                 if not usual[1] or votes <= max(self._configuration.f, len(answers) // 2):
                     continue
                 for node, answer in answers.items():
-                    is_evicted = answer == (ABSENT_DIGEST, b"") and full[node].answers[at].floor_us >= header_time(
-                        usual[1]
-                    )
+                    # A node names its own key for an exact slot that it does not know (§17, start rule 7).
+                    is_empty = answer in ((ABSENT_DIGEST, b""), (self._configuration.nodes[node].key, b""))
+                    is_evicted = is_empty and full[node].answers[at].floor_us >= header_time(usual[1])
                     if answer != usual and not is_evicted:
                         dissents.add((node, slot, answer, usual))
         return dissents

@@ -42,6 +42,8 @@ class View(Protocol):
     keeps_state: bool
     #: When two correct nodes first lacked their exact state at once, or TIME_US_MAX. No exact entry is lost before.
     exact_loss_us: int
+    #: True once a loss was accepted while a correct node lacked its exact state. Old entries may then come back.
+    has_accepted_old: bool
     #: True if correct nodes always answer within the grace time, and lose nothing.
     calm: bool
     #: The names of the faults and features that this run uses.

@@ -10,6 +10,9 @@ replace its predecessor, or start over as if the slot was empty. Starting over h
 - The predecessor has expired or is a delete. The checker requires this only while nodes lose their state one at a time,
   and if an operation has returned or written the predecessor. Otherwise nodes may have forgotten it: they may drop a
   lock that was never committed.
+
+After an accepted loss, an older entry may come back (docs/operate/lost-memory.md). Reads may then return it, and a
+header may replace it.
 """
 
 from __future__ import annotations
@@ -127,6 +130,8 @@ class Exactness(Checker):
         for before, after in ((at - 1, at), (at, at + 1)):
             # Nodes drop a revoked writer's lock, so another header may replace the same entry, with a lower stamp too.
             if before >= 0 and after < len(state.line) and not self._may_be_undone(state.line[after]):
+                if self._replaces_an_old_entry(state, state.line[before], state.line[after]):
+                    continue
                 fault = self._fault(state.line[before], state.line[after])
                 while fault and before and self._may_be_undone(state.line[before]):
                     before -= 1
@@ -135,6 +140,15 @@ class Exactness(Checker):
                     self.fail(
                         f"of {slot[-8:]!r}, {self._told(state.line[after])} {fault} {self._told(state.line[before])}"
                     )
+
+    def _replaces_an_old_entry(self, state: _Slot, before: _Decided, after: _Decided) -> bool:
+        old = state.known.get(after.after)
+        return old is not None and old.stamp < before.stamp and self._allows_old_entries()
+
+    def _allows_old_entries(self) -> bool:
+        if self.view.has_accepted_old:
+            self.leave_out("old entries that an accepted loss brought back")
+        return self.view.has_accepted_old
 
     def _may_be_undone(self, decided: _Decided) -> bool:
         """Return whether the header may have disappeared: its writer is revoked, and no operation ever reported it."""
@@ -199,8 +213,8 @@ class Exactness(Checker):
         header = state.line[-1].header
         if header_is_delete(header) or 0 < header_expires_at(header) <= view.now_us + 2 * view.max_skew_us:
             return
-        if not view.keeps_state:
-            self.leave_out("misses that a node without its state may vouch for")
+        if view.now_us >= view.exact_loss_us:
+            self.leave_out("misses after two nodes lacked their state at once")
         elif header_writer(header) not in view.revoked:
             self.fail(f"{describe(op)}: q nodes vouched for the miss of {self._told(state.line[-1])}")
 
@@ -208,7 +222,8 @@ class Exactness(Checker):
         assert op.end_us is not None
         at = bisect.bisect_left(state.ended_us, op.start_us)
         earlier = state.highest[at - 1] if at else b""
-        if op.stamp and (op.stamp < earlier or (op.stamp == earlier and op.kind != "read" and not op.detail)):
+        is_write = op.kind != "read" and not op.detail
+        if op.stamp and (op.stamp <= earlier if is_write else op.stamp < earlier and not self._allows_old_entries()):
             self.fail(f"{describe(op)} is ordered before an operation that ended before it began")
         if not op.stamp:
             return

@@ -74,6 +74,7 @@ class Cluster:
         self._is_lossless = lossless(judged)
         self.keeps_state = keeps_state(judged)
         self.exact_loss_us = TIME_US_MAX
+        self.has_accepted_old = False
         self.features = judged.features
         self.phase = "faults"
         draw = self.world.random("world")
@@ -379,6 +380,8 @@ class Cluster:
         self.chain.append(successor)
         self.epochs.ordered, self.epochs.is_coming = None, False
         self.configuration = successor
+        if successor.loss_accepted_epoch == successor.epoch and self._lacking_count():
+            self.exact_loss_us, self.has_accepted_old = min(self.exact_loss_us, self.now_us), True
         for key, since_us in self.revoked.items():
             if since_us == NOT_YET_US and successor.is_revoked(key):
                 self.revoked[key] = self.now_us
@@ -390,9 +393,12 @@ class Cluster:
             self.world.at(self.now_us + draw.randrange(100_000), _move_writer, writer, successor)
         self.conspiracy.adopt(successor)
 
+    def _lacking_count(self) -> int:
+        return sum(node.lacks_exact_state and not node.is_byzantine for node in self.nodes)
+
     def restarted(self) -> None:
         """Called when a correct node has restarted. It can no longer report the shards that it left."""
-        if sum(node.lacks_exact_state and not node.is_byzantine for node in self.nodes) > 1:
+        if self._lacking_count() > 1:
             self.exact_loss_us = min(self.exact_loss_us, self.now_us)
         if self.epochs is not None:
             self.epochs.is_hasty |= any(node.joining and not node.is_byzantine for node in self.nodes)

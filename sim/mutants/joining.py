@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from quorumcache.core.client import full_read
 from quorumcache.core.model import parse_header
 from quorumcache.core.node import read
 from quorumcache.core.node.store.comparisons import Comparisons
@@ -94,6 +95,11 @@ def _accepted_loss_ignored(patches: Patches) -> None:
     patches.set(Instances, "accept_loss", lambda self: None)
 
 
+@add("17, accept-loss: a node drops an entry that more than f peers refuse", scenario="split_accepted")
+def _split_entries_stay(patches: Patches) -> None:
+    patches.set(Instances, "note_split", lambda self, slot, digest: None)
+
+
 @add("17, accept-loss: a later loss has to be accepted again", fast=True, scenario="deleted_then_lost")
 def _loss_accepted_for_ever(patches: Patches) -> None:
     patches.set(ExactRecovery, "_is_loss_accepted", lambda self, _: bool(self.node.configuration.loss_accepted_epoch))
@@ -120,4 +126,14 @@ def _reported_locks_unverified(patches: Patches) -> None:
 
 @add("17, epoch rule 7: a joining node does not call an unknown slot empty", scenario="read_while_joining")
 def _joining_node_vouches_for_misses(patches: Patches) -> None:
-    patches.set(read, "refusal_while_joining", lambda node, request, now_us: None)
+    patches.set(read, "unknown_slots", lambda node, asked: set())
+
+
+@add("17, start, rule 7: a silent node does not call an unknown slot empty", fast=True, scenario="read_while_silent")
+def _silent_node_vouches_for_misses(patches: Patches) -> None:
+    patches.set(read, "unknown_slots", lambda node, asked: set())
+
+
+@add("4, read 3: a node that does not know a slot vouches for no miss", fast=True, scenario="read_while_silent")
+def _unknown_slots_count_as_absent(patches: Patches) -> None:
+    patches.set(full_read, "vouchers_in", lambda tally: sum(each.entry is None for each in tally.answers.values()))

@@ -57,6 +57,8 @@ class Machine:
         self.record = SealMemory(lambda before: None, lambda before, step: None)
         self.is_unused = True
         self.was_wiped = False
+        #: When the node first stored each header of the exact namespace, by its clock.
+        self.stored_us: dict[bytes, int] = {}
         #: The node's present lie, or None.
         self.behaviour: Behaviour | None = None
 
@@ -124,6 +126,13 @@ class NodeProgram:
         return set(self.node.slots.instances.doubtful)
 
     @property
+    def split(self) -> set[bytes]:
+        """The exact slots whose present entry more than f peers have refused."""
+        slots = self.node.slots
+        assert slots.instances is not None
+        return {slot for slot, digest in slots.instances.split.items() if slots.digest_at(slot) == digest}
+
+    @property
     def is_recovered(self) -> bool:
         """Whether the node has all its shards, and votes in all slots."""
         slots = self.node.slots
@@ -151,6 +160,10 @@ class NodeProgram:
     def _store(self) -> None:
         lifecycle = self.lifecycle
         node = lifecycle.membership.node
+        slots = node.slots
+        for slot in slots.journal.entries if slots.journal is not None else ():
+            if (held := slots.current.get(slot)) is not None and node.configuration.is_exact(slot):
+                self.machine.stored_us.setdefault(held.header, self._clock_us())
         write_changes(self.machine.state, node)
         if lifecycle.events:
             events, lifecycle.events = lifecycle.events, []

@@ -1,7 +1,11 @@
 """The administrator of a run, who follows docs/operate/lost-memory.md if exact keys stay blocked.
 
-That is allowed for one cause only: a node missed the key's write or deletion while another node had lost its disk. The
-checker `blocked-keys` fails for any other cause, and if the manual's steps do not work.
+That is allowed for two causes only:
+
+- A node missed the key's write or deletion while another node had lost its disk.
+- A write reached only one node, and a second one fetched it when the others forgot their locks.
+
+The checker `blocked-keys` fails for any other cause, and if the manual's steps do not work.
 """
 
 from __future__ import annotations
@@ -10,7 +14,7 @@ import asyncio
 from typing import Final
 
 from quorumcache.core.config.amend import accept_loss
-from quorumcache.core.model import slot_of
+from quorumcache.core.model import header_time, slot_of
 from quorumcache.ops.blocked_keys import disputed_keys
 from quorumcache.ops.divergence import diverging
 from sim.product.cluster import Cluster
@@ -31,42 +35,65 @@ class Operator:
         self.unblocked: set[bytes] = set()
 
     async def watch(self) -> None:
-        """Act on slots that stay doubtful without any fault. Return after a violation."""
+        """Act on slots that stay blocked without any fault. Return after a violation."""
         while True:
             await asyncio.sleep(_GLANCE_S)
             for cluster in list(self._stage.clusters):
-                if (slots := await self._staying_doubtful(cluster)) and (problem := await self._mend(cluster, slots)):
+                if (slots := await self._staying_blocked(cluster)) and (problem := await self._mend(cluster, slots)):
                     self._stage.report.verdict("blocked-keys", problem)
                     return
 
-    async def _staying_doubtful(self, cluster: Cluster) -> set[bytes]:
-        slots = _doubtful(cluster)
+    async def _staying_blocked(self, cluster: Cluster) -> set[bytes]:
+        slots = _blocked(cluster)
         for _ in range(round(_REPAIR_S / _GLANCE_S)):
             if not (slots and self._stage.is_healed):
                 return set()
             await asyncio.sleep(_GLANCE_S)
-            slots &= _doubtful(cluster)
+            slots &= _blocked(cluster)
         return slots
 
     async def _mend(self, cluster: Cluster, slots: set[bytes]) -> str:
         """Run `status --deep` and `accept-loss`. Return the problem, or an empty string."""
         report, named = self._stage.report, await _blocked_in_status(cluster)
-        if not ((slots := slots & _doubtful(cluster)) and self._stage.is_healed):
+        if not ((slots := slots & _blocked(cluster)) and self._stage.is_healed):
             return ""
         held = {slot: _headers_in(cluster, slot) for slot in sorted(slots)}
         for slot, headers in held.items():
-            if not cluster.missed_during_loss.intersection(headers):
+            if not (cluster.missed_during_loss.intersection(headers) or _has_spread_late(cluster, headers)):
                 return f"{slot!r} is blocked, although no node missed its write while another had lost its disk"
             if slot not in named:
                 return f"{slot!r} is blocked, and `status --deep` does not name it"
         report.event(f"the operator accepts the loss of {list(held)}", "accepted losses")
         self.unblocked |= slots
         await cluster.change(accept_loss)
-        if stuck := await self._staying_doubtful(cluster):
+        if stuck := await self._staying_blocked(cluster):
             return f"{sorted(stuck)} stay blocked after `accept-loss`"
         if self._stage.is_healed:
             report.verdict("blocked-keys")
         return ""
+
+
+def _blocked(cluster: Cluster) -> set[bytes]:
+    return _doubtful(cluster) | _split(cluster)
+
+
+def _split(cluster: Cluster) -> set[bytes]:
+    """Return the slots whose entry half of the nodes hold, while the others have not even its lock."""
+    return {
+        slot
+        for node in cluster.nodes
+        for slot in node.split
+        if len(_headers_in(cluster, slot)) == 2
+        and not any(peer.has_lock(slot) for peer in cluster.nodes if slot not in peer.node.slots.current)
+    }
+
+
+def _has_spread_late(cluster: Cluster, headers: list[bytes]) -> bool:
+    """Return whether only two nodes have ever stored the entry, the second of them `gap` after it was written."""
+    times_us = [at_us for node in cluster.nodes if (at_us := node.machine.stored_us.get(headers[0]))]
+    instances = cluster.nodes[0].node.slots.instances
+    assert instances is not None
+    return len(times_us) == 2 and max(times_us) > header_time(headers[0]) + instances.gap_us
 
 
 def _doubtful(cluster: Cluster) -> set[bytes]:

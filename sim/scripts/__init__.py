@@ -55,5 +55,7 @@ SCRIPTS: Final = {
         losses.deleted_then_lost,
         exact_epochs.read_while_joining,
         recovery.deleted_at_one_node,
+        losses.read_while_silent,
+        losses.split_accepted,
     )
 }

@@ -3,12 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import Final
 
+from quorumcache.core import messages as m
 from quorumcache.core.config import amend
 from quorumcache.core.node.upkeep.exact_recovery import ExactRecovery
 from sim.adversary.scripted_answers import Role
 from sim.scripts.director import LANE, Director
 from sim.scripts.exact import write_first_entry
+from sim.world.nodes import REPAIR_INTERVAL_US, REPAIR_PATIENCE_US
+
+#: The time for two rounds of anti-entropy with each of three peers.
+_ROUNDS_US: Final = 6 * (REPAIR_INTERVAL_US + REPAIR_PATIENCE_US)
 
 
 def _accept_loss(director: Director) -> Iterator[int]:
@@ -37,9 +43,45 @@ def loss_accepted(director: Director) -> Iterator[int]:
         if any(node.recovers(ExactRecovery) for node in lost):
             yield director.op_time_us
     yield 2 * director.skew_us
+    yield from _write_again(director)
+
+
+def split_accepted(director: Director) -> Iterator[int]:
+    """Some nodes keep an entry that more than f refuse, and the liars fall silent. `accept-loss` unblocks the key."""
+    cluster = director.cluster
+    if "repair" not in cluster.features:
+        return  # Only anti-entropy finds such entries.
+    for liar in director.liars:
+        liar.role, liar.lies, liar.percent = None, ("votes_for_all",), 100
+    yield from director.ended(director.start_exact(director.writer, "set"))
+    yield director.between(20_000, 60_000)
+    director.cut([director.writer], director.behind)
+    director.hold(m.ReadFullReply, cluster.nodes, director.behind)
+    yield from director.ended(director.start_exact(director.writer, "drop"))
+    director.cut(director.liars, [*cluster.nodes, director.reader])
+    yield _recovery_us(director) + _ROUNDS_US
+    yield from _accept_loss(director)
+    yield _ROUNDS_US
+    yield from _write_again(director)
+
+
+def _write_again(director: Director) -> Iterator[int]:
+    """Write the key after an accepted loss. That has to succeed, unless other faults disturb it."""
     yield from director.ended(director.start_exact(director.reader, "read"))  # The client learns the epoch.
-    phase = "final" if set(director.cluster.features) <= {"epochs"} else "faults"
+    phase = "final" if set(director.cluster.features) <= {"epochs", "repair"} else "faults"
     yield from director.ended(director.reader.start_exact("set", director.exact_slot, phase=phase, lane=LANE))
+
+
+def read_while_silent(director: Director) -> Iterator[int]:
+    """A reader hears only liars, nodes that missed the entry, and a node that has just lost it."""
+    director.cut([director.writer], director.behind)
+    director.hold(m.ReadFullReply, director.cluster.nodes, director.behind)
+    yield from write_first_entry(director)
+    for liar in director.liars:
+        liar.role = Role(director.exact_slot)
+    yield from director.wipe()
+    director.cut(director.keepers, [director.reader])
+    yield from director.ended(director.start_exact(director.reader, "read"))
 
 
 def deleted_then_lost(director: Director) -> Iterator[int]:

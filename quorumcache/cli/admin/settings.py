@@ -55,13 +55,13 @@ def form_teams(out: OutOption = None, cluster: ClusterOption = None) -> None:
 
 
 def accept_loss(out: OutOption = None, cluster: ClusterOption = None) -> None:
-    """Draft that exact keys can be written again, after more than f nodes of a group lost their memory.
+    """Draft that blocked exact keys can be written again, as after more than f nodes of a group lost their memory.
 
-    Such nodes cannot know whether the other nodes have the latest values, so they refuse to change these keys. With
+    Nodes cannot know whether the remaining values of such keys are the latest ones, so they refuse to change them. With
     this change, they take the latest value that any node still has. That value may be old: a counter may fall, and a
     lock may get a second holder. A key that more than f other nodes have forgotten is dropped. All other keys stay.
 
-    First start all nodes that you can, and wait until quorumcache status names the loss.
+    First start all nodes that you can, and wait until quorumcache status --deep names the keys.
 
     Example: [bold]quorumcache admin accept-loss --cluster my-cluster[/bold]
     """

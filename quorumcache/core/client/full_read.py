@@ -59,14 +59,27 @@ class WriteBack:
 
 
 class Answer:
-    """One node's valid answer for one slot: a certified entry, or absent with its floor."""
+    """One node's valid answer for one slot: a certified entry, or absent with its floor.
 
-    __slots__ = ("entry", "floor_us", "stamp")
+    `is_unknown` says that the node may have lost the entry of an exact slot.
+    """
 
-    def __init__(self, entry: Entry | None, floor_us: int) -> None:
+    __slots__ = ("entry", "floor_us", "is_unknown", "stamp")
+
+    def __init__(self, entry: Entry | None, floor_us: int, *, is_unknown: bool = False) -> None:
         self.entry = entry
+        self.is_unknown = is_unknown
         self.stamp = entry.stamp if entry is not None else b""
         self.floor_us = floor_us
+
+
+def vouchers_in(tally: Tally[Answer]) -> int:
+    """Return how many nodes vouch that the slot is empty (§4, read 3).
+
+    A node that does not know the slot counts only if all nodes say absent. The entry is then lost, if there was one.
+    """
+    absent = [answer for answer in tally.answers.values() if answer.entry is None]
+    return len(absent) if len(absent) == len(tally.members) else sum(not answer.is_unknown for answer in absent)
 
 
 def good_entries(answers: dict[int, Answer], q: int) -> list[tuple[Entry, set[int]]]:
@@ -166,10 +179,10 @@ class FullRead(Operation):
                 self._context.trips.heard(node, now_us - self.began_us, self._cost)
             for position, answer in enumerate(reply.answers):
                 if not self._done[position] and self._tallies[position].awaits(node):
-                    self._take(position, node, answer, now_us)
+                    self._take(position, node, answer, reply.clock_us, now_us)
 
-    def _take(self, position: int, node: int, answer: m.FullAnswer, now_us: int) -> None:
-        entry = answer.entry
+    def _take(self, position: int, node: int, answer: m.FullAnswer, clock_us: int, now_us: int) -> None:
+        entry, configuration = answer.entry, self._context.configuration
         if entry is not None:
             if not self._context.check_entry(node, entry, self._slots[position]):
                 return
@@ -177,7 +190,10 @@ class FullRead(Operation):
             for other in self._tallies[position].answers.values():
                 if other.entry is not None and other.stamp == entry.stamp and other.entry.header != entry.header:
                     self._context.keep_evidence(other.entry, entry)
-        self._count(position, node, Answer(entry, answer.floor_us), now_us)
+        is_unknown = answer.floor_us >= configuration.first_floor_us(clock_us) and configuration.is_exact(
+            self._slots[position]
+        )
+        self._count(position, node, Answer(entry, answer.floor_us, is_unknown=is_unknown), now_us)
 
     def _count(self, position: int, node: int, answer: Answer, now_us: int) -> None:
         tally = self._tallies[position]
@@ -189,8 +205,7 @@ class FullRead(Operation):
     def _evaluate(self, position: int, now_us: int) -> None:
         tally = self._tallies[position]
         q, answers = tally.needed, tally.answers
-        absent = sum(answer.entry is None for answer in answers.values())
-        if tally.result_for(absent) == WON:
+        if tally.result_for(vouchers_in(tally)) == WON:
             self._finish(position, None, now_us)
             return
         write_backs = self._write_backs[position]
@@ -231,9 +246,8 @@ class FullRead(Operation):
         context = self._context
         tokens = self._tokens[position]
         if entry is None:
-            vouchers = sum(a.entry is None for a in self._tallies[position].answers.values())
             context.counts["reads_missed"] += 1
-            context.finish(tokens, Missed(vouchers))
+            context.finish(tokens, Missed(vouchers_in(self._tallies[position])))
         else:
             cluster_us = context.clock.time_us(now_us)
             outcome = outcome_of(entry.header, entry.salted, cluster_us, context.configuration.q)
@@ -263,10 +277,9 @@ class FullRead(Operation):
         # A write-back takes a round trip, which is longer than the grace time if nodes are far or busy.
         grace_us = max(self._context.configuration.grace_us, self.late_us)
         for position, tally in self._open():
-            vouchers = sum(answer.entry is None for answer in tally.answers.values())
             silent = [node for each in self._write_backs[position].values() for node in each.holders.silent()]
             silent += [node for node in tally.silent() if node not in self._replied]
-            tally.grace_us = wait_before_miss_us(self._context, grace_us, vouchers, silent)
+            tally.grace_us = wait_before_miss_us(self._context, grace_us, vouchers_in(tally), silent)
             if tally.result() == WON and now_us >= min(self.end_us, tally.grace_end_us):
                 self._finish(position, None, now_us)
         if self.finished:

@@ -235,6 +235,10 @@ class Configuration:
         names = [x.name.encode("ascii") for x in self.namespaces if x.type == EXACT]
         return frozenset(bytes((len(name),)) + name for name in names)
 
+    def first_floor_us(self, clock_us: int) -> int:
+        """Return the floor of a node that knows nothing when its clock shows `clock_us`. No stamp is later (§7)."""
+        return clock_us + 2 * self.max_skew_us
+
     def is_exact(self, slot: bytes) -> bool:
         """Return whether a well-formed slot belongs to an exact namespace."""
         return bool(self.exact_prefixes) and slot[: 1 + slot[0]] in self.exact_prefixes

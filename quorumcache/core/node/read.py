@@ -6,27 +6,47 @@ fields.py reads keys with fields.
 from __future__ import annotations
 
 from quorumcache.core import messages as m
-from quorumcache.core.model import ABSENT_DIGEST, header_salted_bytes, slot_parts
+from quorumcache.core.model import ABSENT_DIGEST, HASH_BYTES, header_salted_bytes, slot_parts
 from quorumcache.core.node import fields
 from quorumcache.core.node.state import NodeState
 
 
-def refusal_while_joining(node: NodeState, request: m.Read | m.ReadFull, now_us: int) -> m.Reject | None:
-    """Refuse to call an exact slot empty before the previous group has reported it (§17, epoch rule 7)."""
-    slots, instances = node.slots, node.slots.instances
-    if instances is None or not instances.joining:
-        return None
-    for slot in request.slots:
-        slot_parts(slot)  # Raises Malformed.
-        if instances.of(slot) and slot not in slots.current and slots.shard(slot).number in instances.joining:
-            return m.Reject(request.id, now_us, m.OVERLOADED, "it has just joined, and still fetches exact keys")
+def unknown_slots(node: NodeState, asked: list[bytes]) -> set[bytes]:
+    """Return the empty exact slots among `asked` in which the node is silent. Raises Malformed.
+
+    The node may have lost their entries, so it must not vouch for a miss (§17, start rule 7).
+    """
+    instances, current = node.slots.instances, node.slots.current
+    if instances is None or not (instances.silent or instances.doubtful):
+        return set()
+    for slot in asked:
+        slot_parts(slot)
+    return {slot for slot in asked if instances.of(slot) and slot not in current and instances.is_silent(slot)}
+
+
+def refusal_while_joining(node: NodeState, request: m.Request, unknown: set[bytes], now_us: int) -> m.Reject | None:
+    """Refuse a read of `unknown` slots that the previous group has yet to report (§17, epoch rule 7)."""
+    slots = node.slots
+    if slots.instances is not None and any(slots.shard(slot).number in slots.instances.joining for slot in unknown):
+        return m.Reject(request.id, now_us, m.OVERLOADED, "it has just joined, and still fetches exact keys")
     return None
 
 
 def read(node: NodeState, request: m.Read, now_us: int) -> m.Reply:
     """Answer a `Read` with the digests of all its slots and the requested values."""
-    if (refusal := refusal_while_joining(node, request, now_us)) is not None:
-        return refusal
+    if not (unknown := unknown_slots(node, request.slots)):
+        return _read_current(node, request, now_us)
+    reply = refusal_while_joining(node, request, unknown, now_us) or _read_current(node, request, now_us)
+    if isinstance(reply, m.ReadReply):
+        # The node's key is no entry's digest, and no other node names it. So it counts towards no quorum.
+        reply.digests = b"".join(
+            node.key if slot in unknown else reply.digests[at * HASH_BYTES : (at + 1) * HASH_BYTES]
+            for at, slot in enumerate(request.slots)
+        )
+    return reply
+
+
+def _read_current(node: NodeState, request: m.Read, now_us: int) -> m.Reply:
     current = node.slots.current
     slots = request.slots
     types = node.slots.types
@@ -73,12 +93,15 @@ def confirm(node: NodeState, request: m.Confirm, now_us: int, client: bytes | No
 
 def read_full(node: NodeState, request: m.ReadFull, now_us: int) -> m.Reply:
     """Answer a `ReadFull` with the entries, their certificates, and their shards' floors. Raises Malformed."""
-    if (refusal := refusal_while_joining(node, request, now_us)) is not None:
+    unknown = unknown_slots(node, request.slots)
+    if unknown and (refusal := refusal_while_joining(node, request, unknown, now_us)) is not None:
         return refusal
     answers = []
     for slot in request.slots:
         slot_parts(slot)  # Raises Malformed. Only a well-formed slot has a shard.
         held = node.slots.current.get(slot)
         floor_us = node.slots.shard(slot).floor_us
+        if slot in unknown:
+            floor_us = max(floor_us, node.configuration.first_floor_us(now_us))
         answers.append(m.FullAnswer(None if held is None else node.slots.entry_of(held), floor_us))
     return m.ReadFullReply(request.id, now_us, answers)

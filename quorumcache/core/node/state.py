@@ -86,7 +86,7 @@ class NodeState:
         fresh = started_us is not None
         self.slots = Slots(
             configuration,
-            floor_us=started_us + 2 * configuration.max_skew_us if started_us is not None else 0,
+            floor_us=configuration.first_floor_us(started_us) if started_us is not None else 0,
             recovering=fresh and configuration.n > 1,
             bytes_max=self.limits.bytes_max,
             promises_max=self.limits.promises_max,

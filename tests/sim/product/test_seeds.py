@@ -79,3 +79,8 @@ def test_random_seeds_catch_the_mutant(name: str) -> None:
 
 def test_get_does_not_report_a_string_as_missing_because_of_a_liar_and_a_dead_node() -> None:
     assert not run_seed(2333488, "strings").violations
+
+
+@pytest.mark.thorough
+def test_an_accepted_loss_unblocks_a_key_that_reached_half_of_the_nodes() -> None:
+    assert not run_seed(5000061, "full").violations

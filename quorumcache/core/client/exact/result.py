@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Final
 
 from quorumcache.core.client.context import Context
-from quorumcache.core.client.full_read import FullRead
+from quorumcache.core.client.full_read import FullRead, vouchers_in
 from quorumcache.core.client.outcome import Failed
 from quorumcache.core.client.tally import LOST, WON
 from quorumcache.core.config import Group
@@ -82,11 +82,12 @@ class EntryRead(FullRead):
     def _finish(self, position: int, entry: Entry | None, now_us: int) -> None:
         floor_us, is_certain = 0, True
         if entry is None:
-            floors = sorted(a.floor_us for a in self._tallies[position].answers.values() if a.entry is None)
+            tally = self._tallies[position]
+            floors = sorted(a.floor_us for a in tally.answers.values() if a.entry is None and not a.is_unknown)
             # Take the (f+1)-th highest floor, because a correct node claims at least as much.
             f = self._context.configuration.f
             floor_us = floors[-1 - f] if len(floors) > f else 0
-            is_certain = len(floors) >= self._context.configuration.q
+            is_certain = vouchers_in(tally) >= tally.needed
         self._done[position] = True
         self._close()
         self._on_end(entry, floor_us, is_certain, None, now_us)

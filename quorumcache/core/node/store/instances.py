@@ -24,6 +24,8 @@ from quorumcache.core.turns import Turns
 _INSTANCE_BYTES: Final = 900
 _LOCK_BYTES: Final = 540 + PROOF_BYTES_MAX
 _VOTE_BYTES: Final = 180 + PROOF_BYTES_MAX
+#: The most split slots that a node remembers, and so the most that one accepted loss drops there.
+SPLIT_SLOTS_MAX: Final = 4096
 
 
 NONE: Final = Instance()
@@ -56,6 +58,10 @@ class Instances:
         #: For doubtful slots: the time up to which headers are obsolete, and the time up to which more than f peers
         #: refuse them. Recovery ignores obsolete headers, and after an accepted loss refused ones too.
         self.ruled_out: dict[bytes, tuple[int, int]] = {}
+        #: Slot -> the digest of an entry that more than f peers have refused, but too few to make it obsolete.
+        self.split: dict[bytes, bytes] = {}
+        #: The part of `split` whose loss administrators have accepted.
+        self.given_up: dict[bytes, bytes] = {}
         #: Empty slots that the node is asking its peers about. Any commit removes its slot (upkeep/disputes.py).
         self.untouched: set[bytes] = set()
         self.comparisons = Comparisons(configuration.shards)
@@ -99,9 +105,17 @@ class Instances:
         self.joining.update(numbers)
         self.silent.update(self.joining)
 
+    def note_split(self, slot: bytes, digest: bytes) -> None:
+        """Note that more than f peers refuse the entry of `slot`. The oldest note makes room if necessary."""
+        self.split.pop(slot, None)
+        self.split[slot] = digest
+        if len(self.split) > SPLIT_SLOTS_MAX:
+            del self.split[next(iter(self.split))]
+
     def accept_loss(self) -> None:
-        """Accept a loss in the shards that the node is unsure about at present, except those that it is joining."""
+        """Accept a loss in the split slots, and in the shards that the node is unsure about but is not joining."""
         self.loss_accepted = self.unsure - self.joining
+        self.given_up = self.split.copy()
 
     def recovered(self, shard: Shard, doubtful: list[bytes]) -> None:
         """End the silence in `shard`, except in the `doubtful` slots."""
@@ -173,7 +187,7 @@ class Instances:
         """Take the state of `other`, which is given up. The caller makes sure that its memory is counted."""
         self._table, self.silent, self.doubtful = other._table, other.silent, other.doubtful
         self.joining, self.ruled_out, self._awaited_until_us = other.joining, other.ruled_out, other._awaited_until_us
-        self._endings_us = other._endings_us
+        self._endings_us, self.split = other._endings_us, other.split
         self.isolation.take_over(other.isolation)
         self.forgotten_count = other.forgotten_count
 

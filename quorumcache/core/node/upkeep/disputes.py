@@ -72,17 +72,26 @@ class Disputes(MissedEntries):
             reached_by(configuration.f + 1, (each.obsolete_us for each in answers)),
         )
 
+    def _refused_us(self, answers: list[m.SlotFence]) -> int:
+        """Return the time up to which more than f peers refuse headers, so that q nodes never agree on one."""
+        return reached_by(self._node.configuration.f + 1, (each.fence_us for each in answers))
+
     def _rule_out(self, slot: bytes, answers: list[m.SlotFence]) -> None:
         obsolete_us, refused_us = self._instances.ruled_out.get(slot, (0, 0))
         obsolete_us = max(obsolete_us, self._obsolete_us(answers))
-        refused_us = max(refused_us, reached_by(self._node.configuration.f + 1, (each.fence_us for each in answers)))
+        refused_us = max(refused_us, self._refused_us(answers))
         if obsolete_us or refused_us:
             self._instances.ruled_out[slot] = obsolete_us, max(obsolete_us, refused_us)
 
     def _drop_if_obsolete(self, slot: bytes, answers: list[m.SlotFence], now_us: int) -> None:
         slots, instances = self._node.slots, self._instances
-        if slots.current[slot].time_us > max(self._obsolete_us(answers), instances.ended_us(slot, now_us)):
-            return
+        held = slots.current[slot]
+        if held.time_us > max(self._obsolete_us(answers), instances.ended_us(slot, now_us)):
+            if held.time_us > self._refused_us(answers):
+                return
+            instances.note_split(slot, held.digest)
+            if instances.given_up.get(slot) != held.digest:
+                return  # A liar and a node that missed the entry would give the same answers.
         shard, isolation = slots.shard(slot), instances.isolation
         # Forgetting raises the floor, so a node that was away first fetches the entries that it has missed.
         compared_count = instances.comparisons.count_since(shard.number, isolation.returned_us)

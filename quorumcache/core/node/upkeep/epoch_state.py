@@ -203,7 +203,7 @@ def carry(old: Slots, new: Slots, key: bytes, now_us: int, counting: Container[b
     for number in stays:
         new.shards[number] = old.shards[number]
     for number in joined:
-        new.put_back_shard(number, now_us + 2 * after.max_skew_us, int(after.n > 1))
+        new.put_back_shard(number, after.first_floor_us(now_us), int(after.n > 1))
     if new.instances is not None:
         new.instances.join(joined)
         if after.loss_accepted_epoch == after.epoch:

@@ -9,11 +9,11 @@ from msgspec.structs import replace
 
 from quorumcache.core import messages as m
 from quorumcache.core.client.exact.draft import Changer
-from quorumcache.core.client.outcome import Decided
+from quorumcache.core.client.outcome import Decided, Found, Missed, Outcome
 from quorumcache.core.model import DELETE, TIME_US_MAX
 from quorumcache.core.node import exact_room
 from quorumcache.core.node.store.comparisons import Comparison
-from quorumcache.core.node.store.instances import Instances
+from quorumcache.core.node.store.instances import SPLIT_SLOTS_MAX, Instances
 from quorumcache.core.node.upkeep.anti_entropy import AntiEntropy
 from quorumcache.core.node.upkeep.exact_recovery import ExactRecovery
 from tests.support.cluster import Cluster
@@ -74,6 +74,14 @@ class Group(Cluster):
                 break
             self.advance(S // 2)
         return isinstance(self.writer.outcomes[token], Decided)
+
+    def read(self) -> Outcome:
+        reader, token = self.client(), object()
+        reader.core.read(lock_slot(), token)
+        while token not in reader.outcomes:
+            reader.run()
+            self.advance(S // 2)
+        return reader.outcomes[token]
 
     def holders(self, key: str = "k") -> set[int]:
         return {index for index, node in self.nodes.items() if lock_slot(key) in node.slots.current}
@@ -486,3 +494,77 @@ def test_an_obsolete_entry_leaves_although_all_peers_doubt_another_slot_of_its_s
     group.reboot(A)
     group.live(30)
     assert not group.holders()
+
+
+def split() -> Group:
+    """Return a group in which only A and Z have an entry, and the others have forgotten its lock."""
+    group = Group()
+    assert group.change(put(b"half"))
+    for index in (B, C):
+        group.nodes[index].slots.drop(lock_slot())
+    group.live(60)
+    assert group.holders() == {A, Z}
+    assert not group.change(put(b"next"))
+    return group
+
+
+def test_an_accepted_loss_unblocks_an_entry_that_half_of_the_nodes_refuse() -> None:
+    group = split()
+    for index in group.nodes:
+        group.instances(index).accept_loss()
+    group.live(30)
+    assert not group.holders()
+    group.down = {A}
+    assert group.change(add(b"next"))
+
+
+def test_an_accepted_loss_does_not_cover_an_entry_that_is_refused_only_later() -> None:
+    group = missed_write()
+    for index in group.nodes:
+        group.instances(index).accept_loss()
+    group.lies[Z] = calls_all_obsolete
+    group.live(60)
+    assert lock_slot() in group.instances(A).split
+    assert group.holders() >= {A, B}
+
+
+def test_a_node_remembers_only_the_latest_split_slots() -> None:
+    instances = Group().instances(A)
+    for number in (*range(SPLIT_SLOTS_MAX), 0, SPLIT_SLOTS_MAX):
+        instances.note_split(b"%d" % number, b"digest")
+    assert (len(instances.split), b"0" in instances.split, b"1" in instances.split) == (SPLIT_SLOTS_MAX, True, False)
+
+
+def denies_entries(request: m.Request, reply: m.Reply) -> m.Reply:
+    if isinstance(reply, m.ReadFullReply):
+        return replace(reply, answers=[m.FullAnswer(None, 0) for _ in reply.answers])
+    if isinstance(reply, m.ReadReply):
+        return replace(reply, digests=bytes(len(reply.digests)), values=[b""] * len(reply.values))
+    return reply
+
+
+@pytest.mark.parametrize("wait_s", [0, 60], ids=["silent", "doubtful"])
+def test_a_node_that_lost_an_entry_does_not_vouch_for_its_miss(wait_s: int) -> None:
+    """§17, start rule 7: B has lost the entry, C has missed it, Z denies it, and A is slow."""
+    group = missed_write()
+    group.wipe(B)
+    group.live(wait_s)
+    assert group.instances(B).is_silent(lock_slot())
+    group.lies[Z], group.down = denies_entries, {A}
+    assert group.read() == Missed(2)
+
+
+def test_a_miss_is_certain_at_once_if_all_nodes_have_started_empty() -> None:
+    group = Group()
+    assert group.change(put(b"lost"))
+    for index in group.nodes:
+        group.wipe(index)
+    assert group.read() == Missed(4)
+
+
+def test_one_silent_node_changes_no_read() -> None:
+    group = Group()
+    group.wipe(B)
+    assert group.read() == Missed(3)
+    assert group.change(put(b"v"))
+    assert isinstance(group.read(), Found)
