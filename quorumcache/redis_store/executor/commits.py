@@ -124,7 +124,7 @@ async def repeat_commit(view: View, loader: Loader) -> dict[bytes, bytes] | None
     roots, changes = view.snapshot.roots, changes_of(view)
     expected = {slot: roots[slot].version for slot in view.names}
     # Keys that were created and deleted look untouched. A second RPUSH could bring back a job that a worker has taken.
-    may_repeat = any(expected[slot] for slot in changes) or not view.read
+    may_repeat = any(expected[slot] for slot in changes)
     result = await commit(database_of(view).strings, expected, changes if may_repeat else {})
     if isinstance(result, Committed) and not may_repeat:
         return None

@@ -41,7 +41,10 @@ async def test_an_unconfirmed_write_takes_effect_once_during_eviction(
         assert await r.mget("a", "b") == [b"1", b"1"]
 
 
-async def test_an_unconfirmed_push_is_not_repeated_after_its_jobs_were_taken(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("command", ["RPUSH", "SET"])
+async def test_an_unconfirmed_write_does_not_bring_back_keys_that_were_taken(
+    command: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async def unconfirmed(*arguments: Any) -> None:
         monkeypatch.undo()
         await commits.commit(*arguments)
@@ -56,7 +59,7 @@ async def test_an_unconfirmed_push_is_not_repeated_after_its_jobs_were_taken(mon
         gateway.executor.eviction._namespaces["exact"].evicted_s = time.monotonic()
         monkeypatch.setattr(commits, "commit", unconfirmed)
         with pytest.raises(ResponseError, match="OUTCOMEUNKNOWN"):
-            await r.pipeline().rpush("a", "job").rpush("b", "job").execute()
+            await r.pipeline().execute_command(command, "a", "job").execute_command(command, "b", "job").execute()
         assert await r.exists("a", "b") == 0
 
 
