@@ -6,6 +6,7 @@ import argparse
 import sys
 from collections import Counter
 
+from sim.campaign import Verdicts
 from sim.product.hunt import hunt
 from sim.product.mutants import PRODUCT_MUTANTS
 from sim.product.report import Result
@@ -84,11 +85,12 @@ def _print_violations(result: Result) -> None:
 
 def _print_summary(results: list[Result]) -> None:
     counts = sum((result.counts for result in results), Counter[str]())
-    verdicts = Counter(name for result in results for name in result.verdicts - result.undecided)
-    undecided = Counter(name for result in results for name in result.undecided)
+    verdicts = Verdicts()
+    for result in results:
+        verdicts.add(result.excuses)
     print(f"{len(results)} seeds, {sum(bool(result.violations) for result in results)} failed")
-    for title, counter in (("events", counts), ("runs with a verdict", verdicts), ("runs without one", undecided)):
-        print(f"{title}: {', '.join(f'{name} {count}' for name, count in sorted(counter.items())) or 'none'}")
+    print(f"events: {', '.join(f'{name} {count}' for name, count in sorted(counts.items())) or 'none'}")
+    print(*verdicts.lines(), sep="\n")
 
 
 if __name__ == "__main__":

@@ -37,7 +37,7 @@ async def check_writable(stage: Stage, more: Collection[bytes]) -> None:
             if _is_repaired(cluster):
                 break
         if stranded := _behind_locks(cluster):
-            stage.report.event(f"only a write repairs {sorted(stranded)}", "runs with a missed entry behind a lock")
+            stage.report.leave_out("writable", "missed entries behind a lock", f"a write repairs {sorted(stranded)}")
             failed = await stage.run_in(stage.process("writer"), partial(_unwritable, cluster, sorted(stranded)))
             stage.report.verdict("writable", f"with all nodes, these keys fail: {failed[:3]}" if failed else "")
         slots = {*more, *(base_slot_of(slot) for node in cluster.nodes for slot in node.node.slots.current)}

@@ -17,6 +17,8 @@ from quorumcache.core.types.base import is_base_slot
 from sim.product.cluster import Cluster
 from sim.product.process import Process, current
 
+#: The name of this exception in summaries.
+LACKED_KEYS: Final = "plain keys that were missed while a node lacked them"
 _GAP_STEP_US: Final = 50_000
 #: The time to connect again, and the patience of a write.
 _RECENT_US: Final = 2_000_000

@@ -9,7 +9,7 @@ and as live if it begins before the latest. A call that changes nothing leaves t
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -60,6 +60,8 @@ class History:
         self.may_evict = False
         #: If True, the writer may lose its rights during a call.
         self.may_deny = False
+        #: Lists to which calls only append, with the items that a read has found. They shorten the search.
+        self.logs: dict[bytes, Sequence[bytes]] = {}
         self._stage = stage
 
     async def send(self, gateway: Gateway, *commands: Words, as_script: bool = False) -> Call:
@@ -102,7 +104,10 @@ class History:
 
     def check(self, checker: str = "linearizable", more: Sequence[Call] = ()) -> bool:
         """Give the verdict on the calls and `more`. Return whether an order explains them."""
-        report, problem = self._stage.report, unexplained([*self.calls, *more], may_evict=self.may_evict)
+        report, problem = (
+            self._stage.report,
+            unexplained([*self.calls, *more], may_evict=self.may_evict, logs=self.logs),
+        )
         if problem is None:
             report.result.undecided.add(checker)
         else:
@@ -110,7 +115,9 @@ class History:
         return problem == ""
 
 
-def unexplained(history: Sequence[Call], *, may_evict: bool = False) -> str | None:
+def unexplained(
+    history: Sequence[Call], *, may_evict: bool = False, logs: Mapping[bytes, Sequence[bytes]] | None = None
+) -> str | None:
     """Return "" if the history is linearizable, or else the problem. Return None if the search takes too long."""
     calls = sorted((call for call in history if call.replies is not None), key=lambda call: call.end_us)
     open_calls = [
@@ -118,6 +125,7 @@ def unexplained(history: Sequence[Call], *, may_evict: bool = False) -> str | No
         for call in history
         if call.replies is None and not call.is_refused and any(each[0] not in model.READS for each in call.commands)
     ]
+    open_calls = _likeliest_last(open_calls, calls)
     # A state of the search has a bit for each call that is ordered, a bit for each open call, and the keys.
     stack: list[tuple[int, int, _State]] = [(0, 0, ())]
     seen: dict[tuple[int, _State], list[int]] = {}
@@ -128,6 +136,8 @@ def unexplained(history: Sequence[Call], *, may_evict: bool = False) -> str | No
         done, used, state = stack.pop()
         if (first := (~done & (done + 1)).bit_length() - 1) == len(calls):
             return ""
+        if logs and any(a != b for key, value in state for a, b in zip(value.items, logs.get(key, ()), strict=False)):
+            continue
         # The same point with fewer open calls used can explain all that this one can.
         if any(each & used == each for each in seen.setdefault((done, state), [])):
             continue
@@ -136,13 +146,25 @@ def unexplained(history: Sequence[Call], *, may_evict: bool = False) -> str | No
         horizon_us = calls[first].end_us
         if may_evict:
             stack += [(done, used, state[:i] + state[i + 1 :]) for i in range(len(state))]
-        for i, call in enumerate(open_calls):
-            if call.start_us <= horizon_us and not used >> i & 1:
-                stack += [(done, used | 1 << i, after) for after in _outcomes(state, call) if after != state]
+        # Of equal open calls, the earliest can do all that the others can.
+        unused = {tuple(x.commands): i for i, x in enumerate(open_calls) if x.start_us <= horizon_us and ~used >> i & 1}
+        for i in unused.values():
+            stack += [(done, used | 1 << i, after) for after in _outcomes(state, open_calls[i]) if after != state]
         for i in reversed(range(first, len(calls))):
             if calls[i].start_us <= horizon_us and not done >> i & 1:
                 stack += [(done | 1 << i, used, after) for after in _outcomes(state, calls[i])]
     return None
+
+
+def _likeliest_last(open_calls: list[Call], answered: list[Call]) -> list[Call]:
+    """Sort open calls by the first reply that shows their last word. This changes only the speed of the search."""
+    shown = repr([call.replies for call in answered])
+
+    def place(call: Call) -> tuple[int, int]:
+        at = shown.find(repr(call.commands[-1][-1]))
+        return len(shown) if at < 0 else at, call.start_us
+
+    return sorted(open_calls, key=place, reverse=True)
 
 
 def _outcomes(state: _State, call: Call) -> Iterator[_State]:

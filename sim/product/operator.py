@@ -63,7 +63,8 @@ class Operator:
                 return f"{slot!r} is blocked, although no node missed its write while another had lost its disk"
             if slot not in named:
                 return f"{slot!r} is blocked, and `status --deep` does not name it"
-        report.event(f"the operator accepts the loss of {list(held)}", "accepted losses")
+        report.leave_out("progress", "keys that needed accept-loss", f"the operator accepts the loss of {list(held)}")
+        report.result.counts["accepted losses"] += 1
         self.unblocked |= slots
         await cluster.change(accept_loss)
         if stuck := await self._staying_blocked(cluster):

@@ -10,6 +10,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
 
+from sim.product.gaps import LACKED_KEYS
 from sim.product.history import NEVER
 from sim.product.stage import Stage
 from sim.world.clock import START_US
@@ -52,12 +53,10 @@ class Registers:
         self._stage.report.event(f"{who} has read {self._title} since {(start_us - START_US) / 1e6:.6f}: {dict(found)}")
         self._reads += [(name, _Access(found.get(name), start_us, self._stage.world.now_us)) for name in names]
 
-    def may_lose(self, names: Iterable[str], times_us: tuple[int, int] | None) -> None:
+    def may_lose(self, checker: str, names: Iterable[str], times_us: tuple[int, int] | None) -> None:
         """Allow that the registers became None between two times (see gaps.py). Call this after the last read."""
         if times_us is not None and (problem := self.problem()):
-            self._stage.report.event(
-                f"a node lacked the key, and {problem}", "plain keys missed while a node lacked them"
-            )
+            self._stage.report.leave_out(checker, LACKED_KEYS, f"a node lacked the key, and {problem}")
             for name in names:
                 self._writes[name].append(_Access(None, *times_us, is_certain=False))
 

@@ -32,10 +32,21 @@ class Result:
     verdicts: set[str] = field(default_factory=set)
     #: The checkers that could not decide a part of the run.
     undecided: set[str] = field(default_factory=set)
+    #: Checker -> the keys for which it allowed a limit of the protocol.
+    left_out: dict[str, str] = field(default_factory=dict)
     #: How often things happened, such as "kills" or "calls".
     counts: Counter[str] = field(default_factory=Counter)
     #: A hash of all events with their times. Equal seeds have equal digests.
     digest: str = ""
+
+    @property
+    def excuses(self) -> dict[str, str]:
+        """For each checker of the run: why it did not judge everything, or an empty string."""
+        return (
+            dict.fromkeys(sorted(self.verdicts), "")
+            | {name: f"judged except for {what}" for name, what in self.left_out.items()}
+            | dict.fromkeys(sorted(self.undecided), "a part was too long to decide")
+        )
 
     @property
     def replay(self) -> str:
@@ -67,6 +78,11 @@ class Report:
         if problem:
             self.event(f"VIOLATION {checker}: {problem.splitlines()[0]}")
             self.result.violations.append(Violation(checker, problem))
+
+    def leave_out(self, checker: str, what: str, text: str) -> None:
+        """Note the event `text`, in which a checker makes an exception. Summaries name `what` it did not judge."""
+        self.event(text)
+        self.result.left_out.setdefault(checker, what)
 
     def bug(self, text: str, error: BaseException | None) -> None:
         """Note an exception that nobody caught."""

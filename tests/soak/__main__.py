@@ -28,7 +28,7 @@ from tests.soak.runs import Outcome, run_processes, run_simulated
 _PROCESSES_SHARE: Final = 0.2
 _PROCESSES_S_MAX: Final = 60.0
 #: How many seeds wait for each process. Results count in the order of the seeds, so others work on during a slow one.
-_SEEDS_AHEAD: Final = 8
+_SEEDS_AHEAD: Final = 64
 _SEED_S_MAX: Final = 900.0
 _SAVE_S: Final = 30.0
 _MINUTES: Final = 10

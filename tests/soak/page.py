@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterable
 from typing import Final
 
@@ -25,7 +25,7 @@ class Page:
         self.runs: Counter[str] = Counter()
         self.seeds_count = 0
         self.failed: list[Outcome] = []
-        self._events: Counter[str] = Counter()
+        self._events: defaultdict[str, Counter[str]] = defaultdict(Counter)
         self._sent: Counter[str] = Counter()
         self._forged: Counter[str] = Counter()
         self._verdicts = Verdicts()
@@ -35,7 +35,7 @@ class Page:
     def add(self, outcome: Outcome, *, is_simulated: bool = True) -> None:
         """Count one run."""
         self.runs[outcome.part] += 1
-        self._events += outcome.events
+        self._events[outcome.part] += outcome.events
         self._sent += outcome.sent
         self._forged += outcome.forged
         self._verdicts.add(outcome.excuses)
@@ -48,9 +48,10 @@ class Page:
 
     def text(self, *, details: bool) -> str:
         """Return the page. With `details`, tables of all messages, rules and files come first."""
+        events = [f"events of {part}: {_counted(counts)}" for part, counts in self._events.items()]
         sections = {
             **(self._details() if details and self.seeds_count else {}),
-            "What ran": [self.title, f"runs: {_counted(self.runs)}", f"events: {_counted(self._events)}"],
+            "What ran": [self.title, f"runs: {_counted(self.runs)}", *events],
             "What was covered": self._covered() if self.seeds_count else [],
             "Verdicts": self._verdicts.lines(),
             "Result": [*map(failure_text, self.failed), f"{self.runs.total():,} runs: {len(self.failed)} failed"],

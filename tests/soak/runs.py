@@ -75,8 +75,8 @@ def run_product(seed: int) -> Outcome:
     with _guarded(Outcome("whole product", f"python -m sim.product run {seed} --trace")) as outcome:
         found = run_seed(seed)
         outcome.violation = "; ".join(f"{each.checker}: {each.text}" for each in found.violations[:1])
-        outcome.excuses = {f"{name} (product)": "" for name in found.verdicts}
-        outcome.excuses |= {f"{name} (product)": "a part was too long to decide" for name in found.undecided}
+        outcome.excuses = {f"{name} (product)": excuse for name, excuse in found.excuses.items()}
+        outcome.events = found.counts
     return outcome
 
 

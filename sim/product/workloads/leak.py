@@ -15,7 +15,7 @@ from quorumcache.ops.revocation import Keeper, Trust
 from quorumcache.ops.stored_keys import open_source
 from sim.product.cluster import Cluster
 from sim.product.environment import FastKey
-from sim.product.gaps import Gaps
+from sim.product.gaps import LACKED_KEYS, Gaps
 from sim.product.gateways import Gateways, words
 from sim.product.history import History
 from sim.product.pages import check_pages
@@ -63,8 +63,11 @@ class _Leak:
         stage.report.verdict("leaked-key", "a key of the thief has survived" if planted else "")
         found = await self._in_python(_NEW_KEY, _read_values)
         for space, value in _PROGRAM_VALUES.items():
-            is_right = found[space] == value or self._gaps.of(space, "kept") is not None
-            stage.report.verdict("leaked-key", "" if is_right else f"Python finds {found[space]} in {space}")
+            problem = "" if found[space] == value else f"Python finds {found[space]} in {space}"
+            if not found[space] and self._gaps.of(space, "kept") is not None:
+                stage.report.leave_out("leaked-key", LACKED_KEYS, problem)
+            else:
+                stage.report.verdict("leaked-key", problem)
         await check_pages(cluster)
 
     async def _work(self) -> list[Any]:

@@ -59,7 +59,7 @@ class _Shared:
             async with asyncio.timeout(HEALING_S_MAX):
                 while not (await _succeeds(self._read_in_redis()) and (is_last or await _succeeds(self._expire()))):  # noqa: ASYNC110
                     await asyncio.sleep(0.5)
-        self._registers.may_lose(_FIELD_NAMES, gaps.of("maps" if self._is_map else "sets", self._key))
+        self._registers.may_lose("shared-maps", _FIELD_NAMES, gaps.of("maps" if self._is_map else "sets", self._key))
         self._stage.report.verdict("shared-maps", self._registers.problem())
 
     async def _user(self, is_redis: bool) -> None:

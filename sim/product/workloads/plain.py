@@ -58,7 +58,7 @@ class _Key:
 
     def check(self, gaps: Gaps) -> None:
         if self._namespace != "exact":
-            self._registers.may_lose(self._names, gaps.of(self._namespace, self._kind))
+            self._registers.may_lose("plain-keys", self._names, gaps.of(self._namespace, self._kind))
         self._stage.report.verdict("plain-keys", self._registers.problem())
 
     async def _call(self) -> None:

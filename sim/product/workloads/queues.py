@@ -56,6 +56,7 @@ class _Queue:
         report = self._stage.report
         report.verdict("jobs", f"these jobs were handed out twice: {twice}" if twice else "")
         report.verdict("jobs", f"{unanswered} pops have no reply, but {lost} are gone" * (len(lost) > unanswered))
+        history.logs[self._taken] = lists[1]
         history.check()
 
 

@@ -31,6 +31,22 @@ def test_a_call_without_a_reply_takes_effect_late_or_never_but_not_twice() -> No
     assert [unexplained([*history, call("LLEN q", 3, size)]) == "" for size in (0, 1, 2)] == [True, True, False]
 
 
+def test_many_pushes_without_a_reply_get_a_verdict() -> None:
+    items = [f"item{number * 5 % 14}" for number in range(14)]
+    history = [call(f"RPUSH q {item}", 1) for item in sorted(items)]
+    assert unexplained([*history, call("LRANGE q 0 -1", 2, tuple(map(str.encode, items)))]) == ""
+
+
+@pytest.mark.parametrize(("moved_count", "is_right"), [(12, True), (13, False)])
+def test_many_pops_without_a_reply_get_a_verdict(moved_count: int, is_right: bool) -> None:
+    jobs = [f"job{number}" for number in range(26)]
+    taken = tuple(map(str.encode, jobs[::2][:moved_count]))
+    history = [call(f"RPUSH q {' '.join(jobs)}", 1, 26), call("LRANGE taken 0 -1", 3, taken)]
+    history += [call(text, 2) for text in ("BLPOP q 1", "BLMOVE q taken LEFT RIGHT 1") * 12]
+    problem = unexplained(history, logs={b"taken": taken})
+    assert problem == "" if is_right else problem
+
+
 def test_a_refused_call_has_no_effect() -> None:
     refused = call("RPUSH q a", 1)
     refused.is_refused = True
@@ -77,13 +93,15 @@ def test_a_group_gets_each_entry_of_a_stream_once() -> None:
 def test_a_plain_key_may_be_lost_only_while_a_node_lacks_it(
     gap_s: tuple[int, int] | None, found: bytes | None, is_right: bool
 ) -> None:
-    world = World(0)
-    registers = Registers(Stage(world, plan_of(0), Report(world, Result(0, ""), None), Patches()), "key")
+    world, result = World(0), Result(0, "")
+    registers = Registers(Stage(world, plan_of(0), Report(world, result, None), Patches()), "key")
     for at_s, value in ((2, b"old"), (3, b"new")):
         world.now_us = START_US + at_s * S
         with registers.writing({"name": value}, "writer"):
             world.now_us += 1
     world.now_us = START_US + 6 * S
     registers.note_read(["name"], {"name": found}, world.now_us, "reader")
-    registers.may_lose(["name"], gap_s and (START_US + gap_s[0] * S, START_US + gap_s[1] * S))
+    registers.may_lose("plain-keys", ["name"], gap_s and (START_US + gap_s[0] * S, START_US + gap_s[1] * S))
     assert (registers.problem() == "") == is_right
+    if is_right:
+        assert ("judged except for" in result.excuses.get("plain-keys", "")) == (found is None)
