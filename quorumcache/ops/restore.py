@@ -183,7 +183,9 @@ class Restorer:
         if not self._overwrite and await self._has_other_fields(key):
             return "exists"
         if has_pages(key.value):
-            is_written = await rewrite.write_collection(operations, key, self._read(pages), overwrite=self._overwrite)
+            is_written = await rewrite.write_collection(
+                operations, key, self._read(pages), overwrite=self._overwrite, replaces=replaces
+            )
         else:
             is_written = await rewrite.write_exact(operations, key, overwrite=self._overwrite, replaces=replaces)
         return "restored" if is_written else "exists"

@@ -39,12 +39,12 @@ from quorumcache.core.types.base import base_slot_of, is_base_slot
 from quorumcache.driver.exact.transaction import read_versions
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.runtime.outcomes import check_written, error_of
-from quorumcache.errors import InvalidProof, QuorumCacheError, Unavailable
+from quorumcache.errors import InvalidProof, PermissionDenied, QuorumCacheError, Unavailable
 from quorumcache.files.data_keys import DataKeys
 from quorumcache.ops import rewrite
 from quorumcache.ops.backup_file import NAMED_MAX, Backup, Key, create_backup, name_of, open_backup
 from quorumcache.ops.feeds import follow
-from quorumcache.ops.paged_values import PagesMissing, has_pages, is_tree_page
+from quorumcache.ops.paged_values import PagesMissing, is_tree_page
 from quorumcache.ops.restore import Restorer, is_crowded, revoked_in
 from quorumcache.ops.stored_keys import KEYS_AT_ONCE, KeyReader, Source, Stored
 from quorumcache.redis_store.records import FUNCTIONS_PREFIX, HIDDEN
@@ -171,10 +171,14 @@ class Keeper:
         self._report = Report()
         self._show: Callable[[str], None] = lambda text: None
         self._pages_count = 0
+        #: The headers of the writer's marks in the trusted transaction that was examined last.
+        self._trusted_marks: set[bytes] = set()
+        self._has_met_mark = False
 
     async def run(self, namespaces: Sequence[str], show: Callable[[str], None]) -> Report:
         """Go through `namespaces`. Without anything to trust, only count. Raises the client's errors."""
         self._show = show
+        (await self._source.client._operations.open()).core.transactions.trusts_mark = self._trusts_mark
         if self._spare.exists():
             await self._take_spare()
         for name in namespaces:
@@ -218,10 +222,11 @@ class Keeper:
         if not _is_visible(operations, slot):
             return True
         key = None if backup is None else backup.key_in(slot)
-        if backup is not None and key is not None and not await self._would_meet_mark(operations, stored, key):
+        if backup is not None and key is not None and not await self._has_marked_root(operations, slot):
             is_busy = operations.is_exact and header_is_mark(stored.header) and not self._theirs(stored.entries)
             replaces = b"" if is_busy else stored.header  # Another writer's transaction has to end first.
-            with self._spared(key) if operations.type in FIELD_TYPES else nullcontext():
+            result = None
+            with self._spared(key) if operations.type in FIELD_TYPES else nullcontext(), self._until_untrusted_mark():
                 result = await self._restorer(backup, overwrite=True).restore_one(key, replaces)
             if result == "exists":
                 return False
@@ -232,17 +237,34 @@ class Keeper:
         self._report.epochs[max(doubts) if all(doubts) else 0] += 1
         return True
 
-    async def _would_meet_mark(self, operations: Operations, stored: Stored, key: Key) -> bool:
-        """Return whether restoring `key` in place of `stored` would finish a transaction of the writer."""
+    async def _has_marked_root(self, operations: Operations, slot: bytes) -> bool:
+        """Return whether `slot` has a map or set whose name has a mark of the writer in the exact namespace."""
         exact = next((each.name for each in operations.configuration.namespaces if each.type == EXACT), None)
-        if exact is not None and operations.type in ("map", "set"):  # A gateway may have moved it there.
-            root = slot_of(exact.encode(), slot_parts(key.slot)[1])
-            if not operations.configuration.rights_table.may_read(operations.writer or b"", root):
-                return False
-            stored = await self._source.reader(exact).read_one(root)
-        elif not (operations.is_exact and has_pages(key.value)):
+        if exact is None or operations.type not in ("map", "set"):
             return False
+        root = slot_of(exact.encode(), slot_parts(slot)[1])
+        if not operations.configuration.rights_table.may_read(operations.writer or b"", root):
+            return False
+        stored = await self._source.reader(exact).read_one(root)
         return bool(self._theirs(stored.entries)) and header_is_mark(stored.header)
+
+    def _trusts_mark(self, header: bytes) -> bool:
+        is_trusted = header_writer(header) != self._writer or header in self._trusted_marks
+        self._has_met_mark |= not is_trusted
+        return is_trusted
+
+    @contextmanager
+    def _until_untrusted_mark(self) -> Iterator[None]:
+        """End the block early if it meets a mark of the writer that was not examined.
+
+        No read shows a mark that is only locked. It appears when this client writes its slot.
+        """
+        self._has_met_mark = False
+        try:
+            yield
+        except PermissionDenied:
+            if not self._has_met_mark:
+                raise
 
     def _restorer(self, backup: Backup, *, overwrite: bool) -> Restorer:
         distrusted = revoked_in(self._signed.configuration)
@@ -265,10 +287,12 @@ class Keeper:
 
     async def _look_at(self, reader: KeyReader, slots: list[bytes], kept: set[bytes]) -> list[bytes]:
         """Sign the trusted keys in `slots` again, and add them to `kept`. Return the slots to look at again."""
-        operations, plain, marked, changed = reader.operations, list[Entry](), [], []
+        operations, plain, marked, changed = reader.operations, list[Entry](), dict[bytes, list[bytes]](), []
         async for stored in reader.read(slots):
             pages_count, theirs = self._pages_count, self._theirs(stored.entries)
-            doubts = self._doubts(stored.entries) or await self._doubts_beside(reader, stored)
+            doubts = self._doubts(stored.entries)
+            beside = [] if doubts else await self._marks_beside(reader, stored)
+            doubts += [epoch for other in beside for epoch in self._doubts(other.entries)]
             if doubts := doubts + await self._keep_pages(reader, stored):
                 kept.discard(stored.slot)
                 if not await self._give_up(operations, stored, doubts):
@@ -277,22 +301,25 @@ class Keeper:
             if theirs or self._pages_count > pages_count:
                 kept.add(stored.slot)
             if theirs and header_is_mark(stored.header):
-                marked.append(stored.slot)
+                marked[stored.slot] = [each.header for each in (stored, *beside)]
             else:
                 plain += theirs
-        if marked:  # The retired key cannot end its transactions. This read does, and signs the results.
-            await read_versions(operations, marked)
-        return changed + marked + await _sign_again(operations, plain)
+        for slot, headers in marked.items():
+            # The retired key cannot end its transactions. This read does, and signs the results.
+            self._trusted_marks = set(headers)
+            with self._until_untrusted_mark():
+                await read_versions(operations, [slot])
+        return changed + list(marked) + await _sign_again(operations, plain)
 
-    async def _doubts_beside(self, reader: KeyReader, stored: Stored) -> list[int]:
-        """Return the `_doubts` about the other marks that ending the writer's mark in `stored` would replace."""
+    async def _marks_beside(self, reader: KeyReader, stored: Stored) -> list[Stored]:
+        """Return the other marks that ending the writer's mark in `stored` would replace."""
         if not self._theirs(stored.entries) or (mark := stored.seen().mark) is None:
             return []
-        namespace, doubts = slot_parts(stored.slot)[0], []
+        namespace, marks = slot_parts(stored.slot)[0], []
         async for other in reader.read([slot_of(namespace, key) for key in (mark.identity.anchor, *mark.others)]):
             if (found := other.seen().mark) is not None and found.identity == mark.identity:
-                doubts += self._doubts(other.entries)
-        return doubts
+                marks.append(other)
+        return marks
 
     async def _keep_pages(self, reader: KeyReader, stored: Stored) -> list[int]:
         """Sign the trusted pages of a key again, and return the `_doubts` about the others."""

@@ -94,22 +94,26 @@ async def write_exact(operations: Operations, key: Key, *, overwrite: bool, repl
         if replaces
         else lambda header, _value, _now: None if header and not overwrite else change
     )
-    outcome = await operations.compare_and_set(key.slot, changer)
+    return await _is_decided(operations, key.slot, changer)
+
+
+async def _is_decided(operations: Operations, slot: bytes, changer: Changer) -> bool:
+    outcome = await operations.compare_and_set(slot, changer)
     if isinstance(outcome, Failed):
         raise error_of(outcome)
     return isinstance(outcome, Decided)
 
 
 async def write_collection(
-    operations: Operations, key: Key, pages: Iterable[tuple[int, bytes]], *, overwrite: bool
+    operations: Operations, key: Key, pages: Iterable[tuple[int, bytes]], *, overwrite: bool, replaces: bytes = b""
 ) -> bool:
     """Write a Redis collection with its numbered `pages`. Return False if the key exists and stays.
 
-    The root comes last. Gateways free the pages of a root that never came.
+    The root comes last. Gateways free the pages of a root that never came. `replaces` is as in `write_exact`.
     """
     head, (namespace, stored_key, _) = head_of(key.value), slot_parts(key.slot)
     assert head is not None
-    version = (await read_versions(operations, [key.slot]))[key.slot].version
+    version = b"" if replaces else (await read_versions(operations, [key.slot]))[key.slot].version
     if version and not overwrite:
         return False
     # A gateway may still be about to free the pages that have the old id.
@@ -120,6 +124,8 @@ async def write_collection(
         raise error_of(owned)
     await _write_pages(operations, ((slot_of(namespace, page_key(head.id, number)), page) for number, page in pages))
     root = {key.slot: Change(PUT, pack_root(head, key.value[BODY_AT:]), key.content.expires_at_us, _fresh_salt(key))}
+    if replaces:  # A gateway replaces that header before it frees any page.
+        return await _is_decided(operations, key.slot, Swap(replaces, root[key.slot]))
     for _ in range(COMMITS_MAX):
         # A gateway changes the owner's page before it frees any other page.
         result = await commit(operations, {key.slot: version, owner: version_of(owned.header)}, root)

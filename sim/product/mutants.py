@@ -285,6 +285,12 @@ def _keep_data_trusts_all(patches: Patches) -> None:
     patches.set(Keeper, "_doubts", lambda self, entries: [])
 
 
+@_mutant("leaked-key: `keep-data` finishes a thief's transaction when it sets a key back", workload="leak")
+def _keep_data_ends_any_mark(patches: Patches) -> None:
+    patches.set(Keeper, "_trusts_mark", lambda self, header: True)
+    patches.wrap(Restorer, "restore_one", lambda restore: lambda self, key, replaces: restore(self, key))
+
+
 @_mutant("redis-databases: gateways evict the exact values of Python programs", workload="full")
 def _python_value_evicted(patches: Patches) -> None:
     patches.set(victims, "is_evictable", lambda salted: True)

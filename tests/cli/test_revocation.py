@@ -11,14 +11,17 @@ from quorumcache.cli.exit_codes import EXIT_DENIED, EXIT_MISUSE, EXIT_OTHER
 from quorumcache.client import Client
 from quorumcache.core import messages as m
 from quorumcache.core.client.context import Context
+from quorumcache.core.client.exact.draft import Swap
 from quorumcache.core.client.transaction.marks import Content, Identity, Mark
 from quorumcache.core.config import NamespaceInfo, amend, to_toml
 from quorumcache.core.messages.exact import CommitAll
 from quorumcache.core.model import PUT, SALT_BYTES, slot_of
+from quorumcache.core.types.base import field_slot
 from quorumcache.driver.exact.transaction import Transaction
 from quorumcache.errors import Unavailable
 from quorumcache.files.key_files import write_key_file
 from quorumcache.ops import rewrite
+from quorumcache.ops.stored_keys import open_source
 from quorumcache.redis_store.records import PAGE_PREFIX
 from quorumcache.wire.keys import SigningKey
 from tests.support.backups import item, redis_over, run_beside
@@ -228,7 +231,62 @@ async def test_setting_a_key_back_does_not_finish_an_untrusted_transaction(leak:
     async with leak.client("new") as new:
         assert (await new.within("exact").scan("beside-")).keys == []
         assert await new.within("exact").get("string") == b"good"
-    assert "map: 1 not trusted\nexact: 1 set back to the backup, 5 not trusted" in report
+    assert "map: 1 not trusted\nexact: 2 set back to the backup, 4 not trusted" in report
+
+
+async def lock_mark(leak: Leak, key: bytes, mark: Mark) -> None:
+    """Let the nodes lock a mark of alice without storing it. Reads do not see it, and the next write finishes it."""
+    send, is_locked = Context.send, asyncio.Event()
+
+    def send_no_commit(context: Context, nodes: tuple[int, ...], request: m.Request) -> None:
+        if isinstance(request, m.Commit | CommitAll):
+            is_locked.set()
+        else:
+            send(context, nodes, request)
+
+    async with (
+        leak.client("alice") as alice,
+        open_source(leak.cluster.signed, alice._engine.key, timeout_s=20) as source,
+    ):
+        stored = await source.reader("exact").read_one(slot_of(b"exact", key))
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(Context, "send", send_no_commit)
+            swap = Swap(stored.header, mark.change(0))
+            task = asyncio.ensure_future(alice.within("exact")._operations.compare_and_set(stored.slot, swap))
+            await is_locked.wait()
+            task.cancel()
+            await alice.close()
+
+
+@pytest.mark.parametrize("key", [b"list", *(pytest.param(x, marks=pytest.mark.thorough) for x in (b"map", b"marked"))])
+async def test_a_thiefs_transaction_that_is_only_locked_is_not_finished(leak: Leak, key: bytes) -> None:
+    identity = Identity(leak.cluster.founded.writers["alice"].public, b"", 0, key, b"")
+    evil = Content(bytes(SALT_BYTES) + b"evil", 0)
+
+    async def store(client: Client, key: bytes, mark: Mark) -> None:
+        await client.within("exact")._operations.compare_and_set(slot_of(b"exact", key), lambda *_: mark.change(0))
+
+    async with leak.client("alice") as alice, redis_over(alice) as redis:
+        await alice.map_("map").set_many({"a": b"good"})
+        await redis.rpush("list", *ITEMS)
+        await run_beside("backup", leak.place / "backup", "--cluster", leak.place)
+        if key == b"marked":
+            await store(alice, key, Mark(identity, None, None))
+    await leak.change(amend.set_limits, "bob", {"keys_max": 1000})
+    async with leak.client("alice") as thief, redis_over(thief) as redis:
+        await redis.rpush("list", b"evil")
+        await redis.hset("map", "a", b"evil")
+        await rewrite.write_all(
+            thief.within("map")._operations, [(field_slot(slot_of(b"map", b"map"), b"=a"), PUT, b"evil", b"")]
+        )
+        await store(thief, b"planted", Mark(identity, None, evil))
+    await lock_mark(leak, key, Mark(identity, None, evil, (b"planted",), is_committed=True))
+    await leak.change(amend.rotate_key, "alice", leak.new.public)
+    await leak.keep("--backup", leak.place / "backup", "--until-epoch", 1, "-n", "map,exact")
+    await leak.change(amend.revoke_writer, "alice.2")
+    async with leak.client("new") as new, redis_over(new) as redis:
+        assert await redis.exists("planted", "marked") == 0
+        assert await redis.lrange("list", 0, -1) == ITEMS
 
 
 @pytest.mark.thorough

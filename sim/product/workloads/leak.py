@@ -102,6 +102,14 @@ class _Leak:
         stage.start_faults(0.15)
         thief = stage.spawn(steal())
         await asyncio.sleep(draw.uniform(0.5, 1.5))
+        if (last := stage.world.random("last theft")).random() > 0.5:  # Nobody ends the thief's last transaction.
+            has_stopped = True
+            await thief
+            gateway = await gateways.pick()
+            gateway.process.after(
+                last.randint(1, 16), last.choice(("Lock", "Commit")), lambda: gateways.retire("leaked")
+            )
+            await history.send(gateway, *(group.command() for group in groups), words("RPUSH", "planted", "item"))
         await cluster.change(lambda now: amend.rotate_key(now, "leaked", FastKey(_NEW_KEY).public))
         has_stopped = True
         await thief

@@ -82,5 +82,10 @@ def test_get_does_not_report_a_string_as_missing_because_of_a_liar_and_a_dead_no
 
 
 @pytest.mark.thorough
+def test_keep_data_does_not_finish_a_thiefs_transaction_that_is_only_locked() -> None:
+    assert not run_seed(10333480, "leak").violations
+
+
+@pytest.mark.thorough
 def test_an_accepted_loss_unblocks_a_key_that_reached_half_of_the_nodes() -> None:
     assert not run_seed(5000061, "full").violations

@@ -64,6 +64,7 @@ def _without_marks(actor: Actor, seen: dict[bytes, Seen], *, may_peek: bool = Fa
     while left:
         for identity, marked in _overdue(actor, seen, left).items():
             try:
+                actor.check_trust(seen, marked)
                 yield from _resolve(actor, identity, marked)
             except Stop as stop:
                 if not may_peek:

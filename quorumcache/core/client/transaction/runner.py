@@ -95,6 +95,8 @@ class Transactions:
         self.host = host
         #: Whether commits end before their release. A driver sets this if it waits for `releasing` before it closes.
         self.answers_early = False
+        #: If set, the client acts only on marks whose header this accepts. To remove a mark is to sign its content.
+        self.trusts_mark: Callable[[bytes], bool] | None = None
         #: The slots that still have a mark of a commit that has ended.
         self.releasing: dict[bytes, Identity | None] = {}
         self._recent = LastEntries(host.configuration.op_time_us, _RECENT_PART)
@@ -236,6 +238,7 @@ class Transactions:
         holds: Collection[bytes] = (),
     ) -> _Job:
         actor = Actor(self.host.configuration, self.host.writer or b"", self.host.random_bytes)
+        actor.trusts_mark = self.trusts_mark
         job = _Job(actor, begin(actor), tokens, needs, holds)
         self._jobs[job] = None
         self._ready.append(job)

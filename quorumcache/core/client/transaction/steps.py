@@ -12,7 +12,7 @@ from typing import Final, TypeVar
 import msgspec
 
 from quorumcache.core.client.exact.draft import Swap
-from quorumcache.core.client.outcome import UNAVAILABLE, Failed, Found, Missed, Outcome
+from quorumcache.core.client.outcome import NO_PERMISSION, UNAVAILABLE, Failed, Found, Missed, Outcome
 from quorumcache.core.client.transaction.marks import Content, Identity, Seen, change_to, seen_in
 from quorumcache.core.config import Configuration
 from quorumcache.core.config.rights import DELETE_ROLE
@@ -85,6 +85,8 @@ class Actor:
         self.recent_us = 0
         #: The identity of the program's own transaction, once it has one.
         self.identity: Identity | None = None
+        #: See `Transactions.trusts_mark`.
+        self.trusts_mark: Callable[[bytes], bool] | None = None
         self._pause_us = MARK_POLL_US
 
     def may(self, role: str, slot: bytes) -> bool:
@@ -119,8 +121,15 @@ class Actor:
         """Return whether `miss` proves that the slot has no value. Slow nodes and a liar can cause other misses."""
         return miss.vouchers >= self.configuration.q
 
+    def check_trust(self, seen: Mapping[bytes, Seen], slots: Iterable[bytes]) -> None:
+        """Raise Stop if one of `slots` has a mark that the client does not trust."""
+        trusts = self.trusts_mark
+        if trusts is not None and not all(seen[slot].mark is None or trusts(seen[slot].header) for slot in slots):
+            raise Stop(Failed(NO_PERMISSION, "its writer is not trusted"))
+
     def store(self, seen: Mapping[bytes, Seen], contents: Mapping[bytes, Content | None]) -> Swaps:
-        """Return the step that stores `contents`, each in place of the entry in `seen`."""
+        """Return the step that stores `contents`, each in place of the entry in `seen`. Raises Stop."""
+        self.check_trust(seen, contents)
         return Swaps(
             {
                 slot: Swap(seen[slot].header, change_to(content, may_delete=self.may(DELETE_ROLE, slot)))
