@@ -17,7 +17,7 @@ from sim.world.record import FAILED, PENDING, UNKNOWN, Op
 #: Clients' clocks drift, and a client may wake up slightly late.
 _SLACK_US = 2_000
 #: A range of 256 buckets is halved this often until it has one bucket, as in world/small_limits.py.
-_HALVINGS = 8
+HALVINGS = 8
 #: An operation on a key that is deleted meanwhile may need more round trips than these (§6).
 _ROUND_TRIPS_FEW = 10
 #: A failure whose text has one of these is not a violation, because the node may refuse for longer than op_time.
@@ -91,11 +91,7 @@ class Liveness(Checker):
     def ended(self, op: Op) -> None:
         """Check the operation's time, and its result if no fault can excuse a failure."""
         assert op.end_us is not None
-        # An operation starts again after its client moves to another epoch.
-        begun = 1 + self.view.moves_since(op.client, op.start_us)
-        if "large" in self.view.features and op.type and op.kind == "read" and op.slot == op.base:
-            begun += _HALVINGS
-        limit_us = begun * self.view.op_time_us * (1 if op.kind == "read" else 2)
+        limit_us = self._limit_us(op)
         took_us = op.end_us - op.start_us
         if took_us > limit_us + limit_us // 1000 + _SLACK_US:
             self.fail(f"{describe(op)} took {took_us / 1000:.1f} ms; {limit_us / 1000:.1f} ms are allowed")
@@ -163,10 +159,15 @@ class Liveness(Checker):
     def finished(self) -> None:
         """Check that no operation of a running client is still open."""
         for op in self.view.ops:
-            latest_us = self._latest_us() - 2 * self.view.op_time_us * self.view.moves_since(op.client, op.start_us)
-            if op.outcome == PENDING and op.end_us is None and not op.detail and op.start_us < latest_us:
-                self.fail(f"{describe(op)} never ended")
-                return
+            if op.outcome == PENDING and op.end_us is None and not op.detail:
+                limit_us = self._limit_us(op)
+                if self.view.now_us - op.start_us > limit_us + limit_us // 100 + _SLACK_US:
+                    self.fail(f"{describe(op)} never ended")
+                    return
 
-    def _latest_us(self) -> int:
-        return self.view.now_us - 2 * self.view.op_time_us - self.view.op_time_us // 100 - _SLACK_US
+    def _limit_us(self, op: Op) -> int:
+        # An operation starts again after its client moves to another epoch.
+        begun = 1 + self.view.moves_since(op.client, op.start_us)
+        if "large" in self.view.features and op.type and op.kind == "read" and op.slot == op.base:
+            begun += HALVINGS
+        return begun * self.view.op_time_us * (1 if op.kind == "read" else 2)

@@ -18,6 +18,7 @@ from sim.adversary.schemes import ALL_SCHEMES
 from sim.adversary.shared_knowledge import Conspiracy
 from sim.adversary.writers import ByzantineWriter
 from sim.checkers import Checker
+from sim.checkers.liveness import HALVINGS
 from sim.engine.epochs import NOT_YET_US, Epochs
 from sim.engine.layout import configuration_of, graph_for
 from sim.engine.own_parts import as_judged, calls_for
@@ -437,7 +438,7 @@ class Cluster:
 
     def wait_for(self, is_done: Callable[[], bool]) -> None:
         """Let time pass until `is_done` returns True, or until every operation must have ended."""
-        limit_us = self.world.now_us + 3 * self.plan.op_time_us
+        limit_us = self.world.now_us + (3 + HALVINGS * ("large" in self.features)) * self.plan.op_time_us
         while self.world.now_us < limit_us and not self.world.stopped and not is_done():
             self.world.run_until(self.world.now_us + 5_000)
 
