@@ -136,6 +136,9 @@ SCRIPT_NEEDS: Final = {
     "deleted_at_one_node": Needs(keeps_state=True),
     "read_while_silent": Needs("exact"),
     "split_accepted": Needs("exact", epochs=True, keeps_state=True),
+    "hidden_by_half": Needs(keeps_state=True),
+    "two_generations": Needs("map"),
+    "field_across_epochs": Needs("map", epochs=True),
 }
 
 

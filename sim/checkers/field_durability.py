@@ -9,7 +9,7 @@ be in one of these states:
   accepts g again.
 
 The same holds for a completed base of rank (g, t). The check runs whenever an operation ends, and at the end of the
-run.
+run. It also requires that a node holds only fields of its key's generation.
 """
 
 from __future__ import annotations
@@ -95,6 +95,11 @@ class DurableKeys(Checker):
         least = configuration.n - configuration.q + 1
         members = configuration.group_of(base).members
         nodes = [node for node in map(self.view.node_at, members) if not node.is_byzantine]
+        for node in nodes:
+            key = node.node.slots.keys.get(base) if node.serves(base) else None
+            if key is not None and any(generation_of(each.header) != key.generation for each in key.fields.values()):
+                self.fail(f"node {node.number} holds fields of another generation in {base[-8:]!r}")
+                return
         rank = max(state.rank, state.generation + state.generation)
         standing = [node.number for node in nodes if stands_for_rank(node, base, rank)]
         if len(standing) < least and state.by is not None:

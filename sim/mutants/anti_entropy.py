@@ -112,7 +112,13 @@ def _repair_drops_what_a_peer_lacks(patches: Patches) -> None:
     patches.wrap(AntiEntropy, "_take_names", make)
 
 
-@add("8: nodes whose shards differ compare what is in them", features_add=("repair", "loss"))
+@add(
+    "8: nodes whose shards differ compare what is in them",
+    features=("repair", "partition", "crash"),
+    keys=12,
+    faults=6,
+    byzantine_writers=0,
+)
 def _repair_trusts_its_peers_digests(patches: Patches) -> None:
     def mutant(self: AntiEntropy, request: m.ShardSums, reply: m.ShardSumsReply) -> None:
         self._to_sum.clear()

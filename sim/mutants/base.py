@@ -57,7 +57,7 @@ class Mutant:
     `rule` begins with the section of the protocol: "4, read 2" is step 2 of a read in section 4.
     `aim` has settings that expose the bug. They can be any settings of `SimConfig`, or a `scenario`.
     `features_add` and `features_drop` change the features that the seed draws.
-    `fast` mutants are part of `make test-thorough`.
+    `fast` mutants are caught within a few seeds: `python -m sim mutants --fast` runs only these.
     """
 
     name: str

@@ -11,7 +11,7 @@ from quorumcache.core.client.exact.draft import Item
 from quorumcache.core.client.pending_write import FieldWrite, PendingWrite
 from quorumcache.core.client.write import WriteBatch
 from sim.mutants.base import Catalogue, Patches
-from sim.mutants.epochs import CALM, EPOCHS
+from sim.mutants.epochs import EPOCHS
 
 catalogue = Catalogue()
 add = catalogue.add
@@ -19,8 +19,7 @@ add = catalogue.add
 
 @add(
     "9: a certified write of a field is committed again in the next epoch, like any other write",
-    features_add=("epochs", "types"),
-    **CALM,
+    scenario="field_across_epochs",
 )
 def _fields_left_behind(patches: Patches) -> None:
     def make(committing: Any) -> Any:

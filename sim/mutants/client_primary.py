@@ -62,9 +62,13 @@ def _no_failover(patches: Patches) -> None:
 
 @add(
     "10, put: a client does not wait for a node that keeps claiming to have something newer",
+    features=("primary",),
     byzantine_nodes=1,
+    byzantine_writers=0,
     shards=4,
-    **AIM,
+    keys=4,
+    operations=10,
+    topology="rack",
 )
 def _newer_for_ever(patches: Patches) -> None:
     patches.set(PutBatch, "_doubted", lambda self, write: [])

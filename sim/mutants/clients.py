@@ -83,7 +83,7 @@ def _highest_of_q(patches: Patches) -> None:
 
 
 def _taking(patches: Patches, *, verify: bool) -> None:
-    def mutant(self: FullRead, position: int, node: int, answer: m.FullAnswer, now_us: int) -> None:
+    def mutant(self: FullRead, position: int, node: int, answer: m.FullAnswer, clock_us: int, now_us: int) -> None:
         entry = answer.entry
         if entry is not None:
             try:
@@ -118,27 +118,7 @@ def _any_slot_will_do(patches: Patches) -> None:
     _taking(patches, verify=True)
 
 
-@add(
-    "4, read 1: a miss needs 2f+1 nodes without an entry, not f+1",
-    features_drop=(
-        "loss",
-        "lateness",
-        "partition",
-        "one_way",
-        "crash",
-        "wipe",
-        "slow",
-        "revoke",
-        "ambush",
-        "evict",
-        "expire",
-        "far",
-    ),
-    byzantine_nodes=1,
-    lies=("absent", "stale"),
-    schemes=("subset",),
-    byzantine_writers=1,
-)
+@add("4, read 1: a miss needs 2f+1 nodes without an entry, not f+1", scenario="hidden_by_half")
 def _miss_of_f_plus_1(patches: Patches) -> None:
     def make(evaluate: Any) -> Any:
         def mutant(self: FullRead, position: int, now_us: int) -> None:
@@ -284,7 +264,12 @@ def _refused_is_final(patches: Patches) -> None:
     patches.set(WriteQueue, "retry", mutant)
 
 
-@add("4: a client never proposes a write again after it has sent a commit")
+@add(
+    "4: a client never proposes a write again after it has sent a commit",
+    features=("evict", "loss", "lateness", "contention"),
+    keys=4,
+    shards=1,
+)
 def _propose_again_after_commit(patches: Patches) -> None:
     def make(take: Any) -> Any:
         def mutant(self: WriteBatch, request_id: int, node: int, reply: m.CommitReply, now_us: int) -> None:

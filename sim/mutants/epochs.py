@@ -100,7 +100,8 @@ def _seal_not_noted(patches: Patches) -> None:
 
 @add(
     "9: a node keeps the floors of the shards that it still serves",
-    features_add=EPOCHS,
+    features_add=(*EPOCHS, "evict", "delete"),
+    keys=4,
     features_drop=("types",),
 )
 def _floors_left_behind(patches: Patches) -> None:
@@ -313,9 +314,10 @@ def _lost_votes_not_noted(patches: Patches) -> None:
 
 @add(
     "9: a node or client that follows an epoch checks its seals, not only its signatures",
-    features_add=EPOCHS,
+    features=("epochs", "partition", "one_way"),
     byzantine_nodes=1,
-    lies=("unsealed_step", "says_sealed"),
+    lies=("unsealed_step",),
+    lie_percent=100,
 )
 def _follows_signatures_alone(patches: Patches) -> None:
     def mutant(step: Any, after: Any, verify: Any) -> Any:

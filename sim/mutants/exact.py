@@ -12,6 +12,7 @@ from quorumcache.core.node import admission, exact
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.store.held import Instance
 from quorumcache.core.node.store.instances import NONE, Instances
+from quorumcache.core.node.store.slots import Slots
 from quorumcache.core.node.upkeep import exact_recovery
 from quorumcache.core.node.upkeep.recovery import Recovery
 from quorumcache.core.proofs.certificate import Verifier
@@ -117,7 +118,12 @@ def _lock_below_a_promise(patches: Patches) -> None:
 )
 def _prepared_in_exact(patches: Patches) -> None:
     denial = admission.denial
-    patches.set(admission, "denial", lambda node, header, now_us, mode="quorum": denial(node, header, now_us, "exact"))
+
+    def mutant(node: Any, header: Any, now_us: int, mode: str = "quorum") -> str:
+        return denial(node, header, now_us, "exact" if node.configuration.is_exact(header.slot) else mode)
+
+    patches.set(admission, "denial", mutant)
+    patches.set(Slots, "store_plain", Slots._store_any)  # The former cannot count the memory of exact slots.
     check = vars(Verifier)["check_header"]
 
     def checked(self: Verifier, raw: bytes, certificate: Any, configuration: Any, group: Any) -> Any:

@@ -75,7 +75,7 @@ def _generation_continued_after_drop(patches: Patches) -> None:
     _storing(patches, make)
 
 
-@add("6, rank: bases are ordered by generation first, then by stamp", features_add=(*TYPED, "delete"))
+@add("6, rank: bases are ordered by generation first, then by stamp", scenario="deletion_undone")
 def _base_ordered_by_stamp_only(patches: Patches) -> None:
     def make(node: Node, header: Header, held: Held, now_us: int) -> int | None:
         key = node.slots.keys.get(header.slot)
@@ -201,10 +201,7 @@ def _recovery_keeps_what_is_replaced(patches: Patches) -> None:
     patches.set(Siblings, "standing", lambda self, headers: list(headers))
 
 
-@add(
-    "7, recovery: all fields that a node recovers for a key are of one generation",
-    features_add=(*TYPED, "wipe", "lull", "delete"),
-)
+@add("7, recovery: all fields that a node recovers for a key are of one generation", scenario="two_generations")
 def _recovery_mixes_generations(patches: Patches) -> None:
     def mutant(self: Recovery, base: bytes, found: list[bytes], reports: list[Any], now_us: int) -> None:
         slots = self.node.slots

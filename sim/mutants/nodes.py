@@ -115,12 +115,7 @@ def _restart_floor_zero(patches: Patches) -> None:
     _slots_with(patches, lambda floor_us, configuration: 0)
 
 
-@add(
-    "7: a start without stored state raises the floor to now + 2 max_skew, not to now",
-    features_add=("ambush",),
-    features_drop=("evict", "few_promises"),
-    schemes=("edge", "equivocate"),
-)
+@add("7: a start without stored state raises the floor to now + 2 max_skew, not to now", scenario="edge_of_the_clock")
 def _restart_floor_now(patches: Patches) -> None:
     _slots_with(patches, lambda floor_us, configuration: max(0, floor_us - 2 * configuration.max_skew_us))
 
@@ -207,9 +202,11 @@ def commit_rules(
 
     def mutant(node: Node, header: Header, held: Held, now_us: int) -> int:
         slots = node.slots
-        if slots.type_of(header.slot) is not None:
+        certificate = held.batch.certificate
+        if certificate.ballot or not certificate.grants or slots.type_of(header.slot) is not None:
             return store(node, header, held, now_us)
         slot, stamp = header.slot, header.stamp
+        node.untouched.discard(slot)
         before = slots.current.get(slot)
         if before is not None and before.digest == held.digest:
             return m.OK
@@ -262,24 +259,11 @@ def _evicted_keeps_promises(patches: Patches) -> None:
 
 @add(
     "4, write 4: EVICTED confirms a write",
-    features_add=("evict", "far"),
-    features_drop=(
-        "loss",
-        "lateness",
-        "partition",
-        "one_way",
-        "crash",
-        "wipe",
-        "slow",
-        "revoke",
-        "ambush",
-        "few_promises",
-    ),
+    features=("delete", "expire", "far", "contention"),
     keys=4,
     shards=1,
     byzantine_nodes=1,
     lies=("no_commits",),
-    op_time_ms=2000,
 )
 def _evicted_does_not_count(patches: Patches) -> None:
     commit_rules(patches, evicted=m.INVALID)

@@ -57,5 +57,8 @@ SCRIPTS: Final = {
         recovery.deleted_at_one_node,
         losses.read_while_silent,
         losses.split_accepted,
+        recovery.hidden_by_half,
+        fields.two_generations,
+        fields.field_across_epochs,
     )
 }

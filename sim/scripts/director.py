@@ -16,6 +16,7 @@ from quorumcache.core.model import Entry
 from sim.adversary.nodes import ByzantineNode
 from sim.adversary.scripted_answers import Role
 from sim.adversary.shared_knowledge import Proposal
+from sim.checkers.base import describe
 from sim.engine.administrators import Administrators
 from sim.engine.cluster import Cluster
 from sim.world.clients import ClientProcess
@@ -135,6 +136,12 @@ class Director:
         """Wait until these operations have ended, or their client has crashed."""
         while any(op.outcome == PENDING and not op.detail for op in ops):
             yield _LOOK_US
+
+    def found(self, read: Op) -> Iterator[int]:
+        """Wait for a read that has to find its key in a run without other faults. Checkers would excuse its miss."""
+        yield from self.ended(read)
+        if self.cluster.config.features == () and read.outcome != OK:
+            self.cluster.fail("liveness", f"{describe(read)} had to find its key")
 
     def write_first_entry(self) -> Iterator[int]:
         """Write an entry that all nodes get. The Byzantine nodes show it from now on."""

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 from quorumcache.core import messages as m
 from quorumcache.core.client.outcome import Found, Outcome
+from quorumcache.core.config import amend
 from quorumcache.core.model import DELETE, PUT, stamp_of, stamp_time
 from quorumcache.core.types.base import field_slot
 from quorumcache.core.types.counter import encode_totals
@@ -31,6 +32,35 @@ def part_of_a_key(director: Director) -> Iterator[int]:
         yield director.between(5_000, 20_000)
     # A new time to live writes only the base, so it brings the field to nobody.
     yield from director.ended(director.start_keyed(director.reader, "touch"))
+
+
+def two_generations(director: Director) -> Iterator[int]:
+    """Some correct nodes miss that a map was deleted and written again. A recovering node must not take their field."""
+    yield from director.ended(director.start_keyed(director.writer, "put 1"))
+    yield director.between(5_000, 20_000)
+    director.cut([director.writer], director.behind)
+    director.hold(m.ReadFullReply, director.cluster.nodes, director.behind)
+    for what in ("drop", "put 2"):
+        yield from director.ended(director.start_keyed(director.writer, what))
+    yield from director.wipe()
+    yield from director.until_recovery_asks()
+    yield from director.ended(director.start_keyed(director.reader, "read"))
+
+
+def field_across_epochs(director: Director) -> Iterator[int]:
+    """A client reads a field whose writer still waits for the answers to its commit. Then the epoch ends.
+
+    The writer has to commit the same entry again. Otherwise it would give the key up, with all its fields.
+    """
+    writer, nodes = director.writer, director.cluster.nodes
+    yield from director.ended(director.start_keyed(writer, "put 1"))
+    director.hold(m.CommitReply, nodes, [writer])
+    op = director.start_keyed(writer, "put 2")
+    yield director.between(10_000, 20_000)
+    yield from director.ended(director.start_keyed(director.reader, "read"))
+    director.order(amend.successor_of(director.cluster.chain[-1]), director.keepers[0])
+    yield from director.ended(op)
+    yield from director.found(director.start_keyed(director.reader, "read"))
 
 
 def totals_to_come(director: Director) -> Iterator[int]:

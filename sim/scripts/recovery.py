@@ -157,3 +157,14 @@ def deleted_at_one_node(director: Director) -> Iterator[int]:
     director.mend()
     yield 16 * director.op_time_us
     yield from director.ended(director.start(director.reader, "write"))
+
+
+def hidden_by_half(director: Director) -> Iterator[int]:
+    """Liars and nodes that missed a write tell a reader that the key is absent. The keepers answer later."""
+    director.cut([director.writer], director.behind)
+    yield from director.ended(director.start(director.writer, "write"))
+    director.hold(m.ReadFull, [director.reader], director.keepers)
+    read = director.start(director.reader, "read")
+    yield director.between(4_000, 10_000)
+    director.release([director.reader], director.keepers)
+    yield from director.found(read)

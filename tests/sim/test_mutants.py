@@ -34,10 +34,11 @@ def test_seeds_that_fail_without_the_mutant_catch_nothing(monkeypatch: pytest.Mo
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize("name", [name for name, each in MUTANTS.items() if each.fast and "scenario" not in each.aim])
-def test_a_seed_catches_each_fast_mutant(name: str) -> None:
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("name", [name for name, each in MUTANTS.items() if "scenario" not in each.aim])
+def test_a_seed_catches_each_mutant(name: str) -> None:
     """Mutants that need a script are left out, because tests/sim/test_scripts.py covers them."""
-    assert hunt_one(name, 120, first=LIKELY_SEEDS.get(name, 1)).checker
+    assert hunt_one(name, 400, first=LIKELY_SEEDS.get(name, 1)).checker
 
 
 def test_mutants_leave_no_trace() -> None:
