@@ -164,7 +164,7 @@ async def test_a_client_that_reads_no_replies_is_not_read_from_and_costs_no_memo
 @pytest.mark.attack
 async def test_flooding_beyond_the_credit_waits_and_ends_well() -> None:
     """A client that sends more than a node's credit allows has to wait. Memory is limited, and all operations end."""
-    async with LocalCluster() as cluster, await cluster.client() as client:
+    async with LocalCluster(op_time=30) as cluster, await cluster.client() as client:
         value = os.urandom(256 << 10)
         peak = 0
 

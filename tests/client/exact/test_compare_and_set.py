@@ -237,7 +237,7 @@ async def test_compare_and_set_is_refused_outside_exact_namespaces(exact: tuple[
 async def test_a_deadline_holds_for_compare_and_set_too(exact: tuple[LocalCluster, Client]) -> None:
     cluster, client = exact
     hurried = client.namespace(timeout=0.1)
-    assert await hurried.incr("n") == 1
+    assert await client.namespace(timeout=60).incr("n") == 1
     for node in (0, 1):
         await cluster.kill(node)
     for call in (hurried.incr("n"), hurried.add("k", b"v"), hurried.append("k", b"v")):

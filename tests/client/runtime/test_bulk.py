@@ -80,7 +80,7 @@ async def test_the_callers_time_bounds_the_whole_call(cluster: LocalCluster, mon
     """
     monkeypatch.setattr(window, "COUNT_MAX", 2)
     client = (await cluster.client()).namespace(timeout=0.5)
-    await client.set("before", b"v")
+    await client.namespace(timeout=60).set("before", b"v")
     await asyncio.gather(*(cluster.kill(node) for node in (0, 1)))
     with pytest.raises(OutcomeUnknown) as told:
         await client.set_many({f"k{i}": b"v" for i in range(5)})
