@@ -20,7 +20,7 @@ EXTRAS = ("forgery", "watch", "audit", "repair", "sessions", "rolling", "loss", 
 #: Together, these settings use all messages.
 SETTINGS = [
     SimConfig(features=(*EXTRAS, *more), byzantine_nodes=1, byzantine_writers=1, lies=("gossip",), operations=60)
-    for more in (("transactions", "evictions", "copies"), ("types", "large", "primary", "epochs"))
+    for more in (("transactions", "evictions", "copies"), ("types", "large", "primary", "epochs", "rights"))
 ]
 
 
