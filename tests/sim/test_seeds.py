@@ -30,7 +30,14 @@ ROOT = Path(__file__).parents[2]
 KEPT = tomllib.loads((ROOT / "tests" / "seeds.toml").read_text())["seed"]
 
 
-@pytest.mark.parametrize("seeds", [range(1, 11), pytest.param(range(11, 50), marks=pytest.mark.slow)])
+@pytest.mark.parametrize(
+    "seeds",
+    [
+        range(1, 5),
+        pytest.param(range(5, 11), marks=pytest.mark.thorough),
+        pytest.param(range(11, 50), marks=pytest.mark.slow),
+    ],
+)
 def test_the_first_seeds_pass(seeds: range) -> None:
     assert not [result for result in results_of(SimConfig(), seeds) if result.checker]
 
