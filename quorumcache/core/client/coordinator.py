@@ -24,9 +24,7 @@ from quorumcache.core.client.epoch_watcher import EpochWatcher
 from quorumcache.core.client.exact.draft import Changer, Item, Swap
 from quorumcache.core.client.exact.last_entries import LastEntries
 from quorumcache.core.client.exact.queue import ExactQueue
-from quorumcache.core.client.failures import (
-    CLOSED,
-)
+from quorumcache.core.client.failures import CLOSED, CLOSED_AFTER_SENDING
 from quorumcache.core.client.fields.batch import FieldBatch
 from quorumcache.core.client.fields.full_read import FullKeyRead
 from quorumcache.core.client.fields.generations import Generations
@@ -328,7 +326,7 @@ class Coordinator(Context):
             self.finish([token for _, _, token in self.unsent_exact()], CLOSED)
             for writes in (self._behind, self._ready):
                 for write in writes.values():
-                    self.finish(write.tokens, CLOSED)
+                    self.finish(write.tokens, CLOSED_AFTER_SENDING if write.may_take_effect else CLOSED)
                     if writes is self._ready:
                         self._in_flight.pop(write.slot, None)
                 writes.clear()

@@ -12,6 +12,7 @@ from quorumcache.core.client.tally import Tally, Unreachable
 from quorumcache.core.config import Configuration
 
 CLOSED: Final = Failed(UNAVAILABLE, "the client was closed before anything was sent")
+CLOSED_AFTER_SENDING: Final = Failed(UNKNOWN, "the write was sent but not confirmed: the client was closed")
 
 _ADVICE: Final = {
     UNAVAILABLE: "It is safe to try again",

@@ -81,12 +81,17 @@ class PendingWrite:
         self.wipes = False
         #: In mode primary: node -> how often it claimed to have a newer entry. None before the first claim.
         self.newer: dict[int, int] | None = None
-        #: In mode primary: whether nodes of an earlier epoch may have stored it.
+        #: Whether nodes may hold a write that this one replaced, or in mode primary this one in an earlier epoch.
         self.was_sent = False
         #: Called when the write has ended.
         self.on_end: Callable[[PendingWrite, Outcome], None] | None = None
         #: Why the last attempt was refused, for the error.
         self.reason = ""
+
+    @property
+    def may_take_effect(self) -> bool:
+        """Whether readers may see an earlier attempt, so that a failure leaves the outcome unknown."""
+        return self.was_sent
 
     def begin_attempt(self, deadline_us: int) -> None:
         """Count an attempt. `deadline_us` applies only if the write has no deadline yet."""
@@ -161,6 +166,11 @@ class FieldWrite(PendingWrite):
         self.stamp = b""
         self.is_first = False
         self.bound_us: int | None = None
+
+    @property
+    def may_take_effect(self) -> bool:
+        """Also count a commit under an earlier generation."""
+        return self.was_sent or bool(self.committed)
 
     def written(self, stamp: bytes, *, is_overtaken: bool = False) -> Written:
         """Add the generation under which the field was last proposed."""

@@ -133,9 +133,7 @@ class WriteQueue:
     def finish_write(self, write: PendingWrite, outcome: Outcome) -> None:
         """End `write`, and make the next write of its slot ready."""
         if isinstance(outcome, Failed):
-            # A field may have been committed under an earlier generation, where readers can see it.
-            is_committed = isinstance(write, FieldWrite) and bool(write.committed)
-            outcome = of_write(outcome, may_take_effect=is_committed or write.was_sent)
+            outcome = of_write(outcome, may_take_effect=write.may_take_effect)
         self.finish(write.tokens, outcome)
         del self._in_flight[write.slot]
         if write.on_end is not None:
@@ -171,14 +169,14 @@ class WriteQueue:
             if before.kind == DELETE and self.is_keyed(write.slot) and is_base_slot(write.slot):
                 return  # A later time to live does not undo the deletion of a key. It is ordered before the deletion.
             write.tokens = before.tokens
-            write.was_sent |= before.was_sent
+            write.was_sent |= before.may_take_effect
             if isinstance(write, FieldWrite) and isinstance(before, FieldWrite):
                 write.committed = write.committed or before.committed
         queue[write.slot] = write
 
     def _ends_as_forbidden(self, write: PendingWrite) -> bool:
         """Deny a caller's write that no node has heard of, if the client lacks its right. Return whether it did."""
-        if not write.tokens or write.was_sent or (isinstance(write, FieldWrite) and write.committed):
+        if not write.tokens or write.may_take_effect:
             return False
         rights, role = self.configuration.rights_table, DELETE_ROLE if write.kind == DELETE else WRITE
         asked = (self.writer or b"", role, *slot_parts(write.slot)[:2])

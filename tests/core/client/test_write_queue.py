@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
-from quorumcache.core.client.pending_write import FieldWrite
-from quorumcache.core.model import DELETE, PUT
+import pytest
+
+from quorumcache.core.client.outcome import UNAVAILABLE, UNKNOWN
+from quorumcache.core.client.pending_write import FieldWrite, PendingWrite
+from quorumcache.core.model import DELETE, PUT, STAMP_BYTES
+from quorumcache.core.types.base import base_slot_of
 from tests.support.fields import cluster_of, slot_at, value_of
 from tests.support.steps import finish
 
@@ -16,3 +20,17 @@ def test_a_put_of_a_field_replaces_its_removal_when_both_move_to_the_next_epoch(
     client.core.enqueue(FieldWrite(slot, PUT, b"new", 0, b"", ["put"], 0))
     assert finish(client, "put") == client.outcomes["removal"]
     assert value_of(client, "map") == {b"name": b"new"}
+
+
+@pytest.mark.parametrize("is_replaced", [False, True])
+@pytest.mark.parametrize(("past", "kind"), [("", UNAVAILABLE), ("committed", UNKNOWN), ("sent", UNKNOWN)])
+def test_a_closed_client_calls_only_unsent_writes_safe_to_repeat(past: str, kind: str, is_replaced: bool) -> None:
+    """A write returns to the queue when its generation or its epoch ends. Readers may have seen it by then."""
+    cluster, slot = cluster_of(), base_slot_of(slot_at("map", b"name"))
+    core, write = cluster.client().core, FieldWrite(slot, PUT, b"", 0, b"", ["first"], 0)
+    write.committed, write.was_sent = bytes(STAMP_BYTES * (past == "committed")), past == "sent"
+    core.enqueue(write)
+    if is_replaced:
+        core.enqueue(PendingWrite(slot, DELETE, b"", 0, b"", ["second"]))
+    core.abandon(cluster.now_us)
+    assert dict(core.done)["first"].kind == kind
