@@ -60,6 +60,10 @@ class _Write(NamedTuple):
     deletes: bool = False
 
     @property
+    def names(self) -> list[bytes]:
+        return [field_name(field_of(slot)) for slot, *_ in self.changes or ()]
+
+    @property
     def items(self) -> _Items:
         changes = self.changes or ()
         return {field_name(field_of(slot)): None if kind == DELETE else value for slot, kind, value, _ in changes}
@@ -183,8 +187,14 @@ class SharedHandle(Handle):
                             return outcomes
                         items = missed
                     if await write.in_root(items):
-                        return done
-                outcomes = await write.in_fields()
+                        # If only a part was repeated, a field that failed may be in neither home.
+                        return [
+                            each if isinstance(each, Failed) and name not in items else done[0]
+                            for name, each in zip(write.names, outcomes, strict=False)
+                        ] or done
+                earlier, outcomes = outcomes, await write.in_fields()
+                if earlier and any(isinstance(outcome, Failed) for outcome in outcomes):
+                    raise OutcomeUnknown(_PERHAPS_MOVED)
                 if all(isinstance(outcome, Failed) for outcome in outcomes):
                     return outcomes
                 before, root = root, await self._read_root(root_slot, fences=True)

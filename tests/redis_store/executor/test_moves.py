@@ -17,12 +17,12 @@ import pytest_asyncio
 
 from quorumcache.client.collections.handle import Handle
 from quorumcache.client.collections.shared import SharedHandle
-from quorumcache.core.client.outcome import Found, Missed
+from quorumcache.core.client.outcome import UNAVAILABLE, Failed, Found, Missed
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.core.model import DELETE
 from quorumcache.core.types.base import generation_of
 from quorumcache.driver.pipeline import WriteSlot, run_pipeline
-from quorumcache.errors import OutcomeUnknown, QuorumCacheError
+from quorumcache.errors import OutcomeUnknown, QuorumCacheError, Unavailable
 from quorumcache.gateway.redis.commands.plain.generic import delete_keys
 from quorumcache.gateway.redis.commands.plain.strings import write_strings
 from quorumcache.redis_store.collection import RedisCollection
@@ -360,6 +360,38 @@ async def test_a_write_that_a_merge_has_missed_is_kept(
     before(monkeypatch, RedisCollection, "finish_move", end_move)
     await python.client.map_(key).set("a", b"late")
     assert await seen_by_both(gateway, key) == {"a": b"late", "b": b"2"}
+
+
+async def test_a_field_that_failed_is_reported_although_another_is_repeated_in_the_root(
+    cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (python, dying), key, write = await parties(cluster, 2), next(_KEYS), Handle._write
+    await python.client.map_(key).set("a", b"1")
+
+    async def write_second_after_merge(handle: Handle, changes: Any, *rest: int) -> Any:
+        await stop_in_move(dying, monkeypatch, "end", "hset", key, "c", 3)
+        return [Failed(UNAVAILABLE, "too few nodes answered"), *await write(handle, changes[1:], *rest)]
+
+    monkeypatch.setattr(Handle, "_write", write_second_after_merge)
+    with pytest.raises(Unavailable, match="1 of 2 writes failed"):
+        await python.client.map_(key).set_many({"a": b"new", "b": b"new"})
+    assert await python.client.map_(key).get_many(["a", "b"]) == {"a": b"1", "b": b"new"}
+
+
+async def test_a_write_that_fails_after_it_has_written_the_fields_once_has_an_unknown_outcome(
+    cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (python, gateway), key = await parties(cluster, 2), next(_KEYS)
+    await python.client.map_(key).set("a", b"1")
+
+    async def delete_and_fail() -> None:
+        await gateway.run("del", key)
+        monkeypatch.setattr(Handle, "_write", lambda *_: asyncio.sleep(0, [Failed(UNAVAILABLE, "nothing was written")]))
+
+    before(monkeypatch, Handle, "_write", lambda: gateway.run("hset", key, "b", 2))
+    before(monkeypatch, RedisCollection, "change", delete_and_fail)
+    with pytest.raises(OutcomeUnknown):
+        await python.client.map_(key).set("c", b"3")
 
 
 async def test_a_deletion_that_sleeps_spares_the_next_hash_of_that_name(

@@ -87,5 +87,10 @@ def test_keep_data_does_not_finish_a_thiefs_transaction_that_is_only_locked() ->
 
 
 @pytest.mark.thorough
+def test_a_move_does_not_hide_that_one_field_of_a_write_failed() -> None:
+    assert not run_seed(10669263, "maps").violations
+
+
+@pytest.mark.thorough
 def test_an_accepted_loss_unblocks_a_key_that_reached_half_of_the_nodes() -> None:
     assert not run_seed(5000061, "full").violations
