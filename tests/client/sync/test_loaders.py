@@ -216,6 +216,8 @@ def test_functions_and_methods(sync_client: SyncClient) -> None:
 
     assert not inspect.iscoroutinefunction(half)
     assert [half(4), half(6)] == [b"2", b"3"]
+    while len(sync_client.get_many([half.key_of(4), half.key_of(6)])) < 2:
+        time.sleep(0.002)  # A slow store ends after its call.
     assert half.clear() == 2
     assert list(inspect.signature(Shop().price).parameters) == ["item"]
     with pytest.raises((pickle.PicklingError, AttributeError), match="half"):
