@@ -46,11 +46,12 @@ def _fork_nodes(request: pytest.FixtureRequest) -> Iterator[None]:
 
 
 @pytest.fixture(autouse=True, scope="module")
-def _wait_for_all_nodes(request: pytest.FixtureRequest) -> Iterator[None]:
-    """Let new clients wait longer for the last node, because many tests need all sessions. Seeds do not."""
+def _wait_longer(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Let clients wait longer for the last node and for a loader's store, because tests need both. Seeds do not."""
     with pytest.MonkeyPatch.context() as patch:
         if not request.node.nodeid.startswith(("tests/sim/", "tests/soak/")):
             patch.setattr("quorumcache.driver.runtime.connection.STRAGGLERS_WAIT_S", 1.5)
+            patch.setattr("quorumcache.driver.runtime.single_flight.KEEP_S_MAX", 1.0)
         yield
 
 
