@@ -157,7 +157,7 @@ def unexplained(
 
 
 def _likeliest_last(open_calls: list[Call], answered: list[Call]) -> list[Call]:
-    """Sort open calls by the first reply that shows their last word. This changes only the speed of the search."""
+    """Sort open calls by the first reply that shows their last word. Of equal calls, the earliest is last."""
     shown = repr([call.replies for call in answered])
 
     def place(call: Call) -> tuple[int, int]:
