@@ -9,6 +9,7 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import AsyncIterator, Callable, Coroutine, Mapping
+from functools import partial
 from hashlib import blake2b
 from typing import Any, Final, TypeVar
 from weakref import WeakValueDictionary
@@ -85,6 +86,11 @@ class Entries:
                 "the cluster has no namespace of type exact, so the cache's add and incr are atomic only within one "
                 "process. Add one: quorumcache admin add-namespace exact --type exact"
             )
+        if operations.is_primary:
+            _log.warning(
+                "reads in mode primary may be stale, so the cache's add and incr are not atomic while a node fails or "
+                "lies. If they have to be, choose a namespace in mode quorum"
+            )
 
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Block until `coroutine` has run in the client's loop, and return its result."""
@@ -127,7 +133,10 @@ class Entries:
 
     async def touch(self, key: bytes, ttl: float) -> bool:
         """Give the key a new time to live, and return whether it has a value."""
-        return await (self.twin.touch(key, ttl) if ttl > 0 else self.delete(key))
+        if ttl <= 0:
+            return await self.delete(key)
+        # This writes the value again, so it could undo a change unless it takes turns with them.
+        return await self.twin.exists(key) and await self.change(key, lambda present: present, ttl, renews=True)
 
     async def clear(self, prefix: bytes) -> None:
         """Delete all keys that begin with `prefix`."""
@@ -139,26 +148,27 @@ class Entries:
             return False
         return ttl <= 0 or await self.change(key, lambda present: data if present is None else None, ttl)
 
-    async def change(self, key: bytes, change: Changer, ttl: float) -> bool:
+    async def change(self, key: bytes, change: Changer, ttl: float, *, renews: bool = False) -> bool:
         """Replace the key's value by the result of `change`, atomically. Return False if that is None.
 
-        Only a new key gets `ttl`. `change` may be called several times, and its errors are raised.
+        A key that has a value gets `ttl` only with `renews`. `change` may be called several times, and its errors are
+        raised.
         """
         operations = self._operations
-        slot = operations.slot(key)
+        slot, changed = operations.slot(key), partial(self._changed, change, ttl, renews)
         await operations.open()
         if operations.is_exact:
-            return await self._compare_and_set(slot, change, ttl)
+            return await self._compare_and_set(slot, changed)
         async with self._locked(slot) as lock:
             for _ in range(CHANGE_TRIES):
                 since_us = operations.cluster_us()
                 outcome = await operations.read(slot)
                 header = header_of(outcome)
                 if type(outcome) is Found:
-                    made = self._changed(change, header, operations.bytes_of(slot, outcome), ttl)
+                    made = changed(header, operations.bytes_of(slot, outcome))
                 else:
                     operations.check_miss(outcome, None if operations.is_primary else True)
-                    made = self._changed(change, b"", b"", ttl)
+                    made = changed(b"", b"")
                 if made is None:
                     return False
                 if lock is not None and not lock.left:
@@ -169,12 +179,12 @@ class Entries:
                         return True
         raise Unavailable("others kept writing the key, or the cluster is slow, and nothing was changed: try again")
 
-    async def _compare_and_set(self, slot: bytes, change: Changer, ttl: float) -> bool:
+    async def _compare_and_set(self, slot: bytes, changed: Callable[[bytes, bytes], Change | None]) -> bool:
         last: list[Change | Exception | None] = [None]
 
         def changer(header: bytes, salted: bytes, cluster_us: int) -> Change | None:
             try:
-                made = last[0] = self._changed(change, header, salted[SALT_BYTES:], ttl)
+                made = last[0] = changed(header, salted[SALT_BYTES:])
             except Exception as fault:  # noqa: BLE001 - the caller gets it, and the core must go on
                 made, last[0] = None, fault
             return made
@@ -186,16 +196,16 @@ class Entries:
             raise last[0]
         return last[0] is not None
 
-    def _changed(self, change: Changer, header: bytes, stored: bytes, ttl: float) -> Change | None:
+    def _changed(self, change: Changer, ttl: float, renews: bool, header: bytes, stored: bytes) -> Change | None:
         """Apply `change` to an entry. `header` is empty if there is none."""
         operations = self._operations
         present = operations.value_of(stored) if header else None
-        is_there = isinstance(present, bytes)
+        keeps_ttl = isinstance(present, bytes) and not renews
         data = change(present if isinstance(present, bytes) else None)
         if data is None:
             return None
         fresh_until_us = envelope.parse(stored).fresh_until_us
-        expires_at_us = (fresh_until_us or header_expires_at(header)) if is_there else operations.expires_at(ttl)
+        expires_at_us = (fresh_until_us or header_expires_at(header)) if keeps_ttl else operations.expires_at(ttl)
         return Change(PUT, operations.encode(data), expires_at_us)
 
     @contextlib.asynccontextmanager

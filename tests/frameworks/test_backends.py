@@ -86,6 +86,24 @@ async def test_add_and_incr_are_atomic_between_clients(options: dict[str, Any]) 
     assert sorted(await asyncio.gather(*(cache.aincr("n") for cache in caches))) == list(range(1, 10))
 
 
+async def test_touch_does_not_undo_an_increment(options: dict[str, Any]) -> None:
+    cache, other = (QuorumCache("", {"OPTIONS": options | {"timeout": seconds}}) for seconds in (60, 61))
+    await cache.aset("n", 0)
+    for count in range(1, 7):
+        counting = asyncio.create_task(cache.aincr("n"))
+        for _ in range(4):  # One of them meets the write of the increment.
+            assert await other.atouch("n", 600)
+        assert (await counting, await cache.aget("n")) == (count, count)
+
+
+async def test_a_backend_in_mode_primary_warns_of_its_counters(caplog: pytest.LogCaptureFixture) -> None:
+    async with LocalCluster(tls=False, namespaces=[NamespaceInfo("fast", mode="primary")]) as cluster:
+        options = {"cluster": cluster.signed, "key": cluster.writers["default"], "namespace": "fast"}
+        await QuorumCache("", {"OPTIONS": options}).aget("k")
+        await asyncio.to_thread(close_all)
+    assert "not atomic while a node fails or lies" in caplog.text
+
+
 async def test_get_or_set_does_not_undo_a_delete(options: dict[str, Any]) -> None:
     cache, other = (QuorumCache("", {"OPTIONS": options | {"timeout": seconds}}) for seconds in (60, 61))
 
