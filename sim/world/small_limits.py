@@ -34,10 +34,11 @@ _LARGE_KEYS: Final[tuple[_Limit, ...]] = (
     (fields, "WHOLE_BYTES_MAX", 1),
     (range_read, "PARTS", SMALL_PARTS),
 )
+_SMALL_REPLIES: Final = (messages, "REPLY_VALUES_BYTES_MAX", 1500)
 #: A run with the feature "tight" has a random half of these.
 _TIGHT: Final[tuple[_Limit, ...]] = (
     (messages, "REPORT_ENTRIES_MAX", 3),
-    (messages, "REPLY_VALUES_BYTES_MAX", 1500),
+    _SMALL_REPLIES,
     (messages, "BATCH_BYTES_MAX", 200),
     (messages, "CHANGES_MAX", 2),
     (messages, "EVIDENCE_PROOFS_MAX", 1),
@@ -76,6 +77,9 @@ def small_limits(features: Collection[str], draw: random.Random) -> Iterator[Non
     """Lower the limits that `features` ask for, until the block ends."""
     limits = [*(_LARGE_KEYS if "large" in features else ())]
     limits += [limit for limit in _TIGHT if "tight" in features and draw.random() < 0.5]
+    if "far" in features and "types" in features:
+        # Each sibling would take a round trip, and the distant client has time for only ten.
+        limits = [limit for limit in limits if limit is not _SMALL_REPLIES]
     before = [(owner, name, getattr(owner, name)) for owner, name, _ in limits]
     try:
         for limit in limits:

@@ -48,3 +48,9 @@ def test_mutants_leave_no_trace() -> None:
         with applied(name):
             pass
     assert sim.run(SimConfig(operations=60), 3).digest == before
+
+
+@pytest.mark.thorough
+def test_small_replies_do_not_starve_a_distant_reader_of_siblings() -> None:
+    """This mutant changes only listings. In seed 1, it shifts the schedule so that such a reader meets 12 siblings."""
+    assert hunt_one("listing-believes-anyone", 40, first=1).checker == "listing"
