@@ -124,11 +124,17 @@ def pytest_enter_pdb(config: pytest.Config) -> None:
     config.stash[_WATCHDOG].release()
 
 
-def pytest_collection_finish() -> None:
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
     # Otherwise each full garbage collection would walk through all modules and tests.
-    gc.collect()
-    gc.freeze()
-    gc.set_threshold(20_000)
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.collect()
+        gc.freeze()
+        gc.set_threshold(20_000)
+        gc.enable()
 
 
 def pytest_unconfigure(config: pytest.Config) -> None:
