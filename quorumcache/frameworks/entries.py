@@ -27,7 +27,7 @@ from quorumcache.driver.runtime.outcomes import error_of
 from quorumcache.driver.runtime.process import this_process
 from quorumcache.driver.values import envelope
 from quorumcache.driver.values.interrupts import is_interrupt
-from quorumcache.errors import Unavailable
+from quorumcache.errors import Misuse, Unavailable
 
 T = TypeVar("T")
 #: Takes the present value, or None for no value. Returns the new one, or None to change nothing.
@@ -85,11 +85,6 @@ class Entries:
             _log.warning(
                 "the cluster has no namespace of type exact, so the cache's add and incr are atomic only within one "
                 "process. Add one: quorumcache admin add-namespace exact --type exact"
-            )
-        if operations.is_primary:
-            _log.warning(
-                "reads in mode primary may be stale, so the cache's add and incr are not atomic while a node fails or "
-                "lies. If they have to be, choose a namespace in mode quorum"
             )
 
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
@@ -152,9 +147,14 @@ class Entries:
         """Replace the key's value by the result of `change`, atomically. Return False if that is None.
 
         A key that has a value gets `ttl` only with `renews`. `change` may be called several times, and its errors are
-        raised.
+        raised. Raises Misuse in mode primary.
         """
         operations = self._operations
+        if operations.is_primary:
+            raise Misuse(
+                "add, incr, decr and touch could undo other writes in mode primary, where reads may be stale: "
+                "give the cache a namespace in mode quorum"
+            )
         slot, changed = operations.slot(key), partial(self._changed, change, ttl, renews)
         await operations.open()
         if operations.is_exact:
@@ -167,7 +167,7 @@ class Entries:
                 if type(outcome) is Found:
                     made = changed(header, operations.bytes_of(slot, outcome))
                 else:
-                    operations.check_miss(outcome, None if operations.is_primary else True)
+                    operations.check_miss(outcome, True)
                     made = changed(b"", b"")
                 if made is None:
                     return False

@@ -96,12 +96,16 @@ async def test_touch_does_not_undo_an_increment(options: dict[str, Any]) -> None
         assert (await counting, await cache.aget("n")) == (count, count)
 
 
-async def test_a_backend_in_mode_primary_warns_of_its_counters(caplog: pytest.LogCaptureFixture) -> None:
-    async with LocalCluster(tls=False, namespaces=[NamespaceInfo("fast", mode="primary")]) as cluster:
+async def test_a_backend_in_mode_primary_refuses_changes_that_rest_on_a_read() -> None:
+    async with LocalCluster(tls=False, namespaces=[NamespaceInfo("fast", mode="primary", ack=4)]) as cluster:
         options = {"cluster": cluster.signed, "key": cluster.writers["default"], "namespace": "fast"}
-        await QuorumCache("", {"OPTIONS": options}).aget("k")
+        cache = QuorumCache("", {"OPTIONS": options})
+        await cache.aset("n", 1)
+        for change, key in ((cache.aadd, "new"), (cache.aincr, "n"), (cache.atouch, "n")):
+            with pytest.raises(Misuse, match="namespace in mode quorum"):
+                await change(key, 5)
+        assert await cache.aget_many(["n", "new"]) == {"n": 1}
         await asyncio.to_thread(close_all)
-    assert "not atomic while a node fails or lies" in caplog.text
 
 
 async def test_get_or_set_does_not_undo_a_delete(options: dict[str, Any]) -> None:
