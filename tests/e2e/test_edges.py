@@ -16,14 +16,15 @@ from quorumcache.node.job_tasks import JobTasks
 from quorumcache.testing import LocalCluster
 from quorumcache.wire import codec
 from quorumcache.wire.keys import SigningKey
+from tests.support.monitoring import until
 from tests.support.raw_session import open_session, opening_for, websocket_to
 
 
 def _kinds_of_tasks() -> set[str]:
-    """Return the kinds of tasks that run. An operation that leaks would add a kind.
+    """Return the kinds of tasks that run. An operation that leaks would add a kind for ever.
 
     The number of tasks is no use here, because sessions come and go. The nodes' background jobs are left out, because
-    they start at any time, for example to ask peers for their epoch.
+    they start at any time. While they connect to peers, further kinds exist for a moment.
     """
     kinds = {getattr(task.get_coro(), "__qualname__", "") for task in asyncio.all_tasks() if not task.done()}
     return kinds - {JobTasks._run.__qualname__}
@@ -109,8 +110,8 @@ async def test_cancellation_leaves_no_task_and_no_stuck_key() -> None:
             await asyncio.gather(*work, return_exceptions=True)
         await client.set("k", b"after")
         assert await client.get("k") == b"after"
-        assert _kinds_of_tasks() <= tasks
         assert client._engine.core.is_idle
+        await until(lambda: _kinds_of_tasks() <= tasks)
 
 
 async def test_a_callers_timeout_and_a_silent_quorum_leave_nothing_behind() -> None:
@@ -132,8 +133,8 @@ async def test_a_callers_timeout_and_a_silent_quorum_leave_nothing_behind() -> N
             await cluster.make_byzantine(node, "honest")
         await client.set("k", b"3")
         assert await client.get("k") == b"3"
-        assert _kinds_of_tasks() <= tasks
         assert client._engine.core.is_idle
+        await until(lambda: _kinds_of_tasks() <= tasks)
 
 
 @pytest.mark.attack
