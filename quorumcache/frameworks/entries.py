@@ -6,9 +6,8 @@ Backends serialize in their caller's thread, because pickling may use that threa
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
-from collections.abc import AsyncIterator, Callable, Coroutine, Mapping
+from collections.abc import Callable, Coroutine, Mapping
 from functools import partial
 from hashlib import blake2b
 from typing import Any, Final, TypeVar
@@ -27,11 +26,13 @@ from quorumcache.driver.runtime.outcomes import error_of
 from quorumcache.driver.runtime.process import this_process
 from quorumcache.driver.values import envelope
 from quorumcache.driver.values.interrupts import is_interrupt
-from quorumcache.errors import Misuse, Unavailable
+from quorumcache.errors import Misuse, OutcomeUnknown, Unavailable
 
 T = TypeVar("T")
 #: Takes the present value, or None for no value. Returns the new one, or None to change nothing.
 Changer = Callable[[bytes | None], bytes | None]
+#: The same for the header and the stored bytes of an entry.
+_EntryChanger = Callable[[bytes, bytes], Change | None]
 
 #: How often a change in a plain namespace begins again because others wrote the key.
 CHANGE_TRIES: Final = 16
@@ -61,6 +62,15 @@ def value_of(data: bytes | None, loads: Callable[[bytes], Any], default: Any) ->
         return default
 
 
+def _check_held(lock: Lock) -> None:
+    """Raise OutcomeUnknown if `lock` may have ended before a write. Its next holder may have read the old value."""
+    if not lock.left:
+        raise OutcomeUnknown(
+            "the change took longer than its lock lasts, so another change may replace it. "
+            "Read the key before you try again"
+        )
+
+
 class Entries:
     """The entries of one namespace. A `ttl` is in seconds: `math.inf` for ever, and 0 or less for expired at once.
 
@@ -79,13 +89,9 @@ class Entries:
         # Long enough for a read and a write. Others wait for so long if the holder dies.
         self._lock_s = (2 * configuration.op_time_us + 4 * configuration.max_skew_us) / 1e6
         self._turns: WeakValueDictionary[tuple[int, bytes], asyncio.Lock] = WeakValueDictionary()
+        self._changing: set[asyncio.Task[bool]] = set()
         if self._lock is not None:
             check_lock(operations, self._lock, self._lock_s)
-        else:
-            _log.warning(
-                "the cluster has no namespace of type exact, so the cache's add and incr are atomic only within one "
-                "process. Add one: quorumcache admin add-namespace exact --type exact"
-            )
 
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Block until `coroutine` has run in the client's loop, and return its result."""
@@ -147,7 +153,7 @@ class Entries:
         """Replace the key's value by the result of `change`, atomically. Return False if that is None.
 
         A key that has a value gets `ttl` only with `renews`. `change` may be called several times, and its errors are
-        raised. Raises Misuse in mode primary.
+        raised. Raises Misuse in mode primary, and in a cluster without an exact namespace.
         """
         operations = self._operations
         if operations.is_primary:
@@ -155,31 +161,66 @@ class Entries:
                 "add, incr, decr and touch could undo other writes in mode primary, where reads may be stale: "
                 "give the cache a namespace in mode quorum"
             )
+        if self._lock is None:
+            raise Misuse(
+                "add, incr, decr and touch need a namespace of type exact for their locks, and the cluster has none. "
+                "Add one, and restart this program: quorumcache admin add-namespace exact --type exact"
+            )
         slot, changed = operations.slot(key), partial(self._changed, change, ttl, renews)
         await operations.open()
         if operations.is_exact:
             return await self._compare_and_set(slot, changed)
-        async with self._locked(slot) as lock:
-            for _ in range(CHANGE_TRIES):
-                since_us = operations.cluster_us()
-                outcome = await operations.read(slot)
-                header = header_of(outcome)
-                if type(outcome) is Found:
-                    made = changed(header, operations.bytes_of(slot, outcome))
-                else:
-                    operations.check_miss(outcome, True)
-                    made = changed(b"", b"")
-                if made is None:
-                    return False
-                if lock is not None and not lock.left:
-                    break
-                # The lock keeps other changes away, and the lease gives way to a `set` or `delete`.
-                async with Lease(operations, {slot: header}, since_us) as lease:
-                    if await lease.store({slot: (made.value, made.expires_at_us)}):
-                        return True
+        # The callers of one process line up, so that only one of them polls.
+        async with self._turns.setdefault((this_process(), slot), asyncio.Lock()):
+            name = b"changing " + blake2b(slot, digest_size=_HASH_BYTES).hexdigest().encode()
+            lock = Lock(operations.with_settings(name=self._lock), name, self._lock_s, wait=2 * self._lock_s)
+            await lock.acquire()
+            # A write goes on if its caller is cancelled, so the release has to wait for it in a task of its own.
+            changing = asyncio.create_task(self._change_and_release(lock, slot, changed))
+            self._changing.add(changing)
+            changing.add_done_callback(self._forget)
+            await asyncio.wait([changing])
+            return changing.result()
+
+    def _forget(self, changing: asyncio.Task[bool]) -> None:
+        self._changing.discard(changing)
+        if not changing.cancelled():
+            changing.exception()  # The caller gets the error, unless it has left.
+
+    async def _change_and_release(self, lock: Lock, slot: bytes, changed: _EntryChanger) -> bool:
+        try:
+            is_changed = await self._change_under(lock, slot, changed)
+        except OutcomeUnknown:
+            raise  # The lock is left to expire. Until then, the write could win against that of the next holder.
+        except Exception:
+            await release_or_expire(lock)
+            raise
+        await release_or_expire(lock)
+        return is_changed
+
+    async def _change_under(self, lock: Lock, slot: bytes, changed: _EntryChanger) -> bool:
+        operations = self._operations
+        for _ in range(CHANGE_TRIES):
+            since_us = operations.cluster_us()
+            outcome = await operations.read(slot)
+            header = header_of(outcome)
+            if type(outcome) is Found:
+                made = changed(header, operations.bytes_of(slot, outcome))
+            else:
+                operations.check_miss(outcome, True)
+                made = changed(b"", b"")
+            if made is None:
+                return False
+            if not lock.left:
+                break
+            # The lock keeps other changes away, and the lease gives way to a `set` or `delete`.
+            async with Lease(operations, {slot: header}, since_us) as lease:
+                if await lease.store({slot: (made.value, made.expires_at_us)}):
+                    _check_held(lock)
+                    return True
         raise Unavailable("others kept writing the key, or the cluster is slow, and nothing was changed: try again")
 
-    async def _compare_and_set(self, slot: bytes, changed: Callable[[bytes, bytes], Change | None]) -> bool:
+    async def _compare_and_set(self, slot: bytes, changed: _EntryChanger) -> bool:
         last: list[Change | Exception | None] = [None]
 
         def changer(header: bytes, salted: bytes, cluster_us: int) -> Change | None:
@@ -207,18 +248,3 @@ class Entries:
         fresh_until_us = envelope.parse(stored).fresh_until_us
         expires_at_us = (fresh_until_us or header_expires_at(header)) if keeps_ttl else operations.expires_at(ttl)
         return Change(PUT, operations.encode(data), expires_at_us)
-
-    @contextlib.asynccontextmanager
-    async def _locked(self, slot: bytes) -> AsyncIterator[Lock | None]:
-        """Hold the lock for changes of `slot`. The callers of one process line up, so that only one of them polls."""
-        async with self._turns.setdefault((this_process(), slot), asyncio.Lock()):
-            if self._lock is None:
-                yield None
-                return
-            name = b"changing " + blake2b(slot, digest_size=_HASH_BYTES).hexdigest().encode()
-            lock = Lock(self._operations.with_settings(name=self._lock), name, self._lock_s, wait=2 * self._lock_s)
-            await lock.acquire()
-            try:
-                yield lock
-            finally:
-                await release_or_expire(lock)

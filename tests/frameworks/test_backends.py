@@ -96,13 +96,14 @@ async def test_touch_does_not_undo_an_increment(options: dict[str, Any]) -> None
         assert (await counting, await cache.aget("n")) == (count, count)
 
 
-async def test_a_backend_in_mode_primary_refuses_changes_that_rest_on_a_read() -> None:
+@pytest.mark.parametrize(("namespace", "told"), [("fast", "namespace in mode quorum"), ("default", "add-namespace")])
+async def test_changes_that_could_not_be_atomic_are_refused(namespace: str, told: str) -> None:
     async with LocalCluster(tls=False, namespaces=[NamespaceInfo("fast", mode="primary", ack=4)]) as cluster:
-        options = {"cluster": cluster.signed, "key": cluster.writers["default"], "namespace": "fast"}
+        options = {"cluster": cluster.signed, "key": cluster.writers["default"], "namespace": namespace}
         cache = QuorumCache("", {"OPTIONS": options})
         await cache.aset("n", 1)
         for change, key in ((cache.aadd, "new"), (cache.aincr, "n"), (cache.atouch, "n")):
-            with pytest.raises(Misuse, match="namespace in mode quorum"):
+            with pytest.raises(Misuse, match=told):
                 await change(key, 5)
         assert await cache.aget_many(["n", "new"]) == {"n": 1}
         await asyncio.to_thread(close_all)

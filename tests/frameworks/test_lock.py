@@ -1,0 +1,84 @@
+"""A backend's change in a plain namespace, whose write outlasts its caller or its lock."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from quorumcache.client import Client
+from quorumcache.core import messages as m
+from quorumcache.core.config import NamespaceInfo
+from quorumcache.driver.exact.locks import Lock
+from quorumcache.errors import OutcomeUnknown
+from quorumcache.frameworks.entries import Entries
+from quorumcache.testing import LocalCluster
+from tests.support.monitoring import until
+
+
+@pytest.fixture
+async def client() -> AsyncIterator[Client]:
+    async with LocalCluster(tls=False, op_time=30.0, namespaces=[NamespaceInfo("exact", "exact")]) as cluster:
+        client = await cluster.client()
+        await client.set("n", b"0")
+        yield client
+
+
+class SlowWrite:
+    """Increments the key `n`. The grants for the write arrive only after `resume`."""
+
+    def __init__(self, client: Client) -> None:
+        self._engine = client._engine
+        self._receive = self._engine.core.receive
+        self._engine.core.receive = self._hold_grants
+        self.grants: list[tuple[int, Any]] = []
+        self.entries = Entries(SimpleNamespace(_twin=client), None)
+        self.call = asyncio.create_task(self.entries.change(b"n", lambda value: b"1", 600))
+
+    def _hold_grants(self, node: int, reply: Any, now_us: int) -> None:
+        if isinstance(reply, m.PrepareReply):
+            self.grants.append((node, reply))
+        else:
+            self._receive(node, reply, now_us)
+
+    def resume(self) -> None:
+        self._engine.core.receive = self._receive
+        for node, reply in self.grants:
+            self._engine._on_replies(node, [reply])
+
+
+async def is_locked(client: Client) -> bool:
+    return bool([key async for key in client.namespace("exact").keys("changing ")])
+
+
+async def test_a_cancelled_change_keeps_its_lock_until_its_write_has_ended(client: Client) -> None:
+    write = SlowWrite(client)
+    await until(lambda: write.grants)
+    write.call.cancel()
+    await asyncio.wait([write.call])
+    assert await is_locked(client)
+    write.resume()
+    assert await write.entries.change(b"n", lambda value: value + b"+1", 600)
+    assert (await client.get("n"), await is_locked(client)) == (b"1+1", False)
+
+
+@pytest.mark.thorough
+async def test_a_change_keeps_its_lock_if_its_write_is_not_confirmed(client: Client) -> None:
+    write = SlowWrite(client.namespace(timeout=3))
+    with pytest.raises(OutcomeUnknown):
+        await write.call
+    assert await is_locked(client)
+
+
+async def test_a_change_that_outlasts_its_lock_is_not_acknowledged(
+    client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    write = SlowWrite(client)
+    await until(lambda: write.grants)
+    monkeypatch.setattr(Lock, "left", 0.0)
+    write.resume()
+    with pytest.raises(OutcomeUnknown, match="longer than its lock"):
+        await write.call
