@@ -16,6 +16,7 @@ from quorumcache.core.model import PUT
 from quorumcache.core.node.upkeep.disputes import Disputes
 from quorumcache.driver.exact.locks import Lock
 from quorumcache.driver.namespace.lease import Lease
+from quorumcache.frameworks.entries import Entries
 from quorumcache.ops import backup
 from quorumcache.ops.restore import Restorer, revoked_in
 from quorumcache.ops.revocation import Keeper
@@ -27,6 +28,7 @@ from quorumcache.redis_store.records import Record
 from quorumcache.redis_store.structures.long_string import LongString
 from sim.mutants.base import Catalogue, Patches
 from sim.product import nodes
+from sim.product.process import current
 
 _CATALOGUE: Final = Catalogue()
 _mutant: Final = _CATALOGUE.add
@@ -308,6 +310,19 @@ def _loader_without_lease(patches: Patches) -> None:
             await self._operations.write_many([(slot, data)], PUT, expires_at_us)
 
     patches.set(Lease, "store", store)
+
+
+@_mutant("frameworks: `touch` takes no lock", workload="backends")
+def _backend_touches_without_lock(patches: Patches) -> None:
+    patches.set(Entries, "touch", lambda self, key, ttl: self.twin.touch(key, ttl))
+
+
+@_mutant("frameworks: changes take turns only within one process", workload="backends")
+def _backend_locks_one_process(patches: Patches) -> None:
+    def make(init: Any) -> Any:
+        return lambda self, operations, key, ttl, wait: init(self, operations, key + current().name.encode(), ttl, wait)
+
+    patches.wrap(Lock, "__init__", make)
 
 
 @_mutant("database: nobody takes over the queue file of a dead process", workload="behind", stop_chance=0.8)

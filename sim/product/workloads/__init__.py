@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from sim.product.stage import Stage
 from sim.product.workloads import (
+    backends,
     backups,
     behind,
     cached,
@@ -40,4 +41,5 @@ WORKLOADS: Final[dict[str, Callable[[Stage], Coroutine[Any, Any, None]]]] = {
     "plain": plain.run,
     "strings": strings.run,
     "journal": journal.run,
+    "backends": backends.run,
 }

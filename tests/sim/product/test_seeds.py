@@ -27,6 +27,7 @@ CHECKERS = {
     "full": {"eviction"},
     "locks": {"locks"},
     "cached": {"cached"},
+    "backends": {"backends"},
     "behind": {"write-behind"},
     "leak": {"leaked-key", "pages-whole"},
     "commands": {"linearizable", "listings"},

@@ -1,0 +1,119 @@
+"""The `add`, `incr` and `touch` of the backends for Django and Flask, in a plain or an exact namespace.
+
+A counter is a list, and each increment appends a number of its own. So a value shows which increments it contains.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+from itertools import count
+from types import SimpleNamespace
+from typing import Final, cast
+
+from quorumcache.client import Client, SyncClient
+from quorumcache.errors import Unavailable
+from quorumcache.frameworks.backend import Backend
+from quorumcache.frameworks.entries import Entries, value_of
+from sim.product.cluster import Cluster
+from sim.product.process import current
+from sim.product.programs import Programs
+from sim.product.stage import Stage
+
+#: Longer than any run.
+_KEPT_S: Final = 3600.0
+#: A change under a lock takes about as long as this many messages.
+_MESSAGES_PER_CHANGE: Final = 30
+
+
+def _backend_of(client: Client) -> Backend:
+    """Return a backend without the thread of a `SyncClient`. Only its async methods work."""
+    backend = Backend()
+    backend._configure({"serializer": "json"})
+    backend._opened = Entries(cast(SyncClient, SimpleNamespace(_twin=client)), None)
+    return backend
+
+
+class _Tally:
+    """One key, and what the callers of its increments were told."""
+
+    def __init__(self, stage: Stage, key: bytes) -> None:
+        self._report = stage.report
+        self._key = key
+        self._numbers = count()
+        self._acknowledged: set[int] = set()
+        self._refused: set[int] = set()
+
+    async def incr(self, backend: Backend) -> None:
+        number, before = next(self._numbers), set(self._acknowledged)
+        self._note(f"begins to append {number}")
+        try:
+            total = await backend._add_to(self._key, [number], _KEPT_S, list)
+        except Unavailable:
+            self._refused.add(number)
+            raise
+        self._acknowledged.add(number)
+        self._check(f"has appended {number}", total, before | {number})
+
+    async def add(self, backend: Backend) -> None:
+        self._note(f"begins to add {(number := next(self._numbers))}")
+        is_added = False
+        with suppress(Unavailable):
+            is_added = await backend._entries.add(self._key, backend.serializer.dumps([number]), _KEPT_S)
+        (self._acknowledged if is_added else self._refused).add(number)
+        self._note(f"has added {number}: {is_added}")
+
+    async def touch(self, backend: Backend) -> None:
+        for _ in range(3):  # A single one would seldom meet the write of an increment.
+            self._note("begins to touch")
+            self._note(f"has touched: {await backend._entries.touch(self._key, _KEPT_S)}")
+
+    async def get(self, backend: Backend) -> None:
+        before = set(self._acknowledged)
+        data = await backend._entries.twin.get(self._key, strict=True)
+        self._check("has read", value_of(data, backend.serializer.loads, []), before)
+
+    def _note(self, text: str) -> None:
+        self._report.event(f"{self._key.decode()}: {current().name} {text}")
+
+    def _check(self, what: str, found: list[int], expected: set[int]) -> None:
+        self._note(f"{what}: {found}")
+        for problem, numbers in (
+            ("lacks the acknowledged", expected.difference(found)),
+            ("has the refused", self._refused.intersection(found)),
+            ("repeats", {number for number in found if found.count(number) > 1}),
+        ):
+            self._report.verdict("backends", f"{self._key.decode()} {problem} {sorted(numbers)}" * bool(numbers))
+
+
+async def run(stage: Stage) -> None:
+    """Check that an acknowledged change counts once, and a refused one never."""
+    cluster, draw = Cluster(stage), stage.world.random("workload")
+    namespace = draw.choice(("default", "default", "exact"))
+    stage.report.event(f"the cache is in the namespace {namespace}")
+    programs = Programs(cluster, lambda client: _backend_of(client.namespace(namespace)))
+    tallies = [_Tally(stage, b"tally0")]
+
+    async def request(call: Callable[[Backend], Awaitable[None]], backend: Backend) -> None:
+        """Make a call, and perhaps cancel it, as a web server does if its client leaves."""
+        limit_s = draw.uniform(0, _MESSAGES_PER_CHANGE * stage.plan.latency_us / 1e6) if draw.random() < 0.25 else None
+        with suppress(TimeoutError):
+            await asyncio.wait_for(call(backend), limit_s)
+
+    async def use() -> None:
+        while stage.is_faulty:
+            if draw.random() < 0.15:  # Only a new key lets `add` write.
+                tallies.append(_Tally(stage, b"tally%d" % len(tallies)))
+            tally = tallies[-1]
+            calls = draw.choices((tally.incr, tally.incr, tally.add, tally.touch, tally.get), k=draw.randint(1, 3))
+            await asyncio.gather(*(programs.call(partial(request, call)) for call in calls))
+            await stage.think()
+
+    stage.start_faults()
+    cluster.start_faults()
+    await asyncio.gather(*(use() for _ in range(3)))
+    await stage.healed()
+    for tally in tallies:
+        await programs.insist(tally.incr)
