@@ -10,6 +10,7 @@ from quorumcache.files.founding import found_cluster
 from quorumcache.net.link import Link
 from quorumcache.net.peers import Peers
 from quorumcache.testing import LocalCluster
+from tests.support.listening import listening
 
 
 async def test_a_link_that_is_stopped_while_its_session_breaks_ends(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -72,10 +73,8 @@ async def test_a_client_follows_no_redirect() -> None:
 
     async with LocalCluster(tls=False) as cluster:
         await cluster.kill(0)
-        host, _, own_port = cluster.configuration.nodes[0].address.partition(":")
-        elsewhere = await asyncio.start_server(partial(answer, "elsewhere"), "127.0.0.1", 0)
-        port = elsewhere.sockets[0].getsockname()[1]
-        async with elsewhere, await asyncio.start_server(partial(answer, "node"), host, int(own_port)):
+        own_port = int(cluster.configuration.nodes[0].address.partition(":")[2])
+        async with listening(partial(answer, "elsewhere")) as port, listening(partial(answer, "node"), port=own_port):
             client = await cluster.client()
             while "redirect" not in client.unreachable.get("n0", ""):  # noqa: ASYNC110 - there is no event for this
                 await asyncio.sleep(0.01)

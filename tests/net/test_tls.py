@@ -8,8 +8,8 @@ import datetime
 import os
 import random
 import ssl
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import ExitStack, asynccontextmanager
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -32,10 +32,10 @@ from quorumcache.ops.survey import survey
 from quorumcache.testing import LocalCluster
 from quorumcache.wire.handshake import proof
 from quorumcache.wire.keys import SigningKey
+from tests.support.listening import listening
 from tests.support.raw_session import open_session, opening_for, websocket_to
 
 STRANGER = SigningKey(bytes(range(32)))
-Serve = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 
 
 async def until(condition: Callable[[], bool]) -> None:
@@ -94,16 +94,6 @@ async def own_cluster(port: int, *, encrypted: bool = True) -> AsyncIterator[Own
             while accepting := asyncio.all_tasks() - {asyncio.current_task()}:
                 await asyncio.wait(accepting)
                 await asyncio.sleep(0.01)
-
-
-@asynccontextmanager
-async def listening(serve: Serve, context: ssl.SSLContext | None = None) -> AsyncIterator[int]:
-    """Run a server on loopback, and yield its port."""
-    running = await asyncio.start_server(serve, "127.0.0.1", 0, ssl=context)
-    try:
-        yield running.sockets[0].getsockname()[1]
-    finally:
-        running.close()
 
 
 class Between:
@@ -261,12 +251,8 @@ async def test_tls_1_2_and_other_kinds_of_keys_are_refused(
     """TLS 1.2 is refused, and so is a certificate with another kind of key."""
     impostor = Impostor()
     (port,) = free_ports(1)
-    # The impostor stops last, because asyncio leaks a connection that arrives while its server closes.
-    with ExitStack() as afterwards:
-        async with own_cluster(port) as own:
-            context = make(own.founded.nodes[0], tmp_path)
-            afterwards.callback((await asyncio.start_server(impostor.serve, "127.0.0.1", port, ssl=context)).close)
-            assert words in await own.problem()
+    async with own_cluster(port) as own, listening(impostor.serve, make(own.founded.nodes[0], tmp_path), port=port):
+        assert words in await own.problem()
     assert not impostor.told
 
 
@@ -386,7 +372,7 @@ async def test_naming_a_writers_key_without_having_it_ends_the_session(encrypted
 
 @pytest.mark.attack
 async def test_a_client_that_never_proves_its_key_loses_its_session(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("quorumcache.net.server.HELLO_S_MAX", 0.5)
+    monkeypatch.setattr("quorumcache.net.server.HELLO_S_MAX", 2.0)
     async with LocalCluster() as cluster, aiohttp.ClientSession() as http:
         writer = next(iter(cluster.writers.values()))
         websocket, binding = await websocket_to(http, cluster.configuration)

@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator
 
 from quorumcache.files.founding import Founded, found_cluster
 from quorumcache.node import RunningNode
+from tests.support.listening import listening
 
 PART_BYTES = 4096
 
@@ -66,9 +67,7 @@ async def cut_cluster(f: int, *, tls: bool = False) -> AsyncIterator[CutCluster]
         proxies, addresses = [Proxy() for _ in range(3 * f + 1)], []
         for proxy in proxies:
             stack.push_async_callback(proxy.stop)
-            server = await asyncio.start_server(proxy.accept, "127.0.0.1", 0)
-            stack.callback(server.close)
-            addresses.append(f"127.0.0.1:{server.sockets[0].getsockname()[1]}")
+            addresses.append(f"127.0.0.1:{await stack.enter_async_context(listening(proxy.accept))}")
         founded = found_cluster(f=f, addresses=addresses, max_skew_us=100_000, shards=8, tls=tls)
         nodes = [RunningNode(founded.configuration, key, port=0, is_unused=True) for key in founded.nodes]
         for node, proxy in zip(nodes, proxies, strict=True):

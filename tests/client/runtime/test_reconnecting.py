@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 
 import pytest
 
@@ -11,6 +10,7 @@ from quorumcache.core import messages as m
 from quorumcache.driver.runtime.engine import Engine
 from quorumcache.testing import LocalCluster
 from quorumcache.wire import codec
+from tests.support.listening import listening
 
 
 async def until(engine: Engine, node: int, *, up: bool) -> None:
@@ -53,16 +53,13 @@ async def test_a_forwarded_port_that_hangs_up_does_not_delay_reconnecting(
         writer.close()
         attempts.release()
 
-    # Close the port only after the cluster has stopped. Running nodes keep connecting to it, and asyncio leaks a
-    # connection that arrives while a server closes.
-    async with contextlib.AsyncExitStack() as forwarder, LocalCluster(tls=tls) as cluster:
+    async with LocalCluster(tls=tls) as cluster:
         await cluster.kill(0)
-        host, _, port = cluster.configuration.nodes[0].address.partition(":")
+        port = int(cluster.configuration.nodes[0].address.partition(":")[2])
         # A port that hangs up must cause the short pause `ABSENT_S`. With `RETRY_S_MIN`, the test would time out.
         monkeypatch.setattr("quorumcache.net.liveness.RETRY_S_MIN", 3600)
         monkeypatch.setattr("quorumcache.net.liveness.ABSENT_S", 0.01)
-        await forwarder.enter_async_context(await asyncio.start_server(hang_up, host, int(port)))
-        async with await cluster.client() as client:
+        async with listening(hang_up, port=port), await cluster.client() as client:
             async with asyncio.timeout(60):
                 for _ in range(20):
                     await attempts.acquire()
