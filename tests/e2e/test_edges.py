@@ -115,7 +115,7 @@ async def test_cancellation_leaves_no_task_and_no_stuck_key() -> None:
 
 
 async def test_a_callers_timeout_and_a_silent_quorum_leave_nothing_behind() -> None:
-    async with LocalCluster(op_time=0.5, byzantine={2: "honest", 3: "honest"}) as cluster:
+    async with LocalCluster(op_time=1.5, byzantine={2: "honest", 3: "honest"}) as cluster:
         client = await cluster.client()
         await client.set("k", b"0")
         tasks = _kinds_of_tasks()

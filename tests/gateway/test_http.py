@@ -16,7 +16,7 @@ pytestmark = pytest.mark.asyncio(loop_scope="module")
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def cluster() -> AsyncIterator[LocalCluster]:
-    async with LocalCluster(value_bytes_max=1000, op_time=0.5) as cluster:
+    async with LocalCluster(value_bytes_max=1000) as cluster:
         yield cluster
 
 

@@ -17,7 +17,6 @@ async def exact() -> AsyncIterator[tuple[LocalCluster, Client]]:
     async with LocalCluster(
         tls=False,
         max_skew=0.02,
-        op_time=1.0,
         grace=0.05,
         namespaces=[NamespaceInfo("locks", "exact")],
         byzantine={3: "stale"},
