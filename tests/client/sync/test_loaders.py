@@ -46,12 +46,14 @@ def test_one_loader_runs_for_all_threads_in_one_of_them(sync_client: SyncClient)
 
     def load() -> bytes:
         ran.append(threading.current_thread())
-        go.wait(10)
+        go.wait(60)
         return b"v"
 
     with ThreadPoolExecutor(20) as pool:
         asked = [pool.submit(sync_client.get_or_set, "stampede", load, 60) for _ in range(20)]
-        while not ran:
+        # A thread whose miss arrives after the load has ended would load again.
+        while sum(call.waiting for call in list(sync_client._twin._engine.loads._calls.values())) < 20:
+            assert len(ran) <= 1
             time.sleep(0.002)
         go.set()
         assert {one.result(10) for one in asked} == {b"v"}
