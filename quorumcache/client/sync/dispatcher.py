@@ -157,7 +157,11 @@ class Keeper:
             self.driver, driver.is_retired = None, True
             if not driver.is_in_use:
                 driver.close()
-            await driver.engine.stop()
+            try:
+                await driver.engine.stop()
+            except asyncio.CancelledError:
+                driver.engine.abandon()  # The loop ends, and has also cancelled the task that closes the sessions.
+                raise
             if driver.engine.has_begun:
                 main.take_findings(driver.engine.core)
             now_s = time.monotonic()

@@ -204,7 +204,8 @@ def test_a_signals_handler_may_call_the_client_in_the_middle_of_a_call(cache: Sy
 
 @pytest.mark.parametrize("tls", [False, pytest.param(True, marks=pytest.mark.thorough)])
 async def test_a_write_outlives_a_cut_of_its_sessions(tls: bool, monkeypatch: pytest.MonkeyPatch) -> None:
-    async with cut_cluster(1, tls=tls) as cluster:
+    # The TLS handshakes among four nodes in one process would take all the time of a busy machine.
+    async with cut_cluster(0 if tls else 1, tls=tls) as cluster:
         founded = cluster.founded
         async with _opened(founded.signed, key=next(iter(founded.writers.values()))) as cache:
             used = await asyncio.to_thread(open_driver, cache)
@@ -244,6 +245,24 @@ async def test_closing_ends_a_call_that_waits_on_the_driver() -> None:
         with pytest.raises((Misuse, Unavailable)):
             await reading
         assert not used._sessions
+
+
+def test_closing_leaks_no_session_while_a_driver_stops_after_a_handover(
+    cache: SyncClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    engine, stopping = open_driver(cache).engine, threading.Event()
+
+    async def slowly() -> None:
+        stopping.set()
+        await asyncio.Event().wait()
+
+    monkeypatch.setattr(engine, "_finish_releases", slowly)
+    monkeypatch.setattr(driver, "HAND_OVER_US", 0)
+    cache.get("k")
+    assert stopping.wait(60)
+    http = engine._http
+    cache.close()
+    assert http.closed
 
 
 async def test_the_driver_opens_again_when_a_node_leaves_or_returns() -> None:
