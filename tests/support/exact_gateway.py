@@ -34,6 +34,6 @@ async def gateway(client: Client) -> AsyncIterator[RedisGateway]:
 
 @pytest_asyncio.fixture(loop_scope="module", params=[2, 3], ids=["RESP2", "RESP3"])
 async def r(gateway: RedisGateway, request: pytest.FixtureRequest) -> AsyncIterator[Any]:
-    async with Redis(port=gateway.port, protocol=request.param) as connected:
+    async with Redis(port=gateway.port, protocol=request.param, socket_timeout=None) as connected:
         await connected.flushall()
         yield connected

@@ -40,7 +40,12 @@ class Two(NamedTuple):
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def two(cluster: LocalCluster, gateway: RedisGateway) -> AsyncIterator[Two]:
-    async with serving(await cluster.client()) as other, Redis(port=gateway.port) as a, Redis(port=other.port) as b:
+    # By default, redis-py sends a command again after 5 s.
+    async with (
+        serving(await cluster.client()) as other,
+        Redis(port=gateway.port, socket_timeout=None) as a,
+        Redis(port=other.port, socket_timeout=None) as b,
+    ):
         yield Two((gateway, other), a, b)
 
 
