@@ -109,10 +109,10 @@ def test_a_failing_run_is_shrunk_and_described_on_one_page() -> None:
 
 
 @pytest.mark.thorough
-def test_every_scenario_loads_and_runs() -> None:
+@pytest.mark.parametrize("name", sorted(set(scenarios.names()) - set(SCRIPT_NEEDS)))
+def test_every_scenario_loads_and_runs(name: str) -> None:
     """Scenarios with a script are left out, because tests/sim/test_scripts.py runs them."""
-    for name in sorted(set(scenarios.names()) - set(SCRIPT_NEEDS)):
-        assert not sim.run(scenarios.load(name).but(operations=60), 1).violations, name
+    assert not sim.run(scenarios.load(name).but(operations=60), 1).violations
 
 
 def test_features_come_on_top_of_those_that_a_seed_draws() -> None:

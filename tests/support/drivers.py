@@ -48,6 +48,7 @@ BOTH = (
 )
 #: These tests look at the batches, links and sessions of the event loop.
 LOOP_ONLY = (
+    "test_the_values_of_one_frame_are_fetched_with_one_query",
     "test_junk_below_tls_harms_nobody",
     "test_batches_are_as_large_as_the_protocol_of_the_nodes_allows",
     "test_requests_that_nobody_waits_for_are_not_sent_after_an_outage",
