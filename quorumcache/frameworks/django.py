@@ -74,7 +74,7 @@ class QuorumCache(Backend, BaseCache):  # type: ignore[misc]
             return value
         if data is not None:
             client.delete(name)  # It cannot be read.
-        loaded = client.get_or_set(name, lambda: self.serializer.dumps(default()), ttl, eagerness=0)
+        loaded = self._entries.get_or_set(name, lambda: self.serializer.dumps(default()), ttl)
         return self.serializer.loads(client.get(name, loaded))
 
     async def aget_or_set(
@@ -96,8 +96,8 @@ class QuorumCache(Backend, BaseCache):  # type: ignore[misc]
         async def store() -> Any:
             if data is not None:
                 await entries.twin.delete(name)  # It cannot be read.
-            loaded = await entries.twin.get_or_set(
-                name, lambda: asyncio.wrap_future(asyncio.run_coroutine_threadsafe(load(), loop)), ttl, eagerness=0
+            loaded = await entries.aget_or_set(
+                name, lambda: asyncio.wrap_future(asyncio.run_coroutine_threadsafe(load(), loop)), ttl
             )
             return await entries.twin.get(name, loaded)
 

@@ -7,14 +7,16 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from functools import partial
 from hashlib import blake2b
 from typing import Any, Final, TypeVar
 from weakref import WeakValueDictionary
 
 from quorumcache.client import SyncClient
-from quorumcache.client.loaders.loader_lock import check_lock, release_or_expire
+from quorumcache.client.loaders.get_or_set import CACHE_TIMEOUT_S, Loader, Policy, get_or_set
+from quorumcache.client.loaders.loader_lock import LOCK_TTL_S, check_lock, release_or_expire
+from quorumcache.client.sync.loaders import blocking_get_or_set
 from quorumcache.core.client.exact.combined import Joining
 from quorumcache.core.client.exact.draft import Change
 from quorumcache.core.client.outcome import Failed, Found
@@ -26,17 +28,31 @@ from quorumcache.driver.runtime.outcomes import error_of
 from quorumcache.driver.runtime.process import this_process
 from quorumcache.driver.values import envelope
 from quorumcache.driver.values.interrupts import is_interrupt
-from quorumcache.errors import Misuse, OutcomeUnknown, Unavailable
+from quorumcache.errors import Misuse, OutcomeUnknown, PermissionDenied, Unavailable
 
 T = TypeVar("T")
 #: Takes the present value, or None for no value. Returns the new one, or None to change nothing.
 Changer = Callable[[bytes | None], bytes | None]
 #: The same for the header and the stored bytes of an entry.
 _EntryChanger = Callable[[bytes, bytes], Change | None]
+#: Writes a key under its lock, and returns whether it did.
+_LockedWork = Callable[[Lock], Awaitable[bool]]
 
 #: How often a change in a plain namespace begins again because others wrote the key.
 CHANGE_TRIES: Final = 16
 _HASH_BYTES: Final = 16
+#: Django runs a function only for a missing key.
+_LOADING: Final = Policy(
+    ttl=None,
+    eagerness=0,
+    stale=0,
+    timeout=None,
+    cache_timeout=CACHE_TIMEOUT_S,
+    on_unavailable="load",
+    lock=None,
+    lock_ttl=LOCK_TTL_S,
+    keep_none=True,
+)
 
 _log = logging.getLogger("quorumcache.frameworks")
 
@@ -69,6 +85,18 @@ def _check_held(lock: Lock) -> None:
             "the change took longer than its lock lasts, so another change may replace it. "
             "Read the key before you try again"
         )
+
+
+async def _work_and_release(work: _LockedWork, lock: Lock) -> bool:
+    try:
+        is_changed = await work(lock)
+    except OutcomeUnknown:
+        raise  # The lock is left to expire. Until then, the write could win against that of the next holder.
+    except Exception:
+        await release_or_expire(lock)
+        raise
+    await release_or_expire(lock)
+    return is_changed
 
 
 class Entries:
@@ -170,13 +198,52 @@ class Entries:
         await operations.open()
         if operations.is_exact:
             return await self._compare_and_set(slot, changed)
+        return await self._under_lock(slot, partial(self._change_under, slot, changed))
+
+    def get_or_set(self, key: bytes, loader: Callable[[], bytes], ttl: float) -> Any:
+        """Do `SyncClient.get_or_set`, but never replace the result of a change."""
+        return blocking_get_or_set(self._operations, self.client._dispatcher, key, loader, self._policy(ttl))
+
+    async def aget_or_set(self, key: bytes, loader: Loader, ttl: float) -> Any:
+        """Do `get_or_set` in the client's loop."""
+        return await get_or_set(self._operations, key, loader, self._policy(ttl).checked(self._operations))
+
+    def _policy(self, ttl: float) -> Policy:
+        operations = self._operations
+        has_locks = self._lock is not None and not operations.is_exact and not operations.is_primary
+        return _LOADING._replace(ttl=ttl, store=self._store_loaded if has_locks else None)
+
+    async def _store_loaded(self, lease: Lease, values: dict[bytes, tuple[bytes, int]]) -> None:
+        """Store a loader's result if the key certainly has no value. A lease alone may win against a change."""
+        (slot,) = values
+
+        async def store(lock: Lock) -> bool:
+            _, stored = await self._read(slot)
+            is_free = stored is None or not isinstance(self._operations.value_of(stored), bytes)
+            return bool(is_free and lock.left and await lease.store(values))
+
+        try:
+            await self._under_lock(slot, store)
+        except PermissionDenied as fault:
+            _log.warning("the result of get_or_set is not cached: %s", fault)
+
+    async def _read(self, slot: bytes) -> tuple[bytes, bytes | None]:
+        """Return the slot's header, and its stored bytes or None. Raises Unavailable for an uncertain miss."""
+        outcome = await self._operations.read(slot)
+        if type(outcome) is Found:
+            return outcome.header, self._operations.bytes_of(slot, outcome)
+        self._operations.check_miss(outcome, True)
+        return header_of(outcome), None
+
+    async def _under_lock(self, slot: bytes, work: _LockedWork) -> bool:
+        operations = self._operations
         # The callers of one process line up, so that only one of them polls.
         async with self._turns.setdefault((this_process(), slot), asyncio.Lock()):
             name = b"changing " + blake2b(slot, digest_size=_HASH_BYTES).hexdigest().encode()
             lock = Lock(operations.with_settings(name=self._lock), name, self._lock_s, wait=2 * self._lock_s)
             await lock.acquire()
             # A write goes on if its caller is cancelled, so the release has to wait for it in a task of its own.
-            changing = asyncio.create_task(self._change_and_release(lock, slot, changed))
+            changing = asyncio.create_task(_work_and_release(work, lock))
             self._changing.add(changing)
             changing.add_done_callback(self._forget)
             await asyncio.wait([changing])
@@ -187,28 +254,12 @@ class Entries:
         if not changing.cancelled():
             changing.exception()  # The caller gets the error, unless it has left.
 
-    async def _change_and_release(self, lock: Lock, slot: bytes, changed: _EntryChanger) -> bool:
-        try:
-            is_changed = await self._change_under(lock, slot, changed)
-        except OutcomeUnknown:
-            raise  # The lock is left to expire. Until then, the write could win against that of the next holder.
-        except Exception:
-            await release_or_expire(lock)
-            raise
-        await release_or_expire(lock)
-        return is_changed
-
-    async def _change_under(self, lock: Lock, slot: bytes, changed: _EntryChanger) -> bool:
+    async def _change_under(self, slot: bytes, changed: _EntryChanger, lock: Lock) -> bool:
         operations = self._operations
         for _ in range(CHANGE_TRIES):
             since_us = operations.cluster_us()
-            outcome = await operations.read(slot)
-            header = header_of(outcome)
-            if type(outcome) is Found:
-                made = changed(header, operations.bytes_of(slot, outcome))
-            else:
-                operations.check_miss(outcome, True)
-                made = changed(b"", b"")
+            header, stored = await self._read(slot)
+            made = changed(b"", b"") if stored is None else changed(header, stored)
             if made is None:
                 return False
             if not lock.left:

@@ -317,6 +317,11 @@ def _backend_touches_without_lock(patches: Patches) -> None:
     patches.set(Entries, "touch", lambda self, key, ttl: self.twin.touch(key, ttl))
 
 
+@_mutant("frameworks: a loader's result is stored without the lock", workload="backends")
+def _backend_loads_without_lock(patches: Patches) -> None:
+    patches.set(Entries, "_store_loaded", lambda self, lease, values: lease.store(values))
+
+
 @_mutant("frameworks: changes take turns only within one process", workload="backends")
 def _backend_locks_one_process(patches: Patches) -> None:
     def make(init: Any) -> Any:

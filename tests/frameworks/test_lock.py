@@ -1,4 +1,4 @@
-"""A backend's change in a plain namespace, whose write outlasts its caller or its lock."""
+"""A backend's change in a plain namespace, and the late writes that must not undo it."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ import pytest
 
 from quorumcache.client import Client
 from quorumcache.core import messages as m
+from quorumcache.core.client.outcome import Missed
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.driver.exact.locks import Lock
 from quorumcache.errors import OutcomeUnknown
@@ -82,3 +83,15 @@ async def test_a_change_that_outlasts_its_lock_is_not_acknowledged(
     write.resume()
     with pytest.raises(OutcomeUnknown, match="longer than its lock"):
         await write.call
+
+
+async def test_a_loader_that_ran_after_an_uncertain_miss_does_not_reset_a_counter(
+    client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await asyncio.sleep(2 * client.configuration.max_skew_us / 1e6)  # A more recent write would win by its stamp.
+    entries, engine = Entries(SimpleNamespace(_twin=client), None), client._engine
+    with monkeypatch.context() as patch:
+        patch.setattr(engine.core, "read", lambda slot, token, **_: engine.core.done.append((token, Missed(1))))
+        assert await entries.aget_or_set(b"n", lambda: b"loaded", 600) == b"loaded"
+        await until(lambda: not engine.loads)
+    assert await client.get("n") == b"0"

@@ -54,6 +54,8 @@ class Policy(NamedTuple):
     keep_none: bool
     #: Whether a caller gets the old value while the loader makes the next one.
     in_background: bool = True
+    #: Called instead of `Lease.store`, if the write needs more than the lease.
+    store: Callable[[Lease, dict[bytes, tuple[bytes, int]]], Awaitable[object]] | None = None
 
     def checked(self, operations: Operations) -> Policy:
         """Return the policy with the default time to live filled in. Raises Misuse if it does not fit the client."""
@@ -268,6 +270,6 @@ async def _load_and_store(
 async def _store(lease: Lease, values: dict[bytes, tuple[bytes, int]], policy: Policy) -> None:
     try:
         async with asyncio.timeout(policy.cache_timeout + lease.floor_wait_s):
-            await lease.store(values)
+            await (policy.store or Lease.store)(lease, values)
     except (Unavailable, OutcomeUnknown, TimeoutError):
         pass  # The value is served; the next call tries again.

@@ -1,4 +1,4 @@
-"""The `add`, `incr` and `touch` of the backends for Django and Flask, in a plain or an exact namespace.
+"""The `add`, `incr`, `touch` and loaders of the backends for Django and Flask, in a plain or an exact namespace.
 
 A counter is a list, and each increment appends a number of its own. So a value shows which increments it contains.
 """
@@ -65,6 +65,12 @@ class _Tally:
         (self._acknowledged if is_added else self._refused).add(number)
         self._note(f"has added {number}: {is_added}")
 
+    async def load_and_incr(self, backend: Backend) -> None:
+        """Begin the counter as Django's `get_or_set` does with a function."""
+        self._note("begins to load")
+        await backend._entries.aget_or_set(self._key, lambda: backend.serializer.dumps([]), _KEPT_S)
+        await self.incr(backend)
+
     async def touch(self, backend: Backend) -> None:
         for _ in range(3):  # A single one would seldom meet the write of an increment.
             self._note("begins to touch")
@@ -107,7 +113,8 @@ async def run(stage: Stage) -> None:
             if draw.random() < 0.15:  # Only a new key lets `add` write.
                 tallies.append(_Tally(stage, b"tally%d" % len(tallies)))
             tally = tallies[-1]
-            calls = draw.choices((tally.incr, tally.incr, tally.add, tally.touch, tally.get), k=draw.randint(1, 3))
+            kinds = (tally.incr, tally.load_and_incr, tally.add, tally.touch, tally.get)
+            calls = draw.choices(kinds, k=draw.randint(1, 3))
             await asyncio.gather(*(programs.call(partial(request, call)) for call in calls))
             await stage.think()
 
