@@ -16,8 +16,7 @@ from sim.adversary.epoch_lies import EPOCH_LIES
 from sim.adversary.exact import EXACT_LIES
 from sim.adversary.field_lies import KEY_LIES
 from sim.adversary.liar import Lie
-from sim.adversary.lies import NODE_LIES
-from sim.adversary.own_lies import REAL_LIES
+from sim.adversary.lies import NODE_LIES, REAL_LIES
 from sim.adversary.proofs import PROOF_LIES
 from sim.adversary.schemes import ALL_SCHEMES
 from sim.adversary.writers import Scheme
@@ -362,7 +361,7 @@ def name_of(part: object) -> str:
 
 
 def _included_lies() -> tuple[str, ...]:
-    return (*NODE_LIES, *KEY_LIES, *EXACT_LIES, *PROOF_LIES, *EPOCH_LIES, *REAL_LIES)
+    return (*NODE_LIES, *KEY_LIES, *EXACT_LIES, *PROOF_LIES, *EPOCH_LIES)
 
 
 def _with_own(name: str, value: Any, earlier: Iterable[Any]) -> dict[str, Any]:

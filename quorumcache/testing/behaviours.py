@@ -1,4 +1,4 @@
-"""The lies of real nodes, for tests and demonstrations. The simulator knows them by the same names.
+"""The named lies of nodes, about keys of every type. Real nodes and the simulator both run this code.
 
 A behaviour sees each request and the honest reply, and may send any bytes instead. It has its own node's secret key,
 but no other node's or writer's.
@@ -7,6 +7,7 @@ but no other node's or writer's.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import random
 from collections.abc import Callable
@@ -18,22 +19,27 @@ from quorumcache.core import merkle
 from quorumcache.core import messages as m
 from quorumcache.core.model import (
     ABSENT_DIGEST,
-    SLOT_WITHOUT_METADATA_AT,
+    STAMP_AT,
     TIME_AT,
     VALUE_HASH_AT,
     Entry,
+    Malformed,
     digest_of,
+    header_slot,
     slot_of,
+    slot_parts,
     value_hash_of,
 )
 from quorumcache.core.node.node import Node
-from quorumcache.core.node.store.held import Held
-from quorumcache.core.proofs.certificate import grant_string
+from quorumcache.core.proofs.ballots import SignedTogether
+from quorumcache.core.proofs.certificate import exact_grant_string, grant_string, vote_string
 from quorumcache.core.proofs.evidence import Witnessed, witness_string
 from quorumcache.core.quorum import full_bitmap
+from quorumcache.testing.false_replies import FalseStore, entries_at, slots_written_by, with_entries
 
 SLOW_S: Final = 0.3
 SLOTS_MAX: Final = 65_536
+STALE_BYTES_MAX: Final = 64 << 20
 FAR_US: Final = 3_600_000_000
 
 
@@ -55,11 +61,19 @@ class Behaviour:
 
     def answer(self, node: Node, request: m.Request, now_us: int, client: bytes | None = None) -> m.Reply | None:
         """Return the reply to a request, with the lie if there is one. `client` is the key that the sender proved."""
-        honest = node.handle(request, now_us, client)
+        self.notice(node, request)
+        return self.tell(node, request, node.handle(request, now_us, client))
+
+    def tell(self, node: Node, request: m.Request, honest: m.Reply) -> m.Reply | None:
+        """Return the result of `twist`, and count it if it differs from the `honest` reply."""
         reply = self.twist(node, request, honest)
-        if reply is not honest:
-            self.told += 1
+        if reply == honest:
+            return honest
+        self.told += 1
         return reply
+
+    def notice(self, node: Node, request: m.Request) -> None:
+        """Look at the node before it handles `request`."""
 
     def twist(self, node: Node, request: m.Request, reply: m.Reply) -> m.Reply | None:
         """Return the reply to send instead of the honest one. Return `reply` itself if there is nothing to change."""
@@ -106,45 +120,38 @@ class Stale(Behaviour):
 
     def __init__(self, sign: Callable[[bytes], bytes]) -> None:
         super().__init__(sign)
-        self._frozen: dict[bytes, Held] = {}
+        self._old = FalseStore()
 
-    def answer(self, node: Node, request: m.Request, now_us: int, client: bytes | None = None) -> m.Reply | None:
-        if isinstance(request, m.Commit):
-            for bundle in request.bundles:
-                for item in bundle.items:
-                    slot = item.header[SLOT_WITHOUT_METADATA_AT]
-                    held = node.slots.current.get(slot)
-                    if held is not None and slot not in self._frozen and len(self._frozen) < SLOTS_MAX:
-                        self._frozen[slot] = held
-        return super().answer(node, request, now_us, client)
+    def notice(self, node: Node, request: m.Request) -> None:
+        """Keep each key as it is before its first change. Forget them all if they take too much memory."""
+        if len(self._old.entries) >= SLOTS_MAX or self._old.size_bytes >= STALE_BYTES_MAX:
+            self._old = FalseStore()
+        with contextlib.suppress(Malformed):  # The node rejects such a request.
+            for slot in slots_written_by(request):
+                slot_parts(slot)
+                if (place := node.slots.place_of(slot)) not in self._old.entries:
+                    for entry in entries_at(node, place):
+                        self.remember(node, entry)
+
+    def remember(self, node: Node, entry: Entry) -> None:
+        """Show `entry` from now on, unless an earlier entry of its slot is known."""
+        if header_slot(entry.header) not in self._old.entries:
+            self._old.put(node, entry)
 
     def twist(self, node: Node, request: m.Request, reply: m.Reply) -> m.Reply | None:
-        current = node.slots.current
-        if isinstance(request, m.Confirm) and isinstance(reply, m.ConfirmReply):
-            read = m.Read(request.id, request.configuration, request.slots)
-            shown = self.twist(node, read, m.ReadReply(request.id, reply.clock_us, reply.digests, []))
-            assert isinstance(shown, m.ReadReply)
-            if reply.changed or shown.digests != reply.digests:
-                return replace(reply, changed=[], digests=shown.digests)
-        elif isinstance(request, m.Read) and isinstance(reply, m.ReadReply):
-            old = {i: held for i, slot in enumerate(request.slots) if (held := self._frozen.get(slot)) is not None}
-            old = {i: held for i, held in old.items() if held is not current.get(request.slots[i])}
-            if old:
-                return _with_read(request, reply, {i: (h.header, h.salted) for i, h in old.items()})
-        elif isinstance(request, m.Witness) and isinstance(reply, m.WitnessReply):
-            old_one = self._frozen.get(request.slot)
-            if old_one is not None and old_one is not current.get(request.slot):
-                return self.witness(node, request, reply, old_one.header, reply.floor_us)
-        elif isinstance(request, m.ReadFull) and isinstance(reply, m.ReadFullReply):
-            answers = [
-                m.FullAnswer(held.entry(), answer.floor_us)
-                if (held := self._frozen.get(slot)) is not None and held is not current.get(slot)
-                else answer
-                for slot, answer in zip(request.slots, reply.answers, strict=True)
-            ]
-            if any(new is not was for new, was in zip(answers, reply.answers, strict=True)):
-                return replace(reply, answers=answers)
-        return reply
+        if isinstance(request, m.Read | m.ReadFull | m.Outline | m.Fields | m.Get | m.Confirm):
+            shown = self._old.answer(node, request, reply)
+            return replace(shown, changed=[]) if isinstance(shown, m.ConfirmReply) else shown
+        if isinstance(request, m.Witness) and isinstance(reply, m.WitnessReply):
+            old = self._old.entries.get(request.slot)
+            return reply if old is None else self.witness(node, request, reply, old.header, reply.floor_us)
+        return with_entries(reply, lambda entry: self._older(node, entry))
+
+    def _older(self, node: Node, entry: Entry) -> Entry | None:
+        slot = header_slot(entry.header)
+        if (old := self._old.entries.get(slot)) is not None:
+            return old.entry(with_value=bool(entry.salted))
+        return None if node.slots.place_of(slot) in self._old.entries else entry
 
 
 class _Forger(Behaviour):
@@ -155,19 +162,16 @@ class _Forger(Behaviour):
 
     def twist(self, node: Node, request: m.Request, reply: m.Reply) -> m.Reply | None:
         if isinstance(request, m.Read) and isinstance(reply, m.ReadReply):
-            held = {i: h for i, slot in enumerate(request.slots) if (h := node.slots.current.get(slot)) is not None}
-            if held:
-                forged = {i: self.forge(h.header, h.salted) for i, h in held.items()}
-                return _with_read(request, reply, forged)
-        elif isinstance(reply, m.ReadFullReply) and any(answer.entry is not None for answer in reply.answers):
-            return replace(reply, answers=[m.FullAnswer(self._forge_entry(a.entry), a.floor_us) for a in reply.answers])
-        elif isinstance(reply, m.PrepareReply) and any(r.proof is not None for r in reply.refusals):
-            return replace(reply, refusals=[replace(r, proof=self._forge_entry(r.proof)) for r in reply.refusals])
-        return reply
+            forged = FalseStore()
+            for slot in request.slots:
+                for entry in entries_at(node, slot):
+                    forged.put(node, self._forge_entry(entry))
+            return forged.answer(node, request, reply)
+        if isinstance(reply, m.ChangesReply):
+            return replace(reply, headers=[self.forge(header, b"")[0] for header in reply.headers])
+        return with_entries(reply, self._forge_entry)
 
-    def _forge_entry(self, entry: Entry | None) -> Entry | None:
-        if entry is None:
-            return None
+    def _forge_entry(self, entry: Entry) -> Entry:
         header, salted = self.forge(entry.header, entry.salted)
         return replace(entry, header=header, salted=salted)
 
@@ -180,7 +184,8 @@ class ForgedValue(_Forger):
 
     def forge(self, header: bytes, salted: bytes) -> tuple[bytes, bytes]:
         size = max(0, len(salted) - 16)
-        forged = salted[:16] + (b"forged! " * (size // 8 + 1))[:size]
+        # Some entries have no value, such as the elements of a set. They get another salt.
+        forged = salted[:16] + (b"forged! " * (size // 8 + 1))[:size] if size else salted[::-1]
         return header[: VALUE_HASH_AT.start] + value_hash_of(forged) + header[VALUE_HASH_AT.stop :], forged
 
 
@@ -208,11 +213,7 @@ class CorruptedCertificate(Behaviour):
                 for digest in (reply.digests[at : at + 32] for at in range(0, len(reply.digests), 32))
             )
             return replace(reply, digests=digests)
-        if isinstance(reply, m.ReadFullReply) and any(answer.entry is not None for answer in reply.answers):
-            return replace(reply, answers=[m.FullAnswer(_corrupt(a.entry), a.floor_us) for a in reply.answers])
-        if isinstance(reply, m.PrepareReply) and any(r.proof is not None for r in reply.refusals):
-            return replace(reply, refusals=[replace(r, proof=_corrupt(r.proof)) for r in reply.refusals])
-        return reply
+        return with_entries(reply, _corrupt)
 
 
 class EquivocatingGrants(Behaviour):
@@ -221,16 +222,26 @@ class EquivocatingGrants(Behaviour):
     name = "equivocating-grants"
     lie = "grants every header, even contradictory ones, and signs every second grant for the wrong batch"
 
-    def answer(self, node: Node, request: m.Request, now_us: int, client: bytes | None = None) -> m.Reply | None:
-        if not isinstance(request, m.Prepare) or not request.headers:
-            return super().answer(node, request, now_us, client)
-        self.told += 1
-        count = len(request.headers)
-        root = merkle.root_of(b"".join(digest_of(header) for header in request.headers))
-        bitmap = full_bitmap(count)
-        signed = root if self.told % 2 else self.random_bytes(32)
-        signature = self._sign(grant_string(node.configuration.digest, request.group, signed, bitmap))
-        return m.PrepareReply(request.id, now_us, bitmap, signature, [])
+    _is_wrong = True
+
+    def twist(self, node: Node, request: m.Request, reply: m.Reply) -> m.Reply | None:
+        if not isinstance(request, m.Prepare | m.Vote | m.Lock | m.VoteAll | m.LockAll):
+            return reply
+        self._is_wrong = not self._is_wrong
+        head = (node.configuration.digest, request.group)
+        if isinstance(request, m.Prepare):
+            bitmap = full_bitmap(len(request.headers))
+            signature = self._sign(grant_string(*head, self._root_of(request.headers), bitmap))
+            return m.PrepareReply(request.id, reply.clock_us, bitmap, signature, [])
+        string = vote_string if isinstance(request, m.Vote | m.VoteAll) else exact_grant_string
+        if isinstance(request, m.Vote | m.Lock):
+            signature = self._sign(string(*head, self._root_of([request.header]), request.ballot))
+            return m.BallotReply(request.id, reply.clock_us, m.OK, signature)
+        signed = SignedTogether([string(*head, self._root_of([each]), each[STAMP_AT]) for each in request.headers])
+        return m.BallotsReply(request.id, reply.clock_us, bytes(len(request.headers)), self._sign(signed.string))
+
+    def _root_of(self, headers: list[bytes]) -> bytes:
+        return self.random_bytes(32) if self._is_wrong else merkle.root_of(b"".join(map(digest_of, headers)))
 
 
 class RefusesEverything(Behaviour):
@@ -255,10 +266,11 @@ class WrongAnswers(Behaviour):
     def __init__(self, sign: Callable[[bytes], bytes]) -> None:
         super().__init__(sign)
         self._last_id = 1
+        self._turn = 0
 
     def twist(self, node: Node, request: m.Request, reply: m.Reply) -> m.Reply | None:
         last_id, self._last_id = self._last_id, request.id
-        turn = self.told % 4
+        turn, self._turn = self._turn, (self._turn + 1) % 4
         if turn == 0:
             return replace(reply, id=last_id)
         if turn == 1:
@@ -298,16 +310,25 @@ class LyingFloor(Behaviour):
         if isinstance(request, m.Prepare):
             refusals = [m.Refusal(i, m.BELOW_FLOOR, far_us) for i in range(len(request.headers))]
             return m.PrepareReply(request.id, reply.clock_us, bytes((len(request.headers) + 7) >> 3), b"", refusals)
+        if isinstance(reply, m.BallotReply):
+            return m.BallotReply(request.id, reply.clock_us, m.BELOW_FLOOR, time_us=far_us)
+        if isinstance(reply, m.BallotsReply):
+            return m.BallotsReply(request.id, reply.clock_us, bytes((m.BELOW_FLOOR,)) * len(reply.codes))
         if isinstance(reply, m.CommitReply):
             count = len(reply.codes)
             return replace(reply, codes=bytes((m.EVICTED,)) * count, floors=[far_us] * count)
+        return self._empty(node, request, reply)
+
+    def _empty(self, node: Node, request: m.Request, reply: m.Reply) -> m.Reply:
+        if isinstance(reply, m.OutlineReply):
+            return replace(reply, base=None, floor_us=0, entries=[], buckets=b"")
         if isinstance(request, m.Read) and isinstance(reply, m.ReadReply):
             return replace(reply, digests=bytes(len(reply.digests)), values=[b""] * len(reply.values))
         if isinstance(reply, m.ReadFullReply):
             return replace(reply, answers=[m.FullAnswer(None, 0) for _ in reply.answers])
         if isinstance(request, m.Witness) and isinstance(reply, m.WitnessReply):
             return self.witness(node, request, reply, b"", 0)
-        return reply
+        return with_entries(reply, lambda entry: None)
 
 
 class WithholdsValues(Behaviour):
@@ -319,9 +340,7 @@ class WithholdsValues(Behaviour):
     def twist(self, node: Node, request: m.Request, reply: m.Reply) -> m.Reply | None:
         if isinstance(reply, m.ReadReply) and any(reply.values):
             return replace(reply, values=[b""] * len(reply.values))
-        if isinstance(reply, m.ReadFullReply) and any(answer.entry is not None for answer in reply.answers):
-            return replace(reply, answers=[m.FullAnswer(None, a.floor_us) for a in reply.answers])
-        return reply
+        return with_entries(reply, lambda entry: None if entry.salted else entry)
 
 
 class LyingListing(Behaviour):
@@ -330,10 +349,13 @@ class LyingListing(Behaviour):
     name = "lying-listing"
     lie = "drops every second key from listings, or fills them with invented keys; is otherwise honest"
 
+    _hides = True
+
     def twist(self, node: Node, request: m.Request, reply: m.Reply) -> m.Reply | None:
         if not isinstance(request, m.Scan) or not isinstance(reply, m.ScanReply):
             return reply
-        if self.told % 2:
+        self._hides = not self._hides
+        if self._hides:
             return replace(reply, keys=reply.keys[::2], digests=self.random_bytes(32 * len(reply.keys[::2])), stop=None)
         # The invented keys are in the right shard and in the order of a listing, which sorts by length first. So only
         # reads reveal them.
@@ -399,11 +421,9 @@ def _flip(data: bytes) -> bytes:
     return data[:-1] + bytes((data[-1] ^ 1,))
 
 
-def _corrupt(entry: Entry | None) -> Entry | None:
-    if entry is None:
-        return None
+def _corrupt(entry: Entry) -> Entry:
     grants = entry.certificate.grants
-    if not grants:
-        return entry
+    if not grants:  # In mode primary, only the writer signs.
+        return replace(entry, certificate=replace(entry.certificate, signature=_flip(entry.certificate.signature)))
     corrupted = replace(grants[0], signature=_flip(grants[0].signature))
     return replace(entry, certificate=replace(entry.certificate, grants=(corrupted, *grants[1:])))

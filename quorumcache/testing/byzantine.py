@@ -18,7 +18,7 @@ from quorumcache.files.key_files import read_key_file
 from quorumcache.net.server import NodeServer
 from quorumcache.node import RunningNode
 from quorumcache.testing.behaviours import *  # noqa: F403 - users import the behaviours from this module
-from quorumcache.testing.behaviours import BEHAVIOURS, LIES, Behaviour
+from quorumcache.testing.behaviours import BEHAVIOURS, LIES, Behaviour, Stale
 from quorumcache.wire.keys import SigningKey
 
 CHANGE_S: Final = 1.5
@@ -49,12 +49,19 @@ class LyingNode(RunningNode):
             configuration, key, self, host=self.server.host, port=self.server.port, wrap=self._frame
         )
         self._sign = key.sign
+        #: Collects old entries all the time, so that this lie has some to show as soon as it begins.
+        self._stale = Stale(key.sign)
         self._change_s = change_s
         self._past: dict[str, int] = {}
         self._changing: asyncio.Task[None] | None = None
         self._started = False
         self._changes = behaviour == CHANGING
         self._behaviour = self._made(behaviour)
+
+    @property
+    def lies_told(self) -> int:
+        """The number of lies since the node was made."""
+        return sum(self._past.values()) + self._behaviour.told
 
     def behave(self, behaviour: str) -> None:
         """Change the behaviour to one of `NAMES`. Raises Misuse for any other name."""
@@ -82,6 +89,8 @@ class LyingNode(RunningNode):
         """Answer one request as the behaviour says. Requests about epochs get an honest answer."""
         if isinstance(request, m.Follow | m.SealEpoch):
             return super().handle(request, client)
+        if self._behaviour is not self._stale:
+            self._stale.notice(self.node, request)
         return self._behaviour.answer(self.node, request, self.clock_us(), client)
 
     def gather(self) -> list[m.BallotReply]:
@@ -97,7 +106,7 @@ class LyingNode(RunningNode):
             "lying": {
                 "behaviour": self._behaviour.name,
                 "lie": self._behaviour.lie,
-                "told": sum(told.values()),
+                "told": self.lies_told,
                 "told_by": told,
             },
         }
@@ -109,11 +118,12 @@ class LyingNode(RunningNode):
         kind = LIES[0] if name == CHANGING else BEHAVIOURS.get(name)
         if kind is None:
             raise Misuse(f"no behaviour is called {name!r}; there are {', '.join(NAMES)}")
-        return kind(self._sign)
+        return self._stale if kind is Stale else kind(self._sign)
 
     def _switch(self, behaviour: Behaviour) -> None:
         before = self._behaviour
         self._past[before.name] = self._past.get(before.name, 0) + before.told
+        before.told = 0
         self._behaviour = behaviour
 
     def _drive(self) -> None:
@@ -128,7 +138,7 @@ class LyingNode(RunningNode):
         while True:
             await asyncio.sleep(self._change_s)
             turn += 1
-            self._switch(LIES[turn % len(LIES)](self._sign))
+            self._switch(self._made(LIES[turn % len(LIES)].name))
 
 
 def run_liar(cluster: str | os.PathLike[str], *, key: str | os.PathLike[str], behaviour: str) -> None:

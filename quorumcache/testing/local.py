@@ -12,7 +12,8 @@ import shutil
 import signal
 import sys
 import tempfile
-from collections.abc import Mapping, Sequence
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from types import MappingProxyType, TracebackType
 from typing import Any, Final, Self
@@ -33,17 +34,20 @@ from quorumcache.errors import Misuse, QuorumCacheError
 from quorumcache.net.http_server import free_ports
 from quorumcache.node import RunningNode
 from quorumcache.storage import storage_of
+from quorumcache.testing.behaviours import BEHAVIOURS
 from quorumcache.testing.byzantine import CHANGE_S, LIES, NAMES, LyingNode
 from quorumcache.testing.calls import Workload, calls_of
 from quorumcache.testing.playback import Playback, Played
 from quorumcache.testing.relay import Relays
-from quorumcache.testing.timeline import Span, parse_timeline
+from quorumcache.testing.timeline import GRACE_S, OP_TIME_S, Span, node_of, parse_timeline
 from quorumcache.wire.keys import SigningKey
 
 START_S_MAX: Final = 30.0
 STOP_S_MAX: Final = 5.0
 PIPE_LINE_BYTES_MAX: Final = 1 << 22
 PLAYING_CLIENTS_MAX: Final = 100
+#: After a cluster ended without an error, these get each node that was to lie, its last lie, and how many lies it told.
+LIAR_JUDGES: Final[list[Callable[[int, str, int], None]]] = []
 
 
 class LocalCluster:
@@ -84,8 +88,8 @@ class LocalCluster:
         limits: Mapping[str, Limits] = MappingProxyType({}),
         byzantine: Mapping[int, str] | None = None,
         max_skew: float = 0.1,
-        op_time: float = 5.0,
-        grace: float = 0.2,
+        op_time: float = OP_TIME_S,
+        grace: float = GRACE_S,
         shards: int = 64,
         value_bytes_max: int = 1 << 20,
         bytes_max: int = 256 << 20,
@@ -137,6 +141,9 @@ class LocalCluster:
         self._behaviours = {i: _known(behaviour) for i, behaviour in (byzantine or {}).items()}
         for node in self._timeline.nodes_with("lie") if self._timeline else ():
             self._behaviours.setdefault(node, "honest")
+        #: The last lie of each node that was given one, and the lies that nodes told before they were stopped.
+        self._liars = {node: lie for node, lie in self._behaviours.items() if lie != "honest"}
+        self._told: Counter[int] = Counter()
         self._has_played = False
         self._change_s = change_s
         self._bytes_max = bytes_max
@@ -172,6 +179,9 @@ class LocalCluster:
         self, kind: type[BaseException] | None, value: BaseException | None, trace: TracebackType | None
     ) -> None:
         await self._stop()
+        for judge in LIAR_JUDGES if kind is None else ():
+            for node, lie in self._liars.items():
+                judge(node, lie, self._told[node])
 
     async def client(self, writer: str | None = "default", **options: Any) -> Client:
         """Return a connected client that writes with the key of `writer`. With None, it can only read.
@@ -208,8 +218,11 @@ class LocalCluster:
 
     async def kill(self, node: int) -> None:
         """End a node at once. A node process gets SIGKILL."""
-        await self._running(node).kill()
+        running = self._running(node)
+        told = await running.lies_told()
+        await running.kill()
         del self._nodes[node]
+        self._told[node] += told
 
     def pause(self, node: int) -> None:
         """Stop a node process with SIGSTOP. Its connections stay open, but it does not answer.
@@ -225,7 +238,7 @@ class LocalCluster:
     async def restart(self, node: int) -> None:
         """Start a node again, and stop it first if it runs. It comes back with its stored entries, if it has any."""
         if node in self._nodes:
-            await self._nodes.pop(node).stop()
+            await self._stop_node(node, self._nodes.pop(node))
         await self._start(node)
 
     def data_directory(self, node: int) -> Path:
@@ -242,10 +255,23 @@ class LocalCluster:
         _known(behaviour)
         changes = node in self._behaviours and node in self._nodes
         self._behaviours[node] = behaviour
+        if behaviour != "honest":
+            self._liars[node] = behaviour
         if changes:
             await self._nodes[node].behave(behaviour)
         else:
             await self.restart(node)
+
+    async def lies_told(self, node: int | None = None) -> int:
+        """Return how many lies `node` has told to clients and peers, or all nodes together.
+
+        The count survives restarts and the end of the cluster. A paused process cannot be asked, so its latest lies
+        may be missing. Raises Misuse if there is no such node.
+        """
+        if node is None:
+            return sum([await self.lies_told(each) for each in range(len(self._keys))])
+        node = node_of(node, len(self._keys))
+        return self._told[node] + (await self._nodes[node].lies_told() if node in self._nodes else 0)
 
     async def status(self, node: int) -> dict[str, Any]:
         """Return the node's status, as `/v1/status` shows it."""
@@ -314,6 +340,15 @@ class LocalCluster:
             await running.node.start()
         self._nodes[node] = running
 
+    async def _stop_node(self, node: int, running: _Inside | _Process) -> None:
+        try:
+            if isinstance(running, _Process) and running.is_paused:
+                with contextlib.suppress(ProcessLookupError):
+                    running.send(signal.SIGCONT)
+            self._told[node] += await running.lies_told()
+        finally:
+            await running.stop()
+
     async def _stop(self) -> None:
         clients, self._clients = self._clients, []
         nodes, self._nodes = self._nodes, {}
@@ -323,7 +358,7 @@ class LocalCluster:
                 stack.callback(self._data.cleanup)
             for relays in self._relays.values():
                 stack.push_async_callback(relays.stop)
-            stack.push_async_callback(lambda: asyncio.gather(*(node.stop() for node in nodes.values())))
+            stack.push_async_callback(lambda: asyncio.gather(*(self._stop_node(*each) for each in nodes.items())))
             for client in clients:
                 stack.push_async_callback(client.close)
 
@@ -386,6 +421,9 @@ class _Inside:
     async def status(self) -> dict[str, Any]:
         return self.node.status()
 
+    async def lies_told(self) -> int:
+        return self.node.lies_told if isinstance(self.node, LyingNode) else 0
+
     async def behave(self, behaviour: str) -> None:
         assert isinstance(self.node, LyingNode)
         self.node.behave(behaviour)
@@ -404,11 +442,14 @@ class _Process:
         self.pid = process.pid
         self._process = process
         self._turn = asyncio.Lock()
+        self.is_paused = self._may_lie = False
+        self._told = 0
 
     @classmethod
     async def start(cls, job: dict[str, Any], *, lying: bool) -> _Process:
         module = "byzantine_node" if lying else "node_process"
         running = cls(await _run_module(f"quorumcache.testing.{module}"))
+        running._may_lie = lying
         try:
             async with asyncio.timeout(START_S_MAX):
                 await running._ask(job)
@@ -422,6 +463,15 @@ class _Process:
 
     def send(self, number: int) -> None:
         self._process.send_signal(number)
+        self.is_paused = number == signal.SIGSTOP
+
+    async def lies_told(self) -> int:
+        """Return the process's count, or the last known one if the process is paused or has died."""
+        if self._may_lie and not self.is_paused:
+            with contextlib.suppress(QuorumCacheError, TimeoutError):
+                async with asyncio.timeout(STOP_S_MAX):
+                    self._told = (await self.status())["lying"]["told"]
+        return self._told
 
     async def status(self) -> dict[str, Any]:
         return await self._ask({"command": "status"})
@@ -486,6 +536,6 @@ async def _run_module(module: str) -> asyncio.subprocess.Process:
 
 
 def _known(behaviour: str) -> str:
-    if behaviour not in NAMES:
+    if behaviour not in NAMES and behaviour not in BEHAVIOURS:
         raise Misuse(f"no behaviour is called {behaviour!r}; there are {', '.join(NAMES)}")
     return behaviour

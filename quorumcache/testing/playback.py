@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 ACCUSATIONS_TABLE: Final = ("time_us", "witness", "node", "lies", "accused")
 #: How often each node is asked whom it accuses.
 _ASK_EVERY_S: Final = 0.25
-#: If this many calls are open, further ones wait, and so start late.
+#: If this many calls are open, the timeline and further calls wait.
 _OPEN_CALLS_MAX: Final = 10_000
 
 
@@ -96,12 +96,10 @@ class Playback:
         """Play the timeline and the calls, heal all nodes, and wait until each call has ended."""
         try:
             async with asyncio.TaskGroup() as group:
-                group.create_task(self._start_calls(calls, group))
                 for node in range(self._count):
                     group.create_task(self._watch(node))
-                for event in (*timeline.events, Event(timeline.end_us, "heal", tuple(range(self._count)))):
-                    await self._until(event.at_us)
-                    await self._happen(event)
+                end = Event(timeline.end_us, "heal", tuple(range(self._count)))
+                await self._perform([*timeline.events, end, *calls], group)
                 self._is_over = True
         except ExceptionGroup as faults:
             raise faults.exceptions[0] from None
@@ -111,8 +109,20 @@ class Playback:
     def _now_us(self) -> int:
         return round((time.perf_counter() - self._began_s) * 1e6)
 
-    async def _until(self, time_us: float) -> None:
-        await asyncio.sleep((time_us - self._now_us()) / 1e6)
+    async def _perform(self, steps: Sequence[Event | Call], group: asyncio.TaskGroup) -> None:
+        """Begin each step at its time. That time stands still during an event, such as the start of a process.
+
+        So each fault lasts as long as planned, and meets the same calls as in the simulator.
+        """
+        late_us = 0
+        for step in sorted(steps, key=_planned_us):
+            await asyncio.sleep((_planned_us(step) + late_us - self._now_us()) / 1e6)
+            if isinstance(step, Event):
+                await self._happen(step)
+                late_us = max(late_us, self._now_us() - step.at_us)
+            else:
+                await self._room.acquire()
+                group.create_task(self._call(step)).add_done_callback(lambda _: self._room.release())
 
     async def _happen(self, event: Event) -> None:
         if event.verb == "heal":
@@ -139,12 +149,6 @@ class Playback:
                 if now != known.get(name):
                     known[name] = now
                     self._accusations.append((self._now_us(), f"node {witness}", f"node {name[1:]}", *now))
-
-    async def _start_calls(self, calls: Sequence[Call], group: asyncio.TaskGroup) -> None:
-        for call in calls:
-            await self._until(call.at_s * 1e6)
-            await self._room.acquire()
-            group.create_task(self._call(call)).add_done_callback(lambda _: self._room.release())
 
     async def _call(self, call: Call) -> None:
         outcome = await self._operation("read" if call.kind == "fetch" else call.kind, call)
@@ -175,6 +179,10 @@ class Playback:
         row["end_us"] = self._now_us()
         row |= {"latency_ms": (row["end_us"] - row["start_us"]) / 1000, **_columns_of(outcome)}
         return outcome
+
+
+def _planned_us(step: Event | Call) -> int:
+    return step.at_us if isinstance(step, Event) else round(step.at_s * 1e6)
 
 
 def _columns_of(outcome: Outcome) -> dict[str, Any]:

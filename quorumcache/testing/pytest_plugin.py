@@ -1,16 +1,43 @@
 """pytest fixtures. Put `pytest_plugins = ["quorumcache.testing.pytest_plugin"]` into conftest.py.
 
-They need pytest-asyncio.
+They need pytest-asyncio. The plugin also warns if a lying node of any `LocalCluster` told no lie.
+The word PYTEST_DONT_REWRITE allows an import of this module before pytest loads it.
 """
 
 from __future__ import annotations
 
+import warnings
 from collections.abc import AsyncIterator
 
 import pytest_asyncio
 
 from quorumcache.client import Client
-from quorumcache.testing.local import LocalCluster
+from quorumcache.testing.local import LIAR_JUDGES, LocalCluster
+
+
+class NoLieWarning(UserWarning):
+    """A node was to lie, but got no request that its lie applies to."""
+
+
+def warn_if_no_lie(node: int, behaviour: str, told: int) -> None:
+    """Give a `NoLieWarning` if `told` is 0."""
+    if not told:
+        warnings.warn(
+            f"node {node} had the behaviour {behaviour!r} but told no lie, so this test proves nothing about liars. "
+            "Choose another lie, or add calls that it applies to: 'stale' needs a read of a key that was written twice",
+            NoLieWarning,
+            stacklevel=3,
+        )
+
+
+def pytest_configure() -> None:
+    """Begin to judge the lying nodes of all clusters."""
+    LIAR_JUDGES.append(warn_if_no_lie)
+
+
+def pytest_unconfigure() -> None:
+    """Undo `pytest_configure`."""
+    LIAR_JUDGES.remove(warn_if_no_lie)
 
 
 @pytest_asyncio.fixture

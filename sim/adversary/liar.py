@@ -7,6 +7,7 @@ from collections.abc import Callable
 
 from quorumcache.core import messages as m
 from quorumcache.core.model import Entry
+from quorumcache.testing.behaviours import BEHAVIOURS, Behaviour
 from sim.adversary.scripted_answers import Role
 from sim.adversary.shared_knowledge import Conspiracy
 from sim.world.nodes import NodeProcess
@@ -28,8 +29,17 @@ class Liar(NodeProcess):
         self.late_us = 0
         self.victims = frozenset(i for i in range(64) if self.draw.random() < 0.5)
         self.said: dict[type, list[m.Reply]] = {}
+        #: The named lies that the node has begun to tell, with their memories.
+        self.behaviours: dict[str, Behaviour] = {}
         self._next_id = self.draw.getrandbits(62)
         conspiracy.node_keys[self.key.public] = self.key
+
+    def behaviour(self, name: str) -> Behaviour:
+        """Return this node's instance of a lie that real nodes tell too."""
+        if name not in self.behaviours:
+            self.behaviours[name] = BEHAVIOURS[name](self.key.sign)
+            self.behaviours[name].random_bytes = self.draw.randbytes
+        return self.behaviours[name]
 
     def new_id(self) -> int:
         """Return an id for a request that this node sends."""

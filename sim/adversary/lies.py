@@ -24,6 +24,7 @@ from quorumcache.core.model import (
 )
 from quorumcache.core.proofs.certificate import grant_string
 from quorumcache.core.quorum import bitmap_of, full_bitmap
+from quorumcache.testing.behaviours import LIES, SLOW_S, Behaviour, GarbageFrames, Silent, Slow
 from sim.adversary.liar import Liar, Lie
 from sim.adversary.scripted_answers import SCRIPTED
 from sim.adversary.shared_knowledge import header_for
@@ -35,12 +36,19 @@ _FAR_US: Final = 1 << 61
 # --- lies about anything ---------------------------------------------------------------------------------------------
 
 
-def _silent(node: Liar, source: int, request: m.Request, honest: m.Reply) -> m.Reply | None:
-    """Send no answer."""
-    return None
+def _as_real_nodes(kind: type[Behaviour]) -> Lie:
+    """Return a lie that runs the code of real nodes. The simulator has no frames, so it delays or loses the reply."""
+
+    def lie(node: Liar, source: int, request: m.Request, honest: m.Reply) -> m.Reply | None:
+        if kind is Slow:
+            node.late_us = round(SLOW_S * 1e6)
+        return None if kind is GarbageFrames else node.behaviour(kind.name).tell(node.node, request, honest)
+
+    lie.__doc__ = f"The node {kind.lie}."
+    return lie
 
 
-def _slow(node: Liar, source: int, request: m.Request, honest: m.Reply) -> m.Reply | None:
+def _late(node: Liar, source: int, request: m.Request, honest: m.Reply) -> m.Reply | None:
     """Send the honest answer up to 2 op_time late."""
     node.late_us = node.draw.randrange(2 * node.configuration.op_time_us)
     return honest
@@ -91,8 +99,8 @@ def _older(node: Liar, slot: bytes) -> Entry | None:
     return node.draw.choice(known) if known else None
 
 
-def _stale(node: Liar, source: int, request: m.Request, honest: m.Reply) -> m.Reply | None:
-    """Show readers and recovering nodes an older entry, with its valid certificate. Hide all changes of copies."""
+def _any_old(node: Liar, source: int, request: m.Request, honest: m.Reply) -> m.Reply | None:
+    """Show readers and recovering nodes any valid entry that the adversary has seen. Hide all changes of copies."""
     if isinstance(request, m.Confirm) and isinstance(honest, m.ConfirmReply):
         older = (_older(node, slot) for slot in request.slots)
         shown = b"".join(ABSENT_DIGEST if entry is None else digest_of(entry.header) for entry in older)
@@ -121,7 +129,7 @@ def _stale(node: Liar, source: int, request: m.Request, honest: m.Reply) -> m.Re
 
 def _split(node: Liar, source: int, request: m.Request, honest: m.Reply) -> m.Reply | None:
     """Show some readers old entries, and tell the others the truth."""
-    return _stale(node, source, request, honest) if source in node.victims else honest
+    return _any_old(node, source, request, honest) if source in node.victims else honest
 
 
 def _floor(node: Liar) -> int:
@@ -315,15 +323,16 @@ def _scripted(node: Liar, source: int, request: m.Request, honest: m.Reply) -> m
 #: Only scripts in sim/scripts/ use this lie. Seeds never draw it.
 SCRIPTED_LIES: Final[dict[str, Lie]] = {SCRIPTED: _scripted}
 
-NODE_LIES: Final[dict[str, Lie]] = {
-    "silent": _silent,
-    "slow": _slow,
+#: Seeds choose among these lies by position.
+DRAWN_LIES: Final[dict[str, Lie]] = {
+    "silent": _as_real_nodes(Silent),
+    "late": _late,
     "selective": _selective,
     "replay": _replay,
     "clock": _clock,
     "reject": _reject,
     "nonsense": _nonsense,
-    "stale": _stale,
+    "any_old": _any_old,
     "split": _split,
     "absent": _absent,
     "forged": _forged,
@@ -339,3 +348,6 @@ NODE_LIES: Final[dict[str, Lie]] = {
     "complete": _complete,
     "no_commits": _no_commits,
 }
+#: The other lies of real nodes. A run has them only if its settings name them.
+REAL_LIES: Final = {kind.name: _as_real_nodes(kind) for kind in LIES if kind.name not in DRAWN_LIES}
+NODE_LIES: Final = DRAWN_LIES | REAL_LIES

@@ -34,6 +34,8 @@ from quorumcache.core.model import (
     value_hash_of,
 )
 from quorumcache.core.proofs.certificate import Batch, Verifier
+from quorumcache.testing.behaviours import Stale
+from sim.adversary.liar import Liar
 from sim.checkers.freshness import Freshness
 from sim.checkers.integrity import Integrity
 from sim.checkers.linearizability import Linearizability
@@ -57,7 +59,7 @@ def install(cluster: Cluster) -> None:
         # The node keeps its process for crashes and lies, but its background jobs of our protocol reach nobody.
         node.network.send_in = lambda *_: None  # type: ignore[method-assign]
     cluster.clients[:] = [_MajorityClient(client) for client in cluster.clients]
-    # Lies such as "stale" need the old entries, and the adversary keeps only those that its verifier accepts.
+    # Lies such as "any_old" need the old entries, and the adversary keeps only those that its verifier accepts.
     cluster.conspiracy.verifier = _Credulous(cluster.suite.verify, [cluster.configuration])
 
 
@@ -88,6 +90,8 @@ class _Replica:
             entry, slot = Entry(item.header, item.salted, _BLANK, 0, b""), header_slot(item.header)
             if slot not in self._entries or entry.stamp > self._entries[slot].stamp:
                 self._entries[slot] = entry
+                if isinstance(self._node, Liar) and isinstance(stale := self._node.behaviour(Stale.name), Stale):
+                    stale.remember(self._node.node, entry)  # This lie looks only into the store of our protocol.
         return m.CommitReply(request.id, now_us, bytes([m.OK]) * len(items), [])
 
 

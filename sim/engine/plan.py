@@ -15,7 +15,7 @@ from sim.adversary.exact import EXACT_LIES, EXACT_SCHEMES
 from sim.adversary.exact_batches import BATCH_SCHEMES
 from sim.adversary.field_attacks import KEY_SCHEMES
 from sim.adversary.field_lies import KEY_LIES
-from sim.adversary.lies import NODE_LIES
+from sim.adversary.lies import DRAWN_LIES
 from sim.adversary.proofs import PROOF_LIES, PROOF_SCHEMES
 from sim.adversary.schemes import SCHEMES
 from sim.settings import FEATURES, SCRIPT_NEEDS, Needs, SimConfig
@@ -300,7 +300,7 @@ def plan_of(config: SimConfig, seed: int) -> Plan:
     if script:
         wanted = config.f
     byzantine = tuple(sorted(draw.sample(range(config.nodes), min(wanted, most))))
-    lies = tuple(_some(draw, tuple(NODE_LIES)) if config.lies is None else config.lies for _ in byzantine)
+    lies = tuple(_some(draw, tuple(DRAWN_LIES)) if config.lies is None else config.lies for _ in byzantine)
     lie_percent = tuple(draw.choice((100, 100, 60, 30)) for _ in byzantine)
     writers = config.byzantine_writers
     if writers is None:
@@ -332,7 +332,7 @@ def plan_of(config: SimConfig, seed: int) -> Plan:
         evil = tuple(number for number in range(config.nodes, config.nodes + spares) if changing.random() < 0.3)
         evil = evil if config.byzantine_nodes is None and config.f and not script else ()
         byzantine += evil
-        lies += tuple(_some(changing, tuple(NODE_LIES)) if config.lies is None else config.lies for _ in evil)
+        lies += tuple(_some(changing, tuple(DRAWN_LIES)) if config.lies is None else config.lies for _ in evil)
         lie_percent += tuple(changing.choice((100, 100, 60, 30)) for _ in evil)
         if config.lies is None:
             lies = tuple((*some, *_some(changing, tuple(EPOCH_LIES))) for some in lies)

@@ -28,6 +28,7 @@ _DECIDING: Final = {
         "version.py",
         "testing/behaviours.py",
         "testing/calls.py",
+        "testing/false_replies.py",
         "testing/timeline.py",
     ),
     _SIMULATOR: (

@@ -228,12 +228,18 @@ async def test_a_lying_node_changes_nothing(behaviour: str) -> None:
     spaces = [NamespaceInfo(kind, kind) for kind in KINDS]
     async with LocalCluster(tls=False, namespaces=spaces, byzantine={0: behaviour}) as lying:
         client = await lying.client()
-        await client.set_("s").add("a", "b")
-        await client.counter("c").add(3)
-        await client.map_("m").set("x", b"1")
-        assert await client.set_("s").members() == {"a", "b"}
-        assert await client.counter("c").value() == 3
-        assert await client.map_("m").get("x") == b"1"
+        for key in map(str, range(100)):  # The key decides which node is asked for the value.
+            for count, name in enumerate("ab", 1):
+                await client.set_(key).add(name)
+                await client.counter(key).add(count)
+                await client.map_(key).set("x", name.encode())
+            assert await client.set_(key).members() == {"a", "b"}
+            assert await client.counter(key).value() == 3
+            assert await client.map_(key).get("x") == b"b"
+            if behaviour == "lying-listing":
+                assert len([each async for each in client.namespace("map").keys("")]) == int(key) + 1
+            if await lying.lies_told():
+                break
 
 
 async def test_closing_ends_every_waiting_operation(cluster: LocalCluster) -> None:

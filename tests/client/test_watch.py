@@ -96,10 +96,11 @@ async def test_a_watch_resumes_from_its_token(cluster: LocalCluster) -> None:
             token = watch.token
         await client.set("b", b"2")
         async with await cluster.client() as another, another.watch(b"", resume=token, interval=0.01) as later:
-            change = await later.next(PATIENCE_S)
-            assert isinstance(change, Change)
-            assert change.key == b"b"
-            assert await later.next(0.05) is None
+            keys = []
+            while (change := await later.next(0.05 if b"b" in keys else PATIENCE_S)) is not None:
+                assert isinstance(change, Change)
+                keys.append(change.key)
+            assert sorted(keys) in ([b"b"], [b"a", b"b"])  # The liar's feed may make the watch repeat a change.
         for wrong in ("", "no token", token[:-4], token + "x" * 100_000):
             with pytest.raises(Misuse):
                 client.watch(b"", resume=wrong)

@@ -161,7 +161,7 @@ def test_a_broken_scenario_file_gets_a_clear_error(text: str, says: str) -> None
 
 def test_more_than_f_liars_break_what_clients_see() -> None:
     """With more than f Byzantine nodes clients see violations, and the output names the lies behind them."""
-    config = SimConfig(over=True, byzantine_nodes=2, lies=("stale",), byzantine_writers=0, operations=60, features=())
+    config = SimConfig(over=True, byzantine_nodes=2, lies=("any_old",), byzantine_writers=0, operations=60, features=())
     runs = [sim.run(config, seed) for seed in range(8)]
     failed = [run for run in runs if run.violations]
     assert failed

@@ -39,6 +39,7 @@ async def test_in_process_nodes_are_within_reach_and_have_no_signals() -> None:
         assert (await cluster.status(1))["name"] == "n1"
 
 
+@pytest.mark.filterwarnings("ignore:.*told no lie")  # No client takes part.
 async def test_node_processes_end_with_the_cluster_even_when_paused_or_killed() -> None:
     async with LocalCluster(processes=True, byzantine={3: "honest"}) as cluster:
         pids = [cluster.pid(i) for i in range(4)]
@@ -55,6 +56,7 @@ async def test_node_processes_end_with_the_cluster_even_when_paused_or_killed() 
             os.kill(pid, 0)
 
 
+@pytest.mark.filterwarnings("ignore:.*told no lie")  # No client takes part.
 async def test_a_changing_node_goes_through_all_lies() -> None:
     seen = set()
     async with LocalCluster(byzantine={0: "changing"}, change_s=0.02) as cluster:

@@ -46,8 +46,9 @@ def test_the_checkers_catch_a_write_that_ignores_the_highest_stamp(monkeypatch: 
 
 
 def test_it_needs_two_of_three_nodes() -> None:
+    config = sim.SimConfig(majority=True, nodes=3, op_time_ms=500)
     outcomes = [
-        [op.outcome for op in sim.run(majority=True, nodes=3, timeline=story, workload=write_write_read).raw.ops]
+        [op.outcome for op in sim.run(config, timeline=story, workload=write_write_read).raw.ops]
         for story in ("at 0 s kill n0; at 2 s end", "at 0.2 s kill n0 n1; at 1 s heal; at 2 s end")
     ]
     assert outcomes == [["ok", "ok", "ok"], ["ok", "failed", "ok"]]
