@@ -138,6 +138,12 @@ SCRIPT_NEEDS: Final = {
     "hidden_by_half": Needs(keeps_state=True),
     "two_generations": Needs("map"),
     "field_across_epochs": Needs("map", epochs=True),
+    "reaped_while_behind": Needs("map", keeps_state=True),
+    "lacked_and_denied": Needs("map", keeps_state=True),
+    "created_twice": Needs("map", keeps_state=True),
+    "deleted_while_away": Needs("map", keeps_state=True),
+    "recovered_late": Needs("map"),
+    "missed_below_the_floor": Needs("map", keeps_state=True),
 }
 
 

@@ -27,6 +27,8 @@ def status_of(lifecycle: Lifecycle, storage: Storage, watch: PeerWatch, started_
     in_use = {x.key: x.name for x in configuration.writers if x.status != "revoked"} | {x.key: x.name for x in nodes}
     # A start sets the floor 2 `max_skew` ahead. Only a clock that was set back leaves it further ahead.
     ahead_us = slots.floor_max_us - now_us
+    # A full node may never have room for all that its peers hold.
+    is_catching_up = lifecycle.resumed and not slots.evicted_count
     status = {
         "name": info.name,
         "index": info.index,
@@ -62,6 +64,7 @@ def status_of(lifecycle: Lifecycle, storage: Storage, watch: PeerWatch, started_
         "reaped": slots.reaped_count,
         "shards": len(served),
         "shards_recovering": sum(s.recovering for s in served),
+        "shards_behind": sum(not s.caught_up_us for s in served) if is_catching_up else 0,
         "shards_silent": sum(s.number in unsure for s in served),
         "keys_blocked": len(blocked),
         "shards_given_up": sum(recovery.given_up_count for recovery in lifecycle.recoveries),

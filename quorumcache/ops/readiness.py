@@ -24,7 +24,8 @@ def blockers(configuration: Configuration, reports: Sequence[NodeReport]) -> dic
     """Return why no node may be stopped now, as a dict from a node's name to its problem.
 
     The dict is empty if every group survives one more failure. A node with fewer client sessions than the median counts
-    as failed, because its clients may not have connected again yet.
+    as failed, because its clients may not have connected again yet. So does a node that has not caught up since
+    its start.
     """
     clients = {x.node.name: count for x in reports if (count := _clients_of(x.status or {})) is not None}
     usual = statistics.median_low(clients.values()) if clients else 0
@@ -33,7 +34,12 @@ def blockers(configuration: Configuration, reports: Sequence[NodeReport]) -> dic
         for name, count in clients.items()
         if count < usual
     ]
-    health = judge(configuration, reports, deserted)
+    behind = [
+        Problem(x.node.name, "recovering", f"it catches up on {shards:g} shards")
+        for x in reports
+        if (shards := number_of(x.status or {}, "shards_behind"))
+    ]
+    health = judge(configuration, reports, deserted + behind)
     if health.failures_left > 0:
         return {}
     return {node.name: problem.detail for node in configuration.nodes if (problem := health.gravest(node.name))}

@@ -136,15 +136,14 @@ class ByzantineNode(Liar):
             for commit, _ in stored_by(self.node, message, reply):
                 self.conspiracy.saw_commit(commit)
         self.late_us = 0
-        if self.role is not None and type(reply) is not m.Reject and self.role.concerns(self, message):
+        if is_scripted := self.role is not None and type(reply) is not m.Reject and self.role.concerns(self, message):
             reply = SCRIPTED_LIES[SCRIPTED](self, source, message, reply)
         elif self.lies and type(reply) is not m.Reject and self.draw.randrange(100) < self.percent:
             reply = self._lie(self.draw.choice(self.lies), source, message, reply)
         if isinstance(message, m.Scan) and isinstance(reply, m.ScanReply):
             reply = lie_of(self.world.random(f"listing {self.index} {message.id}"), self.configuration, message, reply)
-        if isinstance(message, m.ShardSums | m.ShardList | m.Fences) or (
-            isinstance(message, m.ReadFull) and source < len(self.configuration.nodes)
-        ):
+        is_fetch = isinstance(message, m.ReadFull) and source < len(self.configuration.nodes)
+        if not is_scripted and (is_fetch or isinstance(message, m.ShardSums | m.ShardList | m.Fences)):
             draw = self.world.random(f"repair {self.index} {message.id}")
             honest = self._twin.handle(message, clock_us) if is_twin else self.answer(source, message, clock_us)
             reply = anti_entropy_lies.lie_of(

@@ -24,27 +24,27 @@ class Role:
     """The Byzantine nodes' script for `slot`.
 
     `shown` is the entry for readers, `reported` the entry for recovering nodes. None means absent.
-    Reports name the floor `floor_us`, and reads a floor of 0.
+    Reports name the floor `floor_us`, and reads `shown_floor_us`. Lists of the shard have `reported` too.
     """
 
     def __init__(self, slot: bytes) -> None:
         self.slot = slot
         self.shown: Entry | None = None
         self.reported: Entry | None = None
-        self.floor_us = 0
+        self.floor_us = self.shown_floor_us = 0
 
     def concerns(self, node: NodeProcess, request: m.Request) -> bool:
         """Return whether the script has an answer to `request`."""
         slot = self.slot
         if isinstance(request, (m.Read, m.ReadFull)):
             return slot in request.slots
-        if isinstance(request, m.Report):
+        if isinstance(request, m.Report | m.ShardList):
             return node.configuration.shard_of(slot) == request.shard
         if isinstance(request, m.Prepare):
             return any(header_slot(header) == slot for header in request.headers)
         if isinstance(request, m.Commit):
             return any(header_slot(item.header) == slot for bundle in request.bundles for item in bundle.items)
-        return False
+        return isinstance(request, m.ShardSums)
 
     def answer(self, node: NodeProcess, source: int, request: m.Request, honest: m.Reply) -> m.Reply | None:
         """Return the scripted reply to `request`, based on the `honest` one. `source` is not used."""
@@ -69,7 +69,7 @@ class Role:
             # The base of a key is shown without fields, because the true fields may be of another generation.
             pairs = zip(request.slots, honest.answers, strict=True)
             answers = [m.FullAnswer(None, 0) if base_slot_of(each) == slot else answer for each, answer in pairs]
-            answers[request.slots.index(slot)] = m.FullAnswer(shown, 0)
+            answers[request.slots.index(slot)] = m.FullAnswer(shown, self.shown_floor_us)
             return m.ReadFullReply(request.id, honest.clock_us, answers)
         if isinstance(request, m.Report) and isinstance(honest, m.ReportReply):
             entries = {header_slot(entry.header): entry for entry in honest.entries}
@@ -78,4 +78,11 @@ class Role:
                 entries[slot] = self.reported
             page = [entries[each] for each in sorted(entries)]
             return m.ReportReply(request.id, honest.clock_us, self.floor_us, page, honest.more)
+        if isinstance(honest, m.ShardSumsReply):  # Differing sums make the peer ask for the lists.
+            return m.ShardSumsReply(request.id, honest.clock_us, b"?" * len(honest.sums))
+        if isinstance(honest, m.ShardListReply):
+            items = [item for item in honest.items if item.slot != slot]
+            if self.reported is not None:
+                items.append(m.Named(slot, digest_of(self.reported.header), self.reported.time_us))
+            return m.ShardListReply(request.id, honest.clock_us, sorted(items, key=lambda x: x.slot), honest.more)
         return honest

@@ -62,9 +62,8 @@ class View(Protocol):
     def now_us(self) -> int:
         """Return the true time."""
 
-    @property
-    def lossless(self) -> bool:
-        """Return whether nothing so far excuses the loss of an acknowledged write."""
+    def excuse_for_loss(self, slot: bytes, time_us: int) -> str:
+        """Return what the run did that allows the loss of a plain entry or generation of `time_us`, or ""."""
 
     @property
     def hampered(self) -> bool:
@@ -142,6 +141,12 @@ class Checker:
             return False
         self.leave_out("keys of a revoked writer")
         return True
+
+    def may_be_lost(self, slot: bytes, time_us: int) -> bool:
+        """Return whether `slot` is left out, because the run may have cost it its entry or generation of `time_us`."""
+        if excuse := self.view.excuse_for_loss(slot, time_us):
+            self.leave_out(excuse)
+        return bool(excuse)
 
     def is_hampered(self, slot: bytes) -> bool:
         """Return whether `slot` is left out, because a node cannot finish joining (`View.hampered`)."""

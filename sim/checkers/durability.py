@@ -26,7 +26,7 @@ def stands_for(process: NodeProcess, slot: bytes, stamp: bytes) -> bool:
     held = slots.current.get(slot)
     if held is not None:
         return held.stamp >= stamp
-    if slots.shard(slot).floor_us < stamp_time(stamp):
+    if slots.floor_of(slot) < stamp_time(stamp):
         return False
     return all(promise.header.stamp > stamp for promise in slots.open.get(slot, ()))
 

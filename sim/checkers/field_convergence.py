@@ -3,8 +3,8 @@
 In the final phase operations do not overlap. A later read of the key or of the field must find the last write, and a
 deleted key must be a miss. These results are also allowed:
 
-- A miss, if a correct node dropped the key and another is down or claims to lack it too. The other nodes are then too
-  few for a quorum (§5.6). Writing a field does not cure this, because it starts no new generation.
+- A miss, if a correct node lost the key outside the promise, and another is down or claims to lack it too. The other
+  nodes are then too few for a quorum (§5.6).
 - A miss or a newer generation, if a Byzantine writer ended the key or started it again. A Byzantine node may commit
   such a write late.
 - A miss, if a Byzantine writer gave the key an expiry time that has passed.
@@ -100,11 +100,12 @@ class ConvergedKeys(Checker):
         )
         if is_ended or self._is_over(op.base, generation):
             return True
-        return any(node.is_byzantine or node.down for node in nodes) and any(
-            op.base not in node.node.slots.keys and node.node.slots.shard(op.base).floor_us >= last_us
+        is_short = any(node.is_byzantine or node.down for node in nodes) and any(
+            op.base not in node.node.slots.keys and node.node.slots.floor_of(op.base) >= last_us
             for node in nodes
             if not node.is_byzantine
         )
+        return is_short and self.may_be_lost(op.base, last_us)
 
     def _is_begun_by_adversary(self, op: Op) -> bool:
         """Return whether a Byzantine writer started the generation that `op` found.

@@ -35,7 +35,7 @@ def stands_for_rank(process: NodeProcess, base: bytes, rank: bytes) -> bool:
 
 def _has_let_go(process: NodeProcess, base: bytes, generation: bytes) -> bool:
     slots = process.node.slots
-    if slots.shard(base).floor_us < stamp_time(generation):
+    if slots.floor_of(base) < stamp_time(generation):
         return False
     # An open promise for a tombstone of this generation is harmless, because it ranks above everything else there.
     return all(

@@ -7,7 +7,7 @@ Large keys are read in several ranges, and each range has its own op_time.
 from __future__ import annotations
 
 from quorumcache.core import messages as m
-from quorumcache.core.model import DELETE, header_is_delete, header_slot, header_writer
+from quorumcache.core.model import DELETE, header_is_delete, header_slot, header_writer, stamp_time
 from quorumcache.core.node.store.memory import batch_cost
 from quorumcache.core.types.base import base_slot_of
 from sim.checkers.base import Checker, View, describe
@@ -61,6 +61,8 @@ class Liveness(Checker):
         self.full_us = 0
         #: By base slot: the last time that a Byzantine writer's open promises made a correct node answer BUSY.
         self._held_us: dict[bytes, int] = {}
+        #: By base slot: the last time that an abandoned base kept a correct node from confirming a field.
+        self._contested_us: dict[bytes, int] = {}
         #: By slot and then by writer: the last time that a correct node was sent a tombstone.
         self._deleted_us: dict[bytes, dict[bytes, int]] = {}
 
@@ -87,6 +89,11 @@ class Liveness(Checker):
                     times_us[header_writer(item.header)] = self.view.now_us
         if m.COMMIT_FULL in reply.codes:
             self.full_us = self.view.now_us
+        if m.RECOVERING in reply.codes:
+            for base in {base_slot_of(header_slot(item.header)) for each in request.bundles for item in each.items}:
+                dead = {op.writer for op in self.view.ops if op.base == base and op.outcome == PENDING and op.detail}
+                if any(x.header.writer in dead | self.view.evil_writers for x in node.node.slots.open.get(base, ())):
+                    self._contested_us[base] = self.view.now_us
 
     def ended(self, op: Op) -> None:
         """Check the operation's time, and its result if no fault can excuse a failure."""
@@ -103,8 +110,23 @@ class Liveness(Checker):
             self.leave_out("keys that nodes have no room for")
         elif op.type == "exact" and is_half_forgotten(self.view, op.slot):
             self.leave_out(BLOCKED)
-        else:
+        elif not self._is_partly_lost(op):
             self.fail(f"{describe(op)} failed although the network had healed")
+
+    def _is_partly_lost(self, op: Op) -> bool:
+        """Return whether the run has cost some nodes the key of a write, but too few to let the others give it up."""
+        view = self.view
+        if op.type in ("", "exact") or op.kind == "read" or (op.kind, op.slot) == ("delete", op.base):
+            return False
+        members = map(view.node_at, view.configuration.group_of(op.base).members)
+        correct = [node.node.slots for node in members if not (node.is_byzantine or node.down)]
+        holders = [slots for slots in correct if op.base in slots.keys]
+        if not holders or len(holders) >= view.configuration.q:
+            return False
+        time_us = max(stamp_time(slots.keys[op.base].generation) for slots in holders)
+        witnesses = sum(slots not in holders and not slots.shard(op.base).recovering for slots in correct)
+        needed = 1 if all(slots.has_evicted_since(op.base, time_us) for slots in holders) else view.configuration.f + 1
+        return (witnesses < needed or op.kind == "touch") and self.may_be_lost(op.base, time_us)
 
     def _is_inexcusable(self, op: Op) -> bool:
         """Return whether the operation failed because answers were missing, and not for lack of rights or room."""
@@ -117,6 +139,9 @@ class Liveness(Checker):
         if op.kind != "read" and op.slot != op.base and self._held_us.get(op.base, 0) >= op.start_us:
             # §6, "What a generation does not promise".
             self.leave_out("writes of keys that a Byzantine writer holds")
+            return False
+        if op.type and op.outcome == UNKNOWN and self._contested_us.get(op.base, 0) >= op.start_us:
+            self.leave_out("new keys whose rival creator died or lies")  # §6, commit 6
             return False
         if op.type and self._was_deleted_during(op) and self.view.round_trips_of(op.client) <= _ROUND_TRIPS_FEW:
             # The same section: this can take more than the ten round trips that the distant client has.

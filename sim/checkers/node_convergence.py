@@ -62,7 +62,7 @@ class NodeConvergence(Checker):
             return ""
         for node in nodes:
             entry = held[node.index]
-            if entry is None and node.slots.shard(slot).floor_us < stamp_time(highest.stamp):
+            if entry is None and node.slots.floor_of(slot) < stamp_time(highest.stamp):
                 return f"node {node.index} has nothing in"
             if entry is None and not node.slots.evicted_count and self._is_at_quorum(highest, held.values()):
                 if not any(each.slots.instances and each.slots.instances.get(slot).locked for each in nodes):
@@ -88,8 +88,11 @@ class NodeConvergence(Checker):
         highest = max(known, key=lambda key: key.generation)
         for node in nodes:
             key = keys[node.index]
-            if key is None and node.slots.shard(slot).floor_us < stamp_time(highest.generation):
+            if key is None and node.slots.floor_of(slot) < stamp_time(highest.generation):
                 return f"node {node.index} has nothing of the key"
+            bases = (each.base for each in known)
+            if key is None and not node.slots.evicted_count and self._is_at_quorum(highest.base, bases):
+                return f"node {node.index} has missed, below its floor, the key"
             if key is not None and (key.generation, key.digest()) != (highest.generation, highest.digest()):
                 return f"node {node.index} has an incomplete or older copy of the key"
         return ""

@@ -1,27 +1,24 @@
 """Checks that an acknowledged write lasts, unless something has happened to its key that excuses the loss (§7).
 
-A node whose floor has reached the write is such an excuse, because it may have forgotten the key. A rolling restart is
-none: nodes lose their memory one after another, each after the previous one has recovered. So floors do not count in
-runs without Byzantine nodes and without other faults (`View.lossless`).
+sim/engine/losses.py has these excuses. Reboots, slow nodes, liars and a rolling restart are none.
 """
 
 from __future__ import annotations
-
-from itertools import pairwise
 
 from quorumcache.core.model import DELETE, KIND_AT, header_expires_at, header_slot, stamp_time
 from sim.checkers.base import Checker, View, describe
 from sim.world.record import MISS, OK, Op
 
-_FORGOTTEN = "keys that a node may have forgotten"
+
+def _may_end(op: Op) -> bool:
+    """Return whether `op` deletes a whole key, or gives it a time to live."""
+    return bool(op.expires_at_us) or (op.kind == "delete" and op.slot == (op.base or op.slot))
 
 
-def _may_be_forgotten(view: View, slot: bytes, stamp: bytes) -> bool:
-    """Return whether a correct node may have dropped what was written in `slot` under `stamp`."""
-    floors_us = (
-        node.node.slots.shard(slot).floor_us for node in view.nodes if node.serves(slot) and not node.is_byzantine
-    )
-    return not view.lossless and max(floors_us) >= stamp_time(stamp)
+def _denies(view: View, op: Op, write: Op) -> bool:
+    """Return whether `op` is a miss after `write` that would pass a strict read, or that comes after the faults."""
+    is_certain = op.phase == "final" or op.vouchers > view.configuration.f
+    return op.outcome == MISS and is_certain and op.start_us > (write.end_us or 0)
 
 
 class Lasting(Checker):
@@ -34,74 +31,71 @@ class Lasting(Checker):
         self._written: dict[bytes, Op] = {}  # slot -> the acknowledged write with the highest stamp
         self._mortal: set[bytes] = set()
 
-    def started(self, op: Op) -> None:
+    def forgetting(self, leaving: list[Op]) -> None:
         """Record slots that may disappear."""
-        if op.kind == "delete" or (op.kind == "write" and op.expires_at_us):
-            self._mortal.add(op.slot)
+        self._mortal.update(op.slot for op in leaving if _may_end(op))
 
     def ended(self, op: Op) -> None:
         """Record a write, or check that a read finds the slot."""
         write = self._written.get(op.slot)
         if op.kind == "write" and op.outcome == OK and (write is None or op.stamp > write.stamp):
             self._written[op.slot] = op
-        if write is None or (op.kind, op.outcome, op.phase) != ("read", MISS, "final") or self._is_mortal(op.slot):
+        if write is None or not _denies(self.view, op, write) or self._is_mortal(op.slot):
             return
-        if _may_be_forgotten(self.view, op.slot, write.stamp) or "evict" in self.view.features:
-            self.leave_out(_FORGOTTEN)
-        elif not self.is_of_revoked_writer(op.slot):
+        if not (self.may_be_lost(op.slot, stamp_time(write.stamp)) or self.is_of_revoked_writer(op.slot)):
             self.fail(f"{describe(op)} finds nothing, though it was written: {describe(write)}")
 
     def _is_mortal(self, slot: bytes) -> bool:
+        if any(op.slot == slot and _may_end(op) for op in self.view.ops):
+            return True
         evil = (header for header in self.view.evil_headers if header_slot(header) == slot)
         return slot in self._mortal or any(header[KIND_AT] == DELETE or header_expires_at(header) for header in evil)
 
 
 class LastingKeys(Checker):
-    """Checks that a key with fields keeps its generation, and so its acknowledged fields, until somebody ends it.
-
-    A writer may start a new generation if a quorum does not accept its write in time. So a key is left out once a write
-    of it took longer than the grace time, unless nothing in the run can delay a write.
-    """
+    """Checks that a key with fields keeps its generation, and so its acknowledged fields, until somebody ends it."""
 
     name = "lasting keys"
     about = "keys"
 
     def __init__(self, view: View) -> None:
         super().__init__(view)
-        self._begun: dict[bytes, tuple[bytes, str]] = {}
+        self._begun: dict[bytes, tuple[bytes, Op]] = {}
+        self._mortal: set[bytes] = set()
 
     def ended(self, op: Op) -> None:
         """Check that the operation is in the same generation as the first one, or as the last one with an excuse."""
-        if op.outcome != OK or not op.generation:
+        if op.outcome == MISS and op.base in self._begun:
+            self._check_miss(op)
+        # A read may see a creation that is never acknowledged, and that loses its race.
+        if op.outcome != OK or not op.generation or (op.kind != "write" and op.base not in self._begun):
             return
-        generation, first = self._begun.setdefault(op.base, (op.generation, describe(op)))
-        if op.generation == generation:
+        generation, first = self._begun.setdefault(op.base, (op.generation, op))
+        if op.generation == generation or (op.kind != "write" and op.generation < generation):
             return
-        if self._is_ended(op.base) or self._is_excused(op.base, min(generation, op.generation)):
-            self._begun[op.base] = op.generation, describe(op)
+        earlier = first if generation < op.generation else op
+        if self._is_ended(earlier) or self.may_be_lost(op.base, stamp_time(earlier.generation)):
+            if op.kind == "write" and earlier is first:
+                self._begun[op.base] = op.generation, op
         else:
-            self.fail(f"{describe(op)} is of another generation than {first}, although nobody ended that generation")
+            self.fail(f"{describe(op)} is of another generation than {describe(first)}, which nobody ended")
 
-    def _is_ended(self, base: bytes) -> bool:
-        """Return whether a writer has deleted the key, or may have ended it in another way."""
-        view = self.view
-        if any(x.base == base and (x.expires_at_us or (x.kind, x.slot) == ("delete", base)) for x in view.ops):
-            return True
-        return any(header_slot(header) == base for header in view.evil_headers)
+    def _check_miss(self, op: Op) -> None:
+        generation, first = self._begun[op.base]
+        if not _denies(self.view, op, first) or self._is_ended(first):
+            return
+        if not self.may_be_lost(op.base, stamp_time(generation)):
+            self.fail(f"{describe(op)} finds nothing, although nobody ended the generation of {describe(first)}")
 
-    def _is_excused(self, base: bytes, generation: bytes) -> bool:
-        view = self.view
-        if view.revoked or self._are_many_new(base) or _may_be_forgotten(view, base, generation):
-            self.leave_out(_FORGOTTEN)
-            return True
-        if view.lossless and not {"loss", "lateness"} & set(view.features):
-            return False
-        writes = (x for x in view.ops if x.base == base and x.kind != "read")
-        if all((x.end_us or view.now_us) - x.start_us < view.configuration.grace_us for x in writes):
-            return False
-        self.leave_out("keys with a slow write")
-        return True
+    def forgetting(self, leaving: list[Op]) -> None:
+        """Record keys that may disappear."""
+        self._mortal.update(op.base for op in leaving if _may_end(op))
 
-    def _are_many_new(self, slot: bytes) -> bool:
-        groups = [{config.nodes[i].key for i in config.group_of(slot).members} for config in self.view.chain]
-        return any(len(later - earlier) > self.view.configuration.f for earlier, later in pairwise(groups))
+    def _is_ended(self, first: Op) -> bool:
+        """Return whether a writer may have ended the generation of `first`, by a deletion or in another way."""
+        view, base = self.view, first.base
+        for op in view.ops:
+            is_earlier = op.kind == "delete" and op.outcome == OK and (op.end_us or 0) < first.start_us
+            if op.base == base and _may_end(op) and (op.expires_at_us or not is_earlier):
+                return True
+        return base in self._mortal or any(header_slot(header) == base for header in view.evil_headers)

@@ -21,6 +21,7 @@ from sim.checkers import Checker
 from sim.checkers.liveness import HALVINGS
 from sim.engine.epochs import NOT_YET_US, Epochs
 from sim.engine.layout import configuration_of, graph_for
+from sim.engine.losses import Losses
 from sim.engine.own_parts import as_judged, calls_for
 from sim.engine.plan import (
     Plan,
@@ -28,7 +29,6 @@ from sim.engine.plan import (
     compares,
     keeps_state,
     liars_in,
-    lossless,
     reachable,
 )
 from sim.settings import SimConfig, name_of
@@ -72,7 +72,7 @@ class Cluster:
         self.calm = calm(judged)
         self.reachable = reachable(judged)
         self.compares = compares(judged)
-        self._is_lossless = lossless(judged)
+        self._losses = Losses(self)
         self.keeps_state = keeps_state(judged)
         self.exact_loss_us = TIME_US_MAX
         self.has_accepted_old = False
@@ -253,10 +253,9 @@ class Cluster:
         """The true time."""
         return self.world.now_us
 
-    @property
-    def lossless(self) -> bool:
-        """True if nothing has happened that excuses the loss of an acknowledged write."""
-        return self._is_lossless and (self.epochs is None or not self.epochs.is_hasty)
+    def excuse_for_loss(self, slot: bytes, time_us: int) -> str:
+        """See `View.excuse_for_loss`."""
+        return self._losses.excuse(slot, time_us)
 
     @property
     def hampered(self) -> bool:
@@ -381,6 +380,7 @@ class Cluster:
         self.chain.append(successor)
         self.epochs.ordered, self.epochs.is_coming = None, False
         self.configuration = successor
+        self._losses.count_faults()
         if successor.loss_accepted_epoch == successor.epoch and self._lacking_count():
             self.exact_loss_us, self.has_accepted_old = min(self.exact_loss_us, self.now_us), True
         for key, since_us in self.revoked.items():
@@ -399,6 +399,7 @@ class Cluster:
 
     def restarted(self) -> None:
         """Called when a correct node has restarted. It can no longer report the shards that it left."""
+        self._losses.count_faults()
         if self._lacking_count() > 1:
             self.exact_loss_us = min(self.exact_loss_us, self.now_us)
         if self.epochs is not None:
@@ -419,10 +420,9 @@ class Cluster:
     def _is_inexcusable(self, op: Op) -> bool:
         """Return whether nothing excuses a miss of this key, so that a miss breaks §5.4.
 
-        A miss is excused if a floor rose on a correct node, because that node may have evicted, dropped or lost the
-        key. It is also excused if a Byzantine writer deleted the key.
+        A miss is excused if the run has left the promise for the key's shard, or if a Byzantine writer deleted the key.
         """
-        if any(node.node.slots.floor_max_us for node in self.nodes if not node.is_byzantine):
+        if self.excuse_for_loss(op.slot, 1):
             return False
         if op.type:
             # A key with fields: somebody may also have deleted it, or given it a time to live.

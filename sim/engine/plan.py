@@ -95,7 +95,6 @@ _HINDERING: Final = (
     *("loss", "lateness", "partition", "one_way", "crash", "wipe", "slow", "revoke", "ambush", "rolling", "epochs"),
     *("sessions", "disk"),
 )
-_LOSING_FEATURES: Final = ("partition", "one_way", "crash", "wipe", "slow", "revoke", "ambush", "evict", "few_promises")
 _DISTURBING: Final = (*_HINDERING, "evict", "expire")
 
 
@@ -173,15 +172,6 @@ def keeps_state(plan: Plan) -> bool:
     """Return whether every restarted node still has its stored data."""
     is_kept_by_script = not plan.drama or SCRIPT_NEEDS[plan.drama].keeps_state
     return is_kept_by_script and not any(name in plan.features for name in ("wipe", "ambush", "rolling"))
-
-
-def lossless(plan: Plan) -> bool:
-    """Return whether nobody lies, and no node loses more than in a rolling restart."""
-    quiet = not plan.byzantine and not plan.byzantine_writers and not plan.drama
-    quiet = quiet and not ("epochs" in plan.features and "rolling" in plan.features)
-    return quiet and not any(
-        name in plan.features for name in (*_LOSING_FEATURES, "sessions", "disk", "delete", "expire", "lull")
-    )
 
 
 def _with_implied(features: tuple[str, ...]) -> tuple[str, ...]:

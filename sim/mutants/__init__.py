@@ -20,6 +20,7 @@ from sim.mutants import (
     exact_repair,
     fields,
     joining,
+    lasting,
     listings,
     loads,
     nodes,
@@ -50,6 +51,7 @@ MUTANTS: Final[dict[str, Mutant]] = {
     **epochs.catalogue.mutants,
     **client_epochs.catalogue.mutants,
     **joining.catalogue.mutants,
+    **lasting.catalogue.mutants,
     **loads.catalogue.mutants,
     **transactions.catalogue.mutants,
 }

@@ -12,9 +12,9 @@ from quorumcache.core.node.store.held import Held
 from quorumcache.core.node.store.journal import Journal
 from quorumcache.core.node.store.slots import Slots
 from quorumcache.core.node.store.values import Values
-from quorumcache.core.node.upkeep import missed_entries
+from quorumcache.core.node.upkeep import missed_keys
 from quorumcache.core.node.upkeep.anti_entropy import AntiEntropy
-from quorumcache.core.node.upkeep.missed_entries import MissedRegisters
+from quorumcache.core.node.upkeep.missed_keys import MissedKeys
 from quorumcache.core.proofs.certificate import Verifier
 from sim.mutants.base import Catalogue, Patches
 
@@ -190,33 +190,26 @@ def _repair_is_not_journaled(patches: Patches) -> None:
     patches.wrap(AntiEntropy, "_store", make)
 
 
-@add(
-    "8, rule 10: a node takes a register that q peers hold",
-    fast=True,
-    features=("repair", "crash", "delete", "expire"),
-    byzantine_nodes=0,
-    byzantine_writers=0,
-    faults=10,
-    keys=60,
-    operations=150,
-    shards=1,
-)
+@add("8, rule 10: a node takes a key that q peers hold", fast=True, scenario="missed_below_the_floor")
 def _missed_registers_stay_missing(patches: Patches) -> None:
-    patches.set(MissedRegisters, "note", lambda self, slot, source, now_us: None)
+    patches.set(MissedKeys, "note", lambda self, slot, source, now_us: None)
 
 
 @add("8, rule 10: f+1 holders may be a liar and nodes that are behind", scenario="deleted_register")
 def _register_from_f_plus_one(patches: Patches) -> None:
-    def mutant(self: MissedRegisters, answers: list[m.SlotFence]) -> bytes:
-        digests = [each.digest for each in answers if each.digest]
-        return next((each for each in digests if digests.count(each) > self._node.configuration.f), b"")
+    def make(init: Any) -> Any:
+        def mutant(self: MissedKeys, node: Node, **options: Any) -> None:
+            init(self, node, **options)
+            self._q = node.configuration.f + 1
 
-    patches.set(MissedRegisters, "_held_by_quorum", mutant)
+        return mutant
+
+    patches.wrap(MissedKeys, "__init__", make)
 
 
 @add("8, rule 10: a write may still count the answer that the node gave before it forgot", scenario="reaped_too_soon")
 def _register_taken_at_once(patches: Patches) -> None:
-    patches.set(missed_entries, "settling_us", lambda configuration: 0)
+    patches.set(missed_keys, "settling_us", lambda configuration: 0)
 
 
 @add("16, retractions: a node that takes a missed register begins a new incarnation", scenario="deleted_at_one_node")

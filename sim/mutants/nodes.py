@@ -93,7 +93,7 @@ def _no_floor_on_promise_drop(patches: Patches) -> None:
 
 @add("7: the floor is never lowered")
 def _floor_goes_down(patches: Patches) -> None:
-    def mutant(self: Slots, shard: Any, time_us: int) -> None:
+    def mutant(self: Slots, shard: Any, time_us: int, **_: bool) -> None:
         shard.floor_us = time_us
         self.floor_max_us = max(self.floor_max_us, time_us)
 
@@ -206,7 +206,7 @@ def commit_rules(
         if certificate.ballot or not certificate.grants or slots.type_of(header.slot) is not None:
             return store(node, header, held, now_us)
         slot, stamp = header.slot, header.stamp
-        node.untouched.discard(slot)
+        node.missed.pop(slot, None)
         before = slots.current.get(slot)
         if before is not None and before.digest == held.digest:
             return m.OK
@@ -218,7 +218,7 @@ def commit_rules(
                 return m.OK
         elif floor_counts:
             shard = slots.shard(slot)
-            if header.time_us <= shard.floor_us and not any(
+            if header.time_us <= shard.plain_floor_us and not any(
                 p.header.digest == held.digest for p in slots.open.get(slot, ())
             ):
                 if settle_on_evict:

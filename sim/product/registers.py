@@ -10,7 +10,6 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
 
-from sim.product.gaps import LACKED_KEYS
 from sim.product.history import NEVER
 from sim.product.stage import Stage
 from sim.world.clock import START_US
@@ -21,8 +20,6 @@ class _Access:
     value: object
     start_us: int
     end_us: int = NEVER
-    #: False for a loss that may have happened.
-    is_certain: bool = True
 
 
 class Registers:
@@ -53,18 +50,11 @@ class Registers:
         self._stage.report.event(f"{who} has read {self._title} since {(start_us - START_US) / 1e6:.6f}: {dict(found)}")
         self._reads += [(name, _Access(found.get(name), start_us, self._stage.world.now_us)) for name in names]
 
-    def may_lose(self, checker: str, names: Iterable[str], times_us: tuple[int, int] | None) -> None:
-        """Allow that the registers became None between two times (see gaps.py). Call this after the last read."""
-        if times_us is not None and (problem := self.problem()):
-            self._stage.report.leave_out(checker, LACKED_KEYS, f"a node lacked the key, and {problem}")
-            for name in names:
-                self._writes[name].append(_Access(None, *times_us, is_certain=False))
-
     def problem(self) -> str:
         """Return the first read that no write explains, or an empty string."""
         for name, read in self._reads:
             writes = self._writes[name]
-            replaced_us = max(write.start_us for write in writes if write.is_certain and write.end_us < read.start_us)
+            replaced_us = max(write.start_us for write in writes if write.end_us < read.start_us)
             if not any(x.value == read.value and x.start_us <= read.end_us and x.end_us >= replaced_us for x in writes):
                 at = f"{(read.end_us - START_US) / 1e6:.6f}"
                 return (

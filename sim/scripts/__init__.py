@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from sim.scripts import clocks, epochs, exact, exact_epochs, fields, joining, losses, recovery
+from sim.scripts import clocks, epochs, exact, exact_epochs, fields, joining, lasting, losses, recovery
 
 #: Each script is a generator that takes a `Director`. Each `yield` is a wait in microseconds.
 SCRIPTS: Final = {
@@ -60,5 +60,11 @@ SCRIPTS: Final = {
         recovery.hidden_by_half,
         fields.two_generations,
         fields.field_across_epochs,
+        lasting.reaped_while_behind,
+        lasting.lacked_and_denied,
+        lasting.created_twice,
+        lasting.deleted_while_away,
+        lasting.recovered_late,
+        lasting.missed_below_the_floor,
     )
 }

@@ -140,7 +140,7 @@ class Director:
     def found(self, read: Op) -> Iterator[int]:
         """Wait for a read that has to find its key in a run without other faults. Checkers would excuse its miss."""
         yield from self.ended(read)
-        if self.cluster.config.features == () and read.outcome != OK:
+        if self.cluster.config.features in ((), ("repair",)) and read.outcome != OK:
             self.cluster.fail("liveness", f"{describe(read)} had to find its key")
 
     def write_first_entry(self) -> Iterator[int]:

@@ -124,8 +124,11 @@ def _recover_and_read(director: Director) -> Iterator[int]:
 
 def deleted_register(director: Director) -> Iterator[int]:
     """Nodes reap a deletion. Liars and nodes that are behind still show the entry, which nobody may take (§8)."""
+    for node in (director.forgetful, *director.keepers):
+        node.reap_early()
     yield from director.write_first_entry()
     director.cut([director.writer], director.behind)
+    director.hold(m.ReadFullReply, director.cluster.nodes, director.behind)
     yield from director.ended(director.start(director.writer, "delete"))
     yield 12 * director.op_time_us
     yield from director.read_without_keepers()
@@ -133,6 +136,7 @@ def deleted_register(director: Director) -> Iterator[int]:
 
 def reaped_too_soon(director: Director) -> Iterator[int]:
     """A node confirms a deletion, and reaps it while it is on its way to the others. All peers show the entry (§8)."""
+    director.forgetful.reap_early()
     yield from director.write_first_entry()
     yield director.op_time_us
     director.cut([director.writer], director.behind)
@@ -146,6 +150,7 @@ def reaped_too_soon(director: Director) -> Iterator[int]:
 
 def deleted_at_one_node(director: Director) -> Iterator[int]:
     """Only one node gets a deletion, and reaps it. It then takes the older entry that all its peers show (§16)."""
+    director.forgetful.reap_early()
     for liar in director.liars:
         liar.role = None
     yield from director.write_first_entry()

@@ -13,6 +13,7 @@ from typing import Final, Protocol
 
 from quorumcache.core import messages as m
 from quorumcache.core.config import Configuration
+from quorumcache.core.model import TIME_US_MAX
 from quorumcache.core.node.applicant import Applicant, is_member
 from quorumcache.core.node.held_watches import HeldWatches
 from quorumcache.core.node.jobs import TICK_US, AntiEntropyJob, ForwardingJob, Job
@@ -169,6 +170,8 @@ class NodeProcess:
         self._splits = "pieces" in features and self._random.random() < _SPLITTING_NODES
         self._joining_at_crash: Joining = ()
         self._shown_state = "active"
+        self._had_reaped = False
+        self._reaps_early = "repair" not in features  # Without anti-entropy, the node would never reap.
         network.attach(number, self.receive)
         world.at(world.now_us + self._random.randrange(TICK_US), self._tick)
         if "repair" not in features and ("epochs" in features or "revoke" in features):
@@ -203,6 +206,17 @@ class NodeProcess:
         """True if the node has lost or not yet fetched some votes, locks and exact entries."""
         instances = self.node.slots.instances
         return self.wiped or (instances is not None and bool(instances.silent or instances.doubtful))
+
+    @property
+    def has_reaped_early(self) -> bool:
+        """True if the node may have reaped a key before it had caught up."""
+        return self._had_reaped or (self._reaps_early and self.node.slots.reaped_count > 0)
+
+    def reap_early(self) -> None:
+        """From now on, reap without catching up first, as a full node or one of an earlier version does."""
+        self._reaps_early = True
+        for shard in self.node.slots.shards:
+            self.node.slots.catch_up(shard, TIME_US_MAX)
 
     def serves(self, slot: bytes) -> bool:
         """Return whether the node is a member of the group of `slot`."""
@@ -498,7 +512,10 @@ class NodeProcess:
                 return
             else:
                 self.observer.stuck(self, event)
+        self._had_reaped = self.has_reaped_early
         self.node = lifecycle.membership.node
+        if self._reaps_early:
+            self.reap_early()
         self.index = self.node.index
         self.configuration = self.network.configuration = self.node.configuration
         self._timers.update(lifecycle)

@@ -152,7 +152,9 @@ def test_recovery_takes_any_reply_and_ends(replies: list[tuple[int, m.Reply, int
             break
         now_us = max(recovery.deadline_us, now_us + 1)
         recovery.wake(now_us)
-        recovery.outbox.clear()
+        while recovery.outbox:
+            (peer,), request = recovery.outbox.pop()
+            recovery.receive(peer, cluster.nodes[peer].handle(request, now_us), now_us)
     assert recovery.finished
     assert not recovery._requests._open
 

@@ -290,7 +290,7 @@ def a_miss_must_end(t: Transcript) -> None:
 
     The entry is of w1. C knows already that w1 is revoked, and REVOKED never counts. Z is silent. A has the entry. B
     and C have nothing and low floors, so {A, B, C} is a good set, and its entry is written back. B stores it, and C
-    refuses it for ever. Two answers are no quorum, and a third one will not come. At the end of the grace time, the
+    refuses it for ever. Two answers are no quorum, and a third one will not come. After ten grace times, the
     read is a miss.
 
     (§4, read 2; §11, a miss must have a way to end)
@@ -309,7 +309,7 @@ def a_miss_must_end(t: Transcript) -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(commit, "store", store_except_at_c)
         token = reader.read("k")
-        t.wait(S)
+        t.wait(3 * S)
     assert isinstance(reader.outcomes[token], Missed)
 
 
@@ -342,11 +342,11 @@ def promises_age_out(t: Transcript) -> None:
     w2 crashes again and again between prepare and commit, until it has 4 open promises (open_max) at A and B. If
     promises were kept for ever, w2 could never write this slot again, and enough crashed writers would fill every
     table. A promise older than 2 max_skew + op_time = 7 s is dropped. This raises the floor to the time of its stamp,
-    so a late commit of it is refused. The promise is so old that the raised floor blocks no correct client.
+    so that stamp gets no second grant. The promise is so old that the raised floor blocks no correct client.
 
     (§3, prepare rule 7; §11, promises age out instead of blocking)
     """
-    drafts = [Draft(t.world.configuration, "w2", nonce=i).put("k", b"lost", at_us=START_US + i) for i in range(5)]
+    drafts = [Draft(t.world.configuration, "w2", nonce=i).put("k", b"late", at_us=START_US + i) for i in range(5)]
     for draft in drafts:
         for node in "AB":
             t.tell(node, draft.prepare(), "w2")
@@ -355,10 +355,10 @@ def promises_age_out(t: Transcript) -> None:
     t.wait(7 * S + 1)
     for node in "AB":
         t.tell(node, drafts[4].prepare(), "w2")
-    t.say("the commit of the first one comes too late")
+    t.say("a late commit of the first one is still stored")
     t.give(drafts[0].entry(), "AB", "w2")
     t.show()
-    assert slot("k") not in t.world.nodes[0].slots.current
+    assert slot("k") in t.world.nodes[0].slots.current
 
 
 def overtaken(t: Transcript) -> None:

@@ -269,7 +269,7 @@ def test_schedules_can_fail(rule: str, monkeypatch: pytest.MonkeyPatch) -> None:
     So the test above can fail.
     """
     if rule == "floors":
-        monkeypatch.setattr(Slots, "raise_floor", lambda self, shard, time_us: None)
+        monkeypatch.setattr(Slots, "raise_floor", lambda self, shard, time_us, **_: None)
     else:
         good = full_read.good_entries
 

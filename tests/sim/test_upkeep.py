@@ -23,7 +23,7 @@ def engine_of(seed: int, **settings: object) -> Engine:
 def test_a_rolling_restart_restarts_every_node_once_and_all_recover() -> None:
     config = scenarios.load("rolling_restart").but(operations=60)
     engine = Engine(config, 2, plan_of(config, 2))
-    assert engine.lossless
+    assert not engine.excuses["lasting"]
     engine.run()
     assert not engine.record.violations
     assert [node.restart_count for node in engine.nodes] == [1] * 4

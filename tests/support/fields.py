@@ -72,3 +72,11 @@ def generation(client: Client, kind: str, key: str = "k") -> bytes:
     outcome = read(client, base_slot(kind, key))
     assert isinstance(outcome, Found)
     return generation_of(outcome.header)
+
+
+def evict_at(cluster: Cluster, node: int, kind: str) -> None:
+    """Let `node` evict the key, at a time when all nodes are full."""
+    cluster.now_us += 3 * cluster.configuration.max_skew_us
+    cluster.nodes[node].slots.drop(base_slot(kind), evicted=True)
+    for each in cluster.nodes.values():
+        each.slots.memory.pools[0].evicted_us = cluster.now_us

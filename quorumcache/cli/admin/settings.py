@@ -61,6 +61,8 @@ def accept_loss(out: OutOption = None, cluster: ClusterOption = None) -> None:
     this change, they take the latest value that any node still has. That value may be old: a counter may fall, and a
     lock may get a second holder. A key that more than f other nodes have forgotten is dropped. All other keys stay.
 
+    A node that started empty also stops waiting for peers that are gone, and goes on without its older plain keys.
+
     First start all nodes that you can, and wait until quorumcache status --deep names the keys.
 
     Example: [bold]quorumcache admin accept-loss --cluster my-cluster[/bold]

@@ -94,7 +94,7 @@ def draft(context: Context, group: Group, writes: list[PendingWrite], now_us: in
             write.metadata,
         )
         if isinstance(write, FieldWrite):
-            write.stamp, write.is_first = stamp, write.creates is not None
+            write.stamp = stamp
         stamps.append(stamp)
         all_salted.append(salted)
         headers.append(header)

@@ -56,7 +56,7 @@ def move_to_epoch(old: Coordinator, chain: Sequence[Configuration], now_us: int)
         new.exact(slot, change, token)
     is_primary = old.configuration.is_primary
     for write, is_sent in old.unwritten():
-        if write.begins or write.wipes or not write.tokens:
+        if write.begins or not write.tokens:
             continue  # The client made this base or tombstone for a field. That field's write makes it again.
         if is_sent and (found := committing.get(write.slot)) is not None:
             if isinstance(write, FieldWrite):

@@ -61,7 +61,7 @@ class WriteBack:
 class Answer:
     """One node's valid answer for one slot: a certified entry, or absent with its floor.
 
-    `is_unknown` says that the node may have lost the entry of an exact slot.
+    `is_unknown` says that the node may have lost the entry, and has not recovered it yet.
     """
 
     __slots__ = ("entry", "floor_us", "is_unknown", "stamp")
@@ -74,12 +74,23 @@ class Answer:
 
 
 def vouchers_in(tally: Tally[Answer]) -> int:
-    """Return how many nodes vouch that the slot is empty (§4, read 3).
+    """Return how many nodes vouch that an exact slot is empty (§4, read 3).
 
     A node that does not know the slot counts only if all nodes say absent. The entry is then lost, if there was one.
     """
     absent = [answer for answer in tally.answers.values() if answer.entry is None]
     return len(absent) if len(absent) == len(tally.members) else sum(not answer.is_unknown for answer in absent)
+
+
+def plain_vouchers(absent: list[tuple[int, bool]], shown_us: int, q: int) -> int:
+    """Do the same as `vouchers_in` outside exact namespaces. `absent` has each such answer's floor and `is_unknown`.
+
+    If a node shows an entry of `shown_us`, only nodes that have dropped it count. A liar and a node that lags behind
+    both lack it.
+    """
+    if len(absent) >= q:
+        return len(absent)
+    return sum(floor_us >= shown_us and not is_unknown for floor_us, is_unknown in absent)
 
 
 def good_entries(answers: dict[int, Answer], q: int) -> list[tuple[Entry, set[int]]]:
@@ -190,9 +201,7 @@ class FullRead(Operation):
             for other in self._tallies[position].answers.values():
                 if other.entry is not None and other.stamp == entry.stamp and other.entry.header != entry.header:
                     self._context.keep_evidence(other.entry, entry)
-        is_unknown = answer.floor_us >= configuration.first_floor_us(clock_us) and configuration.is_exact(
-            self._slots[position]
-        )
+        is_unknown = answer.floor_us >= configuration.first_floor_us(clock_us)
         self._count(position, node, Answer(entry, answer.floor_us, is_unknown=is_unknown), now_us)
 
     def _count(self, position: int, node: int, answer: Answer, now_us: int) -> None:
@@ -205,7 +214,7 @@ class FullRead(Operation):
     def _evaluate(self, position: int, now_us: int) -> None:
         tally = self._tallies[position]
         q, answers = tally.needed, tally.answers
-        if tally.result_for(vouchers_in(tally)) == WON:
+        if tally.result_for(self._vouchers(position)) == WON:
             self._finish(position, None, now_us)
             return
         write_backs = self._write_backs[position]
@@ -221,6 +230,15 @@ class FullRead(Operation):
                 return
         if not good and len(answers) == len(self._group.members):
             self._finish(position, None, now_us)
+
+    def _vouchers(self, position: int) -> int:
+        tally = self._tallies[position]
+        if self._context.configuration.is_exact(self._slots[position]):
+            return vouchers_in(tally)
+        answers = tally.answers.values()
+        absent = [(each.floor_us, each.is_unknown) for each in answers if each.entry is None]
+        shown_us = max((each.entry.time_us for each in answers if each.entry is not None), default=0)
+        return plain_vouchers(absent, shown_us, tally.needed)
 
     def _write_back(self, position: int, entry: Entry, reporters: set[int], q: int) -> WriteBack:
         context = self._context
@@ -247,7 +265,7 @@ class FullRead(Operation):
         tokens = self._tokens[position]
         if entry is None:
             context.counts["reads_missed"] += 1
-            context.finish(tokens, Missed(vouchers_in(self._tallies[position])))
+            context.finish(tokens, Missed(self._vouchers(position)))
         else:
             cluster_us = context.clock.time_us(now_us)
             outcome = outcome_of(entry.header, entry.salted, cluster_us, context.configuration.q)
@@ -279,7 +297,7 @@ class FullRead(Operation):
         for position, tally in self._open():
             silent = [node for each in self._write_backs[position].values() for node in each.holders.silent()]
             silent += [node for node in tally.silent() if node not in self._replied]
-            tally.grace_us = wait_before_miss_us(self._context, grace_us, vouchers_in(tally), silent)
+            tally.grace_us = wait_before_miss_us(self._context, grace_us, self._vouchers(position), silent)
             if tally.result() == WON and now_us >= min(self.end_us, tally.grace_end_us):
                 self._finish(position, None, now_us)
         if self.finished:

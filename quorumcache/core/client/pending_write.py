@@ -45,7 +45,6 @@ class PendingWrite:
         "tokens",
         "value",
         "was_sent",
-        "wipes",
     )
 
     def __init__(
@@ -77,8 +76,6 @@ class PendingWrite:
         self.first_bound_us: int | None = None
         #: Whether this is a base that begins a generation, with fields in the same batch.
         self.begins = False
-        #: Whether this is a tombstone that only makes way for a new generation. Another client's tombstone serves too.
-        self.wipes = False
         #: In mode primary: node -> how often it claimed to have a newer entry. None before the first claim.
         self.newer: dict[int, int] | None = None
         #: Whether nodes may hold a write that this one replaced, or in mode primary this one in an earlier epoch.
@@ -100,7 +97,7 @@ class PendingWrite:
 
     def written(self, stamp: bytes, *, is_overtaken: bool = False) -> Written:
         """Return the outcome of the write, which has ended with `stamp`."""
-        return Written(stamp, overtaken=is_overtaken and not self.wipes)
+        return Written(stamp, overtaken=is_overtaken)
 
     def size(self) -> int:
         """Return an estimate of the write's bytes in a request."""
@@ -115,27 +112,20 @@ class FieldWrite(PendingWrite):
     - `base_expires_at_us`: the expiry time of the key, if this write creates it.
     - `began_us`: when the write was first flushed.
     - `lookups`: how often it had to look for the generation again.
-    - `blocked`: the live generation that made nodes refuse this write's new base.
     - `tried`, `tried_us`: the generation under which it was last refused, and when.
-    - `missed_us`: the cluster time of the last read that found no base.
     - `committed`: the last generation under which a commit was sent. Once it is set, readers may have seen the write.
-    - `given_up`: a generation that reads find, but under which no quorum accepted the write in time.
-    - `stamp`, `is_first`: the stamp of the last attempt, and whether that attempt began a generation.
+    - `stamp`: the stamp of the last attempt.
     - `bound_us`: no generation after this time was complete when the write began. None until it is known.
     """
 
     __slots__ = (
         "base_expires_at_us",
         "began_us",
-        "blocked",
         "bound_us",
         "committed",
         "creates",
         "details",
-        "given_up",
-        "is_first",
         "lookups",
-        "missed_us",
         "stamp",
         "tried",
         "tried_us",
@@ -157,14 +147,10 @@ class FieldWrite(PendingWrite):
         self.base_expires_at_us = base_expires_at_us
         self.began_us = 0
         self.lookups = 0
-        self.blocked = b""
         self.tried = b""
         self.tried_us = 0
-        self.missed_us = 0
         self.committed = b""
-        self.given_up = b""
         self.stamp = b""
-        self.is_first = False
         self.bound_us: int | None = None
 
     @property

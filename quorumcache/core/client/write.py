@@ -303,13 +303,8 @@ class WriteBatch(Operation):
         wait_us = raise_time(write, stamp, proved, floors, context.configuration, cluster_us)
         context.retry(write, now_us + wait_us, now_us)
 
-    def _overtaken(
-        self, write: PendingWrite, stamp: bytes, above: bytes, now_us: int, entry: Entry | None = None
-    ) -> None:
-        """Complete the entry with stamp `above`, and order `write` just before it (§4, write 3).
-
-        If a refusal has shown that `entry`, the client commits it without reading the slot first.
-        """
+    def _overtaken(self, write: PendingWrite, stamp: bytes, above: bytes, now_us: int) -> None:
+        """Complete the entry with stamp `above`, and order `write` just before it (§4, write 3)."""
         context = self._context
 
         def finish(done: bool, at_us: int) -> None:
@@ -321,7 +316,7 @@ class WriteBatch(Operation):
 
         generation = write.metadata[:STAMP_BYTES]
         context.schedule(
-            Overtaken(context, self._group, write.slot, above, write.deadline_us, finish, now_us, generation, entry)
+            Overtaken(context, self._group, write.slot, above, write.deadline_us, finish, now_us, generation)
         )
 
     # --- commit ---

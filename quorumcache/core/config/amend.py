@@ -34,12 +34,10 @@ def set_cluster(config: Configuration, **settings: Any) -> Configuration:
 
 
 def accept_loss(config: Configuration) -> Configuration:
-    """Unblock exact keys after more than f nodes lost their memory (docs/operate/lost-memory.md).
+    """End recoveries and unblock exact keys after more than f nodes failed (docs/operate/lost-memory.md).
 
     Nodes then take the latest entry that other nodes report, although a newer entry may have been lost.
     """
-    if not config.exact_prefixes:
-        raise fault("namespaces", "none has the type exact, so no loss can block a key")
     return successor_of(config, loss_accepted_epoch=config.epoch + 1)
 
 

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from quorumcache.core import messages as m
 from quorumcache.core.messages.verification import check_leaves, check_position
-from quorumcache.core.model import SLOT_WITHOUT_METADATA_AT, STAMP_AT, Header, Malformed, digest_of
+from quorumcache.core.model import SLOT_WITHOUT_METADATA_AT, STAMP_AT, Header, Malformed, digest_of, stamp_time
 from quorumcache.core.node import exact, fields, misbehaviour, primary
 from quorumcache.core.node.state import NodeState
 from quorumcache.core.node.store import bulk
 from quorumcache.core.node.store.held import Held, Promise
 from quorumcache.core.proofs.certificate import Batch, check_value, check_value_of
+from quorumcache.core.types.base import rank_of
 
 
 def commit(node: NodeState, request: m.Commit, now_us: int) -> m.Reply:
@@ -38,7 +39,7 @@ def commit_bundle(
         check_leaves(bundle)
         batch = Batch(certificate, leaves, counts)
     slots, q, is_this_epoch = node.slots, configuration.q, configuration is node.configuration
-    open_, current, types, untouched = slots.open, slots.current, slots.types, node.untouched
+    open_, current, types, missed = slots.open, slots.current, slots.types, node.missed
     writer, group_id = certificate.writer, certificate.group
     # The fast path: slot -> entry and promise, for entries that every rule allows. The promise is the slot's only one,
     # the key has no fields, and the stamp is above the current entry and all floors.
@@ -84,7 +85,7 @@ def commit_bundle(
                     and header.time_us > slots.floor_max_us
                     and not (types and slot[: 1 + slot[0]] in types)
                     and slot not in fast
-                    and slot not in untouched
+                    and slot not in missed
                 ):
                     fast[slot] = held, promise
                     codes.append(m.OK)
@@ -111,9 +112,10 @@ def store(node: NodeState, header: Header, held: Held, now_us: int) -> int:
         return m.REVOKED
     if certificate.ballot:
         return exact.store(node, header, held, now_us)
+    if slot in node.missed:
+        _note_missed(node, header)
     if slots.types and (kind := slots.type_of(header.slot)) is not None:
         return fields.store(node, kind, header, held, now_us)
-    node.untouched.discard(slot)
     if before is not None:
         if stamp <= before.stamp:
             if stamp == before.stamp:
@@ -121,7 +123,7 @@ def store(node: NodeState, header: Header, held: Held, now_us: int) -> int:
             return m.OK
     elif header.time_us <= slots.floor_max_us:
         shard = slots.shard(slot)
-        if header.time_us <= shard.floor_us and not any(
+        if header.time_us <= shard.plain_floor_us and not any(
             p.header.digest == held.digest for p in slots.open.get(slot, ())
         ):
             if slots.frozen and slot in slots.open:
@@ -137,6 +139,15 @@ def store(node: NodeState, header: Header, held: Held, now_us: int) -> int:
     return m.OK
 
 
+def _note_missed(node: NodeState, header: Header) -> None:
+    """Keep the node from taking less from its peers than it confirms with this commit (§8, rule 10)."""
+    slot, rank = header.slot, rank_of(header.raw)
+    if stamp_time(rank) > node.slots.floor_of(slot) or slot in node.slots.open:
+        del node.missed[slot]  # The node may store the key, confirm fields, and drop it again.
+    else:
+        node.missed[slot] = max(node.missed[slot], rank)
+
+
 def _store_fast(
     node: NodeState, fast: dict[bytes, tuple[Held, Promise]], now_us: int, codes: bytearray, floors: list[int]
 ) -> None:
@@ -149,5 +160,7 @@ def _store_fast(
 
 
 def _note_code(node: NodeState, code: int, header: Header, codes: bytearray, floors: list[int]) -> None:
+    if code == m.OK and header.metadata and fields.is_contested(node, header):
+        code = m.RECOVERING
     codes.append(code)
-    floors.append(node.slots.shard(header.slot).floor_us if code == m.EVICTED else 0)
+    floors.append(node.slots.floor_of(header.slot) if code == m.EVICTED else 0)

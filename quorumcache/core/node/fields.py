@@ -56,6 +56,7 @@ def refusal_of(node: NodeState, kind: FieldType, wanted: Promise, now_us: int) -
     slots = node.slots
     slot, stamp = header.slot, header.stamp
     base_slot = base_slot_of(slot)
+    _withdraw_bases(node, header)
     held = slots.current.get(slot)
     if held is not None:
         if held.digest == header.digest and misbehaviour.has_granted(node, held):
@@ -77,11 +78,11 @@ def refusal_of(node: NodeState, kind: FieldType, wanted: Promise, now_us: int) -
             return m.Refusal(position, m.GENERATION, 0, key.base.entry())
     elif (
         (generation != stamp or slot != base_slot)
-        and stamp_time(generation) <= shard.floor_us
+        and stamp_time(generation) <= shard.plain_floor_us
         and not any(p.header.stamp == generation and not p.header.metadata for p in slots.open.get(base_slot, ()))
     ):
         # The node can never store this generation: it is below the floor, and its base is not promised.
-        return m.Refusal(position, m.GENERATION, shard.floor_us, None, "the key's generation is gone here")
+        return m.Refusal(position, m.GENERATION, shard.plain_floor_us, None, "the key's generation is gone here")
     if slot == base_slot and generation == stamp and header.kind != DELETE:
         refusal = _refusal_to_begin(node, wanted, key, now_us)
         if refusal is not None:
@@ -127,10 +128,17 @@ def _refusal_to_begin(node: NodeState, wanted: Promise, key: Key | None, now_us:
     So all nodes let the lower stamp pass first, even if they got the two requests in different orders.
     """
     slots = node.slots
-    if key is not None and _is_live(key, now_us):
-        return m.Refusal(wanted.position, m.GENERATION, 0, key.base.entry())
     stamp = wanted.header.stamp
     grace_us = node.configuration.grace_us
+    if key is not None and _is_live(key, now_us) and not key.is_given_up:
+        # The writer has not found the key, so it may be a leftover. No node drops a young key.
+        is_old = stamp_time(key.generation) < now_us - node.configuration.max_skew_us
+        if is_old and key.suspected_us < wanted.header.time_us <= now_us + node.configuration.max_skew_us:
+            key.suspected_us = wanted.header.time_us
+            node.suspects.add(wanted.header.slot, is_urgent=True)
+        if is_old and wanted.header.slot in node.suspects:
+            return m.Refusal(wanted.position, m.BUSY, 0, None, "it asks whether other nodes have dropped the key")
+        return m.Refusal(wanted.position, m.GENERATION, 0, key.base.entry())
     for promise in slots.open.get(wanted.header.slot, ()):
         other = promise.header
         if other.kind == DELETE or other.metadata or other.stamp[STAMP_CLIENT_AT] == stamp[STAMP_CLIENT_AT]:
@@ -138,6 +146,32 @@ def _refusal_to_begin(node: NodeState, wanted: Promise, key: Key | None, now_us:
         if now_us - promise.recorded_us < (grace_us if stamp < other.stamp else 3 * grace_us):
             return m.Refusal(wanted.position, m.BUSY, 0, None, "another writer is beginning this key")
     return None
+
+
+def _later_bases(node: NodeState, header: Header) -> list[Promise]:
+    """Return the open promises for bases that would begin a later generation than that of `header`."""
+    return [
+        promise
+        for promise in node.slots.open.get(base_slot_of(header.slot), ())
+        if promise.header.kind != DELETE
+        and not promise.header.metadata
+        and promise.header.stamp > generation_of(header.raw)
+    ]
+
+
+def _withdraw_bases(node: NodeState, header: Header) -> None:
+    """Note that the client of `header` has given up its own new bases, because it writes under an earlier one."""
+    for promise in _later_bases(node, header):
+        stamp = promise.header.stamp
+        if stamp < header.stamp and stamp[STAMP_CLIENT_AT] == header.stamp[STAMP_CLIENT_AT]:
+            promise.is_withdrawn = True
+
+
+def is_contested(node: NodeState, header: Header) -> bool:
+    """Return whether the node must not confirm a field yet, because a base that it has granted may still end it."""
+    if node.slots.type_of(header.slot) is None or is_base_slot(header.slot):
+        return False
+    return not all(promise.is_withdrawn for promise in _later_bases(node, header))
 
 
 def _is_live(key: Key, now_us: int) -> bool:
@@ -157,7 +191,7 @@ def store(node: NodeState, kind: FieldType, header: Header, held: Held, now_us: 
     generation = rank[:GENERATION_BYTES]
     if key is None:
         shard = slots.shard(slot)
-        if stamp_time(generation) <= shard.floor_us and not (
+        if stamp_time(generation) <= shard.plain_floor_us and not (
             slot == base_slot
             and generation == stamp
             and any(p.header.digest == held.digest for p in slots.open.get(slot, ()))
@@ -204,7 +238,7 @@ def store(node: NodeState, kind: FieldType, header: Header, held: Held, now_us: 
 
 def outline(node: NodeState, request: m.Outline, now_us: int) -> m.Reply:
     """Answer an `Outline` with all entries of a small key, or with the digests of a large key's buckets."""
-    key, floor_us = _key_at(node, request.slot)
+    key, floor_us = _key_at(node, request.slot), node.shown_floor_us(request.slot, now_us)
     if key is None:
         return m.OutlineReply(request.id, now_us, None, floor_us, [], b"")
     base = node.slots.entry_of(key.base)
@@ -224,7 +258,7 @@ def outline(node: NodeState, request: m.Outline, now_us: int) -> m.Reply:
 
 def fields(node: NodeState, request: m.Fields, now_us: int) -> m.Reply:
     """Answer a `Fields` request with a page of the fields in some buckets of a key."""
-    key, _ = _key_at(node, request.slot)
+    key = _key_at(node, request.slot)
     if key is None:
         return m.FieldsReply(request.id, now_us, b"", b"", [], False)
     if len(request.known) % 8:
@@ -256,11 +290,11 @@ def fields(node: NodeState, request: m.Fields, now_us: int) -> m.Reply:
     return m.FieldsReply(request.id, now_us, key.generation, b"".join(digests), entries, False)
 
 
-def _key_at(node: NodeState, slot: bytes) -> tuple[Key | None, int]:
+def _key_at(node: NodeState, slot: bytes) -> Key | None:
     slot_parts(slot)
     if node.slots.type_of(slot) is None or not is_base_slot(slot):
         raise Malformed("this is not the base of a key with fields")
-    return node.slots.keys.get(slot), node.slots.shard(slot).floor_us
+    return node.slots.keys.get(slot)
 
 
 def proof_cost(held: Held) -> int:

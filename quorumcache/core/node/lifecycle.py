@@ -23,7 +23,7 @@ from quorumcache.core.model import Sign, Verify
 from quorumcache.core.node.applicant import left_cluster_error
 from quorumcache.core.node.ballot_signer import BallotSigner
 from quorumcache.core.node.forwarding import Forwarding
-from quorumcache.core.node.jobs import AntiEntropyJob, EpochJob, ForwardingJob, Job, Outbox, RecoveryJob
+from quorumcache.core.node.jobs import AntiEntropyJob, EpochJob, ForwardingJob, Job, LeftoversJob, Outbox, RecoveryJob
 from quorumcache.core.node.key_record import KeyRecord, chain_from
 from quorumcache.core.node.membership import Membership, Moved
 from quorumcache.core.node.node import Node
@@ -33,6 +33,7 @@ from quorumcache.core.node.stored_state import Resumed, StoredState, carry_with,
 from quorumcache.core.node.upkeep.anti_entropy import AntiEntropy
 from quorumcache.core.node.upkeep.epoch_state import Joining, join_without_state, still_joining, to_ask
 from quorumcache.core.node.upkeep.exact_recovery import ExactRecovery
+from quorumcache.core.node.upkeep.leftovers import Leftovers
 from quorumcache.core.node.upkeep.recovery import Recovery
 from quorumcache.core.proofs.certificate import Verifier
 from quorumcache.core.proofs.evidence import INCARNATION_BYTES
@@ -262,6 +263,10 @@ class Lifecycle:
         self.jobs = [job for job in self.jobs if not job.finished]
         if self.membership.has_requests and not any(isinstance(job, EpochJob) for job in self.jobs):
             self.jobs.append(EpochJob(self.membership, now_us))
+        node = self.membership.node
+        # Most nodes never have a leftover, so they save the sessions of this job.
+        if node.suspects and self.anti_entropy and not any(isinstance(job, LeftoversJob) for job in self.jobs):
+            self.jobs.append(LeftoversJob(Leftovers(node, first_id=self._first_id()), self.anti_entropy.peers, now_us))
 
     def _get_stuck(self, fault: DiskFailed) -> None:
         """Stop all answers and jobs. The next start finds the new epoch in the record, and moves the stored state."""

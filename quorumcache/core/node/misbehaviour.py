@@ -99,7 +99,7 @@ def recall(node: NodeState, proof: Proof) -> None:
 def statement_of(node: NodeState, slot: bytes, challenge: bytes, now_us: int) -> Witnessed:
     """Return the node's answer about `slot`, without its signature."""
     held = node.slots.current.get(slot)
-    floor_us = node.slots.shard(slot).floor_us
+    floor_us = node.slots.floor_of(slot)
     header = b"" if held is None else held.header
     return Witnessed(node.signing_incarnation, challenge, now_us, floor_us, slot, header, b"")
 

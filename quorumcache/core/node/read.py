@@ -100,7 +100,7 @@ def read_full(node: NodeState, request: m.ReadFull, now_us: int) -> m.Reply:
     for slot in request.slots:
         slot_parts(slot)  # Raises Malformed. Only a well-formed slot has a shard.
         held = node.slots.current.get(slot)
-        floor_us = node.slots.shard(slot).floor_us
+        floor_us = node.shown_floor_us(slot, now_us)
         if slot in unknown:
             floor_us = max(floor_us, node.configuration.first_floor_us(now_us))
         answers.append(m.FullAnswer(None if held is None else node.slots.entry_of(held), floor_us))

@@ -20,6 +20,8 @@ from quorumcache.core.node.store.slots import Slots
 from quorumcache.core.types.base import base_slot_of
 
 SUM_BYTES: Final = 16
+#: A node names this for a shard that it recovers, so that no peer relies on having compared it.
+RECOVERING_SUM: Final = bytes(SUM_BYTES)
 #: The most entries that a node hashes for one request. Further shards wait for the next request.
 SUM_WORK_MAX: Final = 20_000
 LIST_ITEMS_MAX: Final = 1024
@@ -35,7 +37,7 @@ def shard_sums(node: NodeState, request: m.ShardSums, now_us: int) -> m.Reply:
             work += len(shard.slots)
             if found and work > SUM_WORK_MAX:
                 break
-        found.append(sum_of(slots, shard))
+        found.append(RECOVERING_SUM if shard.recovering else sum_of(slots, shard))
     return m.ShardSumsReply(request.id, now_us, b"".join(found))
 
 
@@ -54,11 +56,11 @@ def shard_list(node: NodeState, request: m.ShardList, now_us: int) -> m.Reply:
     shard = node.shard_numbered(request.shard)
     page = heapq.nsmallest(LIST_ITEMS_MAX + 1, (slot for slot in shard.slots if slot > request.after))
     more = len(page) > LIST_ITEMS_MAX
-    items = [m.Named(slot, slots.digest_at(slot), _time_at(slots, slot)) for slot in page[:LIST_ITEMS_MAX]]
+    items = [m.Named(slot, slots.digest_at(slot), time_at(slots, slot)) for slot in page[:LIST_ITEMS_MAX]]
     return m.ShardListReply(request.id, now_us, items, more)
 
 
-def _time_at(slots: Slots, slot: bytes) -> int:
+def time_at(slots: Slots, slot: bytes) -> int:
     """Return the time that is compared with floors: the entry's, or the generation's if the key has fields."""
     key = slots.keys.get(slot)
     return slots.current[slot].time_us if key is None else stamp_time(key.generation)
@@ -72,9 +74,9 @@ def report(node: NodeState, request: m.Report, now_us: int) -> m.Reply:
     page, more, partial = page_of(
         node.slots, shard, request.after, m.REPORT_ENTRIES_MAX, m.REPLY_VALUES_BYTES_MAX, request.since_us
     )
-    return m.ReportReply(
-        request.id, now_us, shard.floor_us, [node.slots.entry_of(held) for held in page], more, partial
-    )
+    # A node that joins also takes exact entries from its second report.
+    floor_us = shard.floor_us if request.since_us and node.slots.instances is not None else shard.plain_floor_us
+    return m.ReportReply(request.id, now_us, floor_us, [node.slots.entry_of(held) for held in page], more, partial)
 
 
 def page_of(

@@ -11,6 +11,7 @@ from quorumcache.core.node.ballot_signer import BallotSigner
 from quorumcache.core.node.forwarding import Forwarding
 from quorumcache.core.node.store.held import Shard
 from quorumcache.core.node.store.slots import Slots
+from quorumcache.core.node.store.suspects import Suspects
 from quorumcache.core.node.store.values import SMALL_VALUE_BYTES_MAX, Values
 from quorumcache.core.proofs.certificate import Verifier
 from quorumcache.core.proofs.evidence import Proof
@@ -94,8 +95,10 @@ class NodeState:
         )
         #: When the node begins to ask its peers for the votes and locks that it lost.
         self.silent_until_us = 0
-        #: Empty registers that the node may fill from its peers. Any commit removes its slot (§8, rule 10).
-        self.untouched: set[bytes] = set()
+        #: Absent keys that the node may take from its peers, each with the highest rank that the node has confirmed
+        #: meanwhile (§8, rule 10).
+        self.missed: dict[bytes, bytes] = {}
+        self.suspects = Suspects()
         #: Proofs of misbehaviour of other nodes and writers, one for each convicted key.
         self.evidence: list[Proof] = []
         self.accused: set[bytes] = set()
@@ -119,6 +122,13 @@ class NodeState:
         who = f"{self.rights.name_of(key)}: {what}"
         if who in self.denied_counts or len(self.denied_counts) < self.limits.denied_max:
             self.denied_counts[who] = self.denied_counts.get(who, 0) + 1
+
+    def shown_floor_us(self, slot: bytes, now_us: int) -> int:
+        """Return the floor for the answer to a read. A recovering node names that of a fresh start."""
+        floor_us, configuration = self.slots.floor_of(slot), self.configuration
+        if self.slots.shard(slot).recovering and not configuration.is_exact(slot):
+            return max(floor_us, configuration.first_floor_us(now_us))
+        return floor_us
 
     def served_group(self, group_id: bytes) -> Group:
         """Return the group that a request names. Raises Malformed unless this node is a member of it."""

@@ -126,5 +126,5 @@ class WatchLoad(Load):
         if op.kind == "read" or op.outcome != OK or op.overtaken or op.start_us <= max(self._began_us, self._gap_us):
             return False
         correct = [node.node.slots for node in self.cluster.nodes if not node.is_byzantine]
-        is_kept = all(slots.shard(op.slot).floor_us < stamp_time(op.stamp) for slots in correct)
+        is_kept = all(slots.floor_of(op.slot) < stamp_time(op.stamp) for slots in correct)
         return is_kept and self._reached.get(op.slot, b"") < op.stamp

@@ -15,6 +15,7 @@ from sim.product.workloads import (
     commands,
     full,
     journal,
+    lasting,
     leak,
     lifetimes,
     locks,
@@ -42,4 +43,5 @@ WORKLOADS: Final[dict[str, Callable[[Stage], Coroutine[Any, Any, None]]]] = {
     "strings": strings.run,
     "journal": journal.run,
     "backends": backends.run,
+    "lasting": lasting.run,
 }

@@ -15,7 +15,6 @@ from quorumcache.ops.revocation import Keeper, Trust
 from quorumcache.ops.stored_keys import open_source
 from sim.product.cluster import Cluster
 from sim.product.environment import FastKey
-from sim.product.gaps import LACKED_KEYS, Gaps
 from sim.product.gateways import Gateways, words
 from sim.product.history import History
 from sim.product.pages import check_pages
@@ -34,7 +33,6 @@ class _Leak:
         self._stage = stage
         self._draw = draw = stage.world.random("workload")
         self._cluster = Cluster(stage)
-        self._gaps = Gaps(self._cluster)
         self._groups = [Group(stage, f"g{i}", draw.choice(COLLECTION_KINDS), 1, delete=1, read=0) for i in range(5)]
         #: The proof that `keep-data` gets. With none, the administrator skips it and restores the backup afterwards.
         self._proof = draw.choice(("backup", "epoch", ""))
@@ -64,10 +62,7 @@ class _Leak:
         found = await self._in_python(_NEW_KEY, _read_values)
         for space, value in _PROGRAM_VALUES.items():
             problem = "" if found[space] == value else f"Python finds {found[space]} in {space}"
-            if not found[space] and self._gaps.of(space, "kept") is not None:
-                stage.report.leave_out("leaked-key", LACKED_KEYS, problem)
-            else:
-                stage.report.verdict("leaked-key", problem)
+            stage.report.verdict("leaked-key", problem)
         await check_pages(cluster)
 
     async def _work(self) -> list[Any]:

@@ -11,7 +11,6 @@ from typing import Any, Final
 
 from quorumcache.client import Client
 from sim.product.cluster import Cluster
-from sim.product.gaps import Gaps
 from sim.product.gateways import Error, Gateways, words
 from sim.product.pages import check_pages
 from sim.product.plan import CLOCK_SKEW_US
@@ -52,14 +51,14 @@ class _Shared:
         await self._stage.think()
         await asyncio.gather(*(self._user(is_redis) for is_redis in (False, False, True, self._draw.random() < 0.5)))
 
-    async def finish(self, gaps: Gaps) -> None:
+    async def finish(self) -> None:
         """Read the key from both sides, let it expire, and read it again. No earlier field may come back."""
         for is_last in (False, True):
             await self._programs.insist(self._read_in_python)
             async with asyncio.timeout(HEALING_S_MAX):
                 while not (await _succeeds(self._read_in_redis()) and (is_last or await _succeeds(self._expire()))):  # noqa: ASYNC110
                     await asyncio.sleep(0.5)
-        self._registers.may_lose("shared-maps", _FIELD_NAMES, gaps.of("maps" if self._is_map else "sets", self._key))
+
         self._stage.report.verdict("shared-maps", self._registers.problem())
 
     async def _user(self, is_redis: bool) -> None:
@@ -146,7 +145,7 @@ async def run(stage: Stage) -> None:
     """Check that both sides see each completed write, and nothing that was removed."""
     cluster = Cluster(stage)
     gateways, programs = Gateways(cluster), Programs(cluster, lambda client: client)
-    keys, gaps = list[_Shared](), Gaps(cluster)
+    keys = list[_Shared]()
 
     async def use() -> None:
         while stage.is_faulty:
@@ -157,5 +156,5 @@ async def run(stage: Stage) -> None:
     cluster.start_faults()
     await asyncio.gather(use(), use())
     await stage.healed()
-    await asyncio.gather(*(key.finish(gaps) for key in keys))
+    await asyncio.gather(*(key.finish() for key in keys))
     await check_pages(cluster)

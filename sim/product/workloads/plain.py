@@ -9,7 +9,6 @@ from typing import Any, Final
 
 from quorumcache.redis_store.database import DatabaseNames
 from sim.product.cluster import Cluster
-from sim.product.gaps import Gaps
 from sim.product.gateways import Error, Gateways, words
 from sim.product.history import History
 from sim.product.registers import Registers
@@ -39,13 +38,12 @@ class _Unanswered(Exception):
 
 
 class _Key:
-    """A string, hash or set. `namespace` is where it is stored."""
+    """A string, hash or set."""
 
-    def __init__(self, stage: Stage, gateways: Gateways, kind: str, namespace: str) -> None:
+    def __init__(self, stage: Stage, gateways: Gateways, kind: str) -> None:
         self._stage = stage
         self._gateways = gateways
         self._kind = kind
-        self._namespace = namespace
         self._draw = stage.world.random(f"key {kind}")
         self._names = _PLAIN_NAMES[: 1 if kind == "string" else None]
         self._numbers = count()
@@ -56,9 +54,7 @@ class _Key:
             await asyncio.wait([self._stage.spawn(self._call())], timeout=USER_PATIENCE_S)
             await self._stage.think()
 
-    def check(self, gaps: Gaps) -> None:
-        if self._namespace != "exact":
-            self._registers.may_lose("plain-keys", self._names, gaps.of(self._namespace, self._kind))
+    def check(self) -> None:
         self._stage.report.verdict("plain-keys", self._registers.problem())
 
     async def _call(self) -> None:
@@ -92,15 +88,15 @@ class _Key:
 async def run(stage: Stage) -> None:
     """Check that a read has the last completed write or a concurrent one, and that a key can change its type."""
     cluster, strings = Cluster(stage), stage.world.random("workload").choice(("default", "default", "exact"))
-    gateways, gaps = Gateways(cluster, databases={0: DatabaseNames(strings, "maps", "sets")}), Gaps(cluster)
+    gateways = Gateways(cluster, databases={0: DatabaseNames(strings, "maps", "sets")})
     history = History(stage, [b"typed"])
     for command, expected in _CHANGES_OF_TYPE:
         (reply,) = await history.insist(gateways, words(*command.split()))
         stage.report.verdict("plain-keys", f"the reply to {command} is {reply}" * (reply != expected))
-    keys = [_Key(stage, gateways, *each) for each in (("string", strings), ("hash", "maps"), ("set", "sets"))]
+    keys = [_Key(stage, gateways, kind) for kind in ("string", "hash", "set")]
     stage.start_faults()
     cluster.start_faults()
     await asyncio.gather(*(key.use() for key in keys for _ in range(2)))
     await stage.healed()
     for key in keys:
-        key.check(gaps)
+        key.check()

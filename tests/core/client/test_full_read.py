@@ -95,7 +95,7 @@ def test_read_2_a_write_back_counts_ok_and_evicted_only(code: int, found: bool) 
     outcome = read(client, "a")
     assert isinstance(outcome, Found) == found
     if not found:
-        assert outcome == Missed(1), "only one node must vouch for the miss"
+        assert outcome == Missed(0), "a node that only lacks the entry must not vouch for the miss"
 
 
 def test_read_2_no_good_set_among_all_answers_is_a_miss() -> None:
@@ -125,7 +125,7 @@ def test_read_2_a_read_ends_even_if_the_write_back_of_the_only_good_set_fails() 
     cluster.advance(2 * S - 1)
     assert token not in client.outcomes
     cluster.advance(1)
-    assert client.outcomes[token] == Missed(1)
+    assert client.outcomes[token] == Missed(0)
     assert client.core.deadline_us is None
 
 

@@ -39,14 +39,22 @@ def test_a_node_that_is_a_second_late_still_counts(wanted: bytes) -> None:
 
 
 def test_the_wait_ends_before_op_time(wanted: bytes) -> None:
-    assert outcome_after(begin_read(wanted), 3 * S) == Missed(1)
+    assert outcome_after(begin_read(wanted), 3 * S) == Missed(0)
 
 
 def test_an_unreachable_node_is_not_waited_for(wanted: bytes) -> None:
     client = begin_read(wanted)
     client.core.reachable(3, False)
-    assert outcome_after(client, S) == Missed(1)
+    assert outcome_after(client, S) == Missed(0)
 
 
 def test_a_miss_that_enough_nodes_vouch_for_does_not_wait(wanted: bytes) -> None:
-    assert outcome_after(begin_read(wanted, empty=(0, 1)), S) == Missed(2)
+    client = begin_read(wanted, empty=())
+    for node in (0, 1):
+        slots = client.cluster.nodes[node].slots
+        slots.drop(slots.place_of(wanted))
+    assert outcome_after(client, S) == Missed(2)
+
+
+def test_recovering_nodes_do_not_vouch_against_a_shown_entry(wanted: bytes) -> None:
+    assert outcome_after(begin_read(wanted, empty=(0, 1)), 3 * S) == Missed(0)

@@ -10,7 +10,7 @@ from quorumcache.core.client.refusal import backoff_us
 from quorumcache.core.model import PUT
 from tests.support.batches import Draft
 from tests.support.cluster import Client
-from tests.support.fields import base_slot, cluster_of, delete_key, generation, put, value_of
+from tests.support.fields import base_slot, cluster_of, delete_key, evict_at, generation, put, value_of
 from tests.support.steps import finish, kinds
 
 S = 1_000_000
@@ -153,15 +153,14 @@ def test_a_liar_that_shows_and_hides_a_key_in_turn_cannot_block_it() -> None:
     """§6, writer: A liar that shows a key to some reads and hides it from others cannot block the key.
 
     One correct node has evicted the key. If a read finds the key, no quorum accepts a field. If a read misses it, the
-    nodes that have the key refuse a new generation. After three fifths of `op_time`, the writer ends the generation
-    that it tried in vain.
+    nodes that have the key keep it. After three fifths of `op_time`, the writer asks for one all the same,
+    and the full nodes give the key up.
     """
     cluster = cluster_of()
     other, client = cluster.client("w2"), cluster.client("w1")
     finish(other, put(other, "map", b"a"))
     cluster.now_us += 10 * S
-    slots = cluster.nodes[0].slots
-    slots.drop(base_slot("map"))
+    evict_at(cluster, 0, "map")
     cluster.lies[1] = switching_liar()  # type: ignore[assignment]
     for name in (b"x", b"y", b"z"):
         token = put(client, "map", name, b"1")

@@ -143,10 +143,10 @@ def test_a_committed_write_is_not_proposed_again_in_its_generation() -> None:
             seen.add((generation_of(held.header), header_stamp(held.header)))
         cluster.advance(100_000)
     assert len(seen) == len({of for of, _ in seen}) == 1
-    # When its patience is over, the client ends that generation and writes the field under another one.
     outcome = client.outcomes[token]
-    assert isinstance(outcome, Written)
-    assert outcome.generation not in {of for of, _ in seen}
+    assert isinstance(outcome, Failed)
+    assert outcome.kind == "unknown"
+    assert slot_at("map", b"a") in cluster.nodes[1].slots.current
     assert is_quiet(client)
 
 

@@ -10,7 +10,18 @@ from quorumcache.core.config.rules import TYPES
 from quorumcache.core.model import PUT
 from quorumcache.core.types import FIELD_TYPES
 from quorumcache.core.types.base import generation_of
-from tests.support.fields import base_slot, cluster_of, delete_key, generation, put, read, remove, slot_at, value_of
+from tests.support.fields import (
+    base_slot,
+    cluster_of,
+    delete_key,
+    evict_at,
+    generation,
+    put,
+    read,
+    remove,
+    slot_at,
+    value_of,
+)
 from tests.support.steps import finish, is_quiet
 
 S = 1_000_000
@@ -305,18 +316,18 @@ def _grants_nothing(request: m.Request, reply: m.Reply) -> m.Reply | None:
 
 @pytest.mark.parametrize("lie", [_takes_no_commits, _grants_nothing])
 def test_a_liar_who_names_a_generation_cannot_keep_a_key_from_being_written(lie: object) -> None:
-    """§5.6 and §6: If reads find a key but no quorum accepts writes to it, the writer wipes the key."""
+    """§5.6 and §6: If reads find a key but no quorum accepts writes to it, full nodes give it up."""
     cluster = cluster_of()
     client = cluster.client()
     finish(client, put(client, "set", b"a"))
-    cluster.nodes[0].slots.drop(base_slot("set"))
+    evict_at(cluster, 0, "set")
     cluster.lies[3] = lie  # type: ignore[assignment]
     assert isinstance(finish(client, put(client, "set", b"b")), Written)
     assert value_of(cluster.client("w2"), "set") == {b"b"}
 
 
-def test_a_new_time_to_live_that_no_quorum_accepts_is_a_miss() -> None:
-    """A touch that no quorum accepts is a miss. Unlike the write of a field, it does not wipe the key.
+def test_a_new_time_to_live_that_no_quorum_accepts_fails() -> None:
+    """A touch that no quorum accepts fails. A miss would deny a key that exists.
 
     One node evicted the key. A liar shows the key, but grants nothing. The other two nodes still have the key, so it
     can be read.
@@ -327,7 +338,7 @@ def test_a_new_time_to_live_that_no_quorum_accepts_is_a_miss() -> None:
     cluster.nodes[0].slots.drop(base_slot("set"))
     cluster.lies[3] = _grants_nothing
     client.core.write(base_slot("set"), PUT, b"", cluster.now_us + 10 * S, "touch")
-    assert isinstance(finish(client, "touch"), Missed)
+    assert isinstance(finish(client, "touch"), Failed)
     assert value_of(cluster.client("w2"), "set") == {b"a"}
 
 

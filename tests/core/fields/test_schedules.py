@@ -20,7 +20,6 @@ import pytest
 from quorumcache.core import messages as m
 from quorumcache.core.client.outcome import Found, Written
 from quorumcache.core.model import DELETE, PUT, Entry, digest_of, header_slot, parse_header, stamp_of
-from quorumcache.core.node.store.field_keys import Key
 from quorumcache.core.node.upkeep.recovery import Recovery
 from quorumcache.core.types.base import field_slot, generation_of, is_base_slot
 from quorumcache.core.types.counter import encode_totals
@@ -489,10 +488,10 @@ def test_fields_are_not_lost(kind: str, wild: bool) -> None:
 
 
 def test_schedules_can_fail(monkeypatch: pytest.MonkeyPatch) -> None:
-    """If keys do not keep their barriers, a schedule finds a node that contradicts itself.
+    """If floors do not rise, a schedule finds a node that breaks its word.
 
     So the test above can fail.
     """
-    monkeypatch.setattr(Key, "raise_barrier", lambda self, time_us: None)
-    with pytest.raises(AssertionError, match="under one stamp"):
-        run_many(range(209, 210), "siblings", 1, True)
+    monkeypatch.setattr("quorumcache.core.node.store.slots.Slots.raise_floor", lambda *_, **__: None)
+    with pytest.raises(AssertionError, match="replay with"):
+        run_many(range(20), "siblings", 1, True)

@@ -7,7 +7,7 @@
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple
+from typing import Final
 
 from quorumcache.core import messages as m
 from quorumcache.core.client.context import Context
@@ -16,7 +16,6 @@ from quorumcache.core.client.fields.refusal import (
     GenerationConflict,
     generation_conflict_in,
     should_wait_for_base,
-    tombstone_in,
 )
 from quorumcache.core.client.full_read import commit_of
 from quorumcache.core.client.outcome import NO_PERMISSION, UNAVAILABLE, Failed
@@ -25,19 +24,10 @@ from quorumcache.core.client.refusal import raise_time
 from quorumcache.core.client.write import ASKED, CERTIFIED, LEFT, CommitPart, Refused, WriteBatch
 from quorumcache.core.config import Group
 from quorumcache.core.model import STAMP_BYTES, Certificate, Entry
-from quorumcache.core.types.base import generation_of, is_base_slot
+from quorumcache.core.types.base import is_base_slot
 
 #: How often a node that claims to lack a base gets it at once. A liar would claim that for ever.
 _BASES_GIVEN_MAX: Final = 3
-#: A write whose patience is over waits this fraction of op_time for further nodes to say that its generation has ended.
-_LAST_ANSWERS_SHARE: Final = 32
-
-
-class _Gone(NamedTuple):
-    """The nodes that have dropped the generation of a field, by its place in a commit, and when the first said so."""
-
-    since_us: int
-    nodes: dict[int, set[int]]
 
 
 class FieldBatch(WriteBatch):
@@ -51,8 +41,8 @@ class FieldBatch(WriteBatch):
         super().__init__(context, group, writes, now_us)
         self._generations = generations
         self._certified_bases: set[bytes] = set()
-        #: By the id of a commit.
-        self._gone: dict[int, _Gone] = {}
+        #: The id of a commit -> the place of a field in it -> the nodes that have dropped its generation.
+        self._gone: dict[int, dict[int, set[int]]] = {}
         #: The id of a commit -> node -> how often it lacked a base.
         self._without_base: dict[int, dict[int, int]] = {}
 
@@ -72,7 +62,7 @@ class FieldBatch(WriteBatch):
 
     def _handle(self, refused: Refused, may_wait: bool, now_us: int) -> None:
         context, configuration = self._context, self._context.configuration
-        i, write, stamp, refusals, granted, judgement = refused
+        _, write, stamp, refusals, granted, judgement = refused
         generation = write.metadata[:STAMP_BYTES] or stamp
         conflict = generation_conflict_in(context.verifier, write.slot, stamp, generation, refusals, configuration.f)
         for node in conflict.liars:
@@ -84,9 +74,6 @@ class FieldBatch(WriteBatch):
             return
         if write.begins:
             self._base_refused(refused, conflict, now_us)
-        elif write.wipes and (tombstone := tombstone_in(context.verifier, write.slot, stamp, refusals)) is not None:
-            self._leave(i)
-            self._overtaken(write, stamp, tombstone.stamp, now_us, tombstone)  # It wipes the key just as well.
         elif isinstance(write, FieldWrite):
             self._field_refused(refused, write, generation, conflict, may_wait, now_us)
         else:
@@ -102,10 +89,7 @@ class FieldBatch(WriteBatch):
         self._leave(i)
         cluster_us = context.clock.time_us(now_us)
         raise_time(base, stamp, judgement.proved, judgement.floors, configuration, cluster_us)
-        # The fields may later wipe a generation that blocks them. A base that was just written does not count as
-        # blocking, because its writer may still be committing it.
-        is_old = conflict.count > 0 and conflict.newest_us < cluster_us - 3 * configuration.grace_us
-        self._leave_fields(base, None, now_us, conflict, conflict.newest if is_old else b"")
+        self._leave_fields(base, None, now_us, conflict)
         context.finish_write(base, Failed(UNAVAILABLE, base.reason))
 
     def _field_refused(
@@ -147,16 +131,11 @@ class FieldBatch(WriteBatch):
         super()._fail(i, failed, now_us)
 
     def _leave_fields(
-        self,
-        base: PendingWrite,
-        failed: Failed | None,
-        now_us: int,
-        conflict: GenerationConflict | None = None,
-        blocked: bytes = b"",
+        self, base: PendingWrite, failed: Failed | None, now_us: int, conflict: GenerationConflict | None = None
     ) -> None:
         """Take the fields of a refused `base` out of the batch. They end as `failed`, or else retry.
 
-        `conflict` summarises the refusals of the base. `blocked` is an old, live generation that blocks it.
+        `conflict` summarises the refusals of the base.
         """
         for i, write in enumerate(self._writes):
             if isinstance(write, FieldWrite) and write.creates is base and self._states[i] != LEFT:
@@ -165,9 +144,6 @@ class FieldBatch(WriteBatch):
                     self._context.finish_write(write, failed)
                 else:
                     write.time_min_us = max(write.time_min_us, base.time_min_us)
-                    write.blocked = blocked or write.blocked
-                    if conflict is not None and any(generation_of(each) > write.blocked for each in conflict.bases):
-                        write.blocked = b""  # A wipe would end the later generation too.
                     write.reason = base.reason
                     self._generations.relearn(write, now_us, conflict)
 
@@ -192,17 +168,17 @@ class FieldBatch(WriteBatch):
         """EVICTED confirms no field. Like OTHER, it says that the node has dropped the field's generation."""
         places = super()._confirmed(part, node, codes, now_us)
         if m.OTHER in codes or m.EVICTED in codes:
-            gone = self._gone.setdefault(part.request.id, _Gone(now_us, {}))
+            gone = self._gone.setdefault(part.request.id, {})
             for at, code in enumerate(codes):
                 if code in (m.OTHER, m.EVICTED) and isinstance(self._writes[part.positions[at]], FieldWrite):
-                    gone.nodes.setdefault(at, set()).add(node)
+                    gone.setdefault(at, set()).add(node)
                     places.discard(at)
         if m.NO_BASE in codes:
             self._give_bases(part, node)
         return places
 
     def _gone_in(self, request_id: int) -> dict[int, set[int]]:
-        return self._gone[request_id].nodes if request_id in self._gone else {}
+        return self._gone.get(request_id, {})
 
     def _complete_some(self, request_id: int, part: CommitPart, now_us: int) -> None:
         super()._complete_some(request_id, part, now_us)
@@ -213,14 +189,12 @@ class FieldBatch(WriteBatch):
     def _relearn_gone(self, request_id: int, part: CommitPart, now_us: int) -> None:
         """Retry fields under another generation, if nodes have dropped theirs and waiting is over."""
         configuration = self._context.configuration
-        for at, nodes in list(self._gone[request_id].nodes.items()):
+        for at, nodes in list(self._gone[request_id].items()):
             i = part.positions[at]
             write = self._writes[i]
             assert isinstance(write, FieldWrite)
             if self._states[i] == CERTIFIED and self._relearn_at_us(part, write, len(nodes)) <= now_us:
                 self._leave(i)
-                if len(nodes) >= configuration.q and self._generations.ends_with_its_generation(write, now_us):
-                    continue
                 self._generations.relearn(write, now_us, is_news=len(nodes) > configuration.n - configuration.q)
         if all(self._states[i] == LEFT for i in part.positions):
             self._drop_part(request_id)
@@ -228,25 +202,10 @@ class FieldBatch(WriteBatch):
     def _relearn_at_us(self, part: CommitPart, write: FieldWrite, gone: int) -> int:
         """Return when `write` looks for another generation, after `gone` nodes have dropped its own."""
         configuration = self._context.configuration
-        if gone <= configuration.n - configuration.q:
-            return self._given_up_us(part, write)
-        # More than f nodes have dropped the generation, so normally retry at once. But if the write's patience is over,
-        # wait for the other answers: once q nodes have dropped the generation, the write may end as overtaken.
-        gone_us = self._gone[part.request.id].since_us
-        is_late = gone < configuration.q and gone_us >= self._generations.patient_until_us(write)
-        if not is_late:
-            return gone_us
-        return max(gone_us + configuration.op_time_us // _LAST_ANSWERS_SHARE, part.sent_us + self.late_us)
-
-    def _given_up_us(self, part: CommitPart, write: FieldWrite) -> int:
-        """Return when `write` stops waiting for q confirmations, and gives up its generation.
-
-        This applies if at most f nodes have dropped the generation. A write gives up a generation only once.
-        """
-        if write.given_up:
-            return write.deadline_us
-        patient_us = self._generations.patient_until_us(write)
-        return max(patient_us, part.sent_us + self._context.configuration.grace_us)
+        if gone > configuration.n - configuration.q:
+            return part.sent_us
+        # These nodes may lie, so wait for the others first.
+        return max(self._generations.patient_until_us(write), part.sent_us + configuration.grace_us)
 
     def _give_bases(self, part: CommitPart, node: int) -> None:
         """Send the missing bases to `node`, and then the commit again."""

@@ -50,10 +50,22 @@ class View:
     bucket number, and `listed` has the numbers of the buckets that the node has listed.
     """
 
-    __slots__ = ("_by_bucket", "base", "buckets", "fields", "floor_us", "generation", "listed", "rank", "sums")
+    __slots__ = (
+        "_by_bucket",
+        "base",
+        "buckets",
+        "fields",
+        "floor_us",
+        "generation",
+        "is_unknown",
+        "listed",
+        "rank",
+        "sums",
+    )
 
-    def __init__(self, base: Entry | None, floor_us: int) -> None:
+    def __init__(self, base: Entry | None, floor_us: int, *, is_unknown: bool = False) -> None:
         self.base = base
+        self.is_unknown = is_unknown
         self.floor_us = floor_us
         self.rank = NO_RANK if base is None else rank_of(base.header)
         self.generation = b"" if base is None else generation_of(base.header)

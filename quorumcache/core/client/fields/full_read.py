@@ -13,7 +13,7 @@ from quorumcache.core import messages as m
 from quorumcache.core.client.context import Context
 from quorumcache.core.client.failures import rejection, too_few
 from quorumcache.core.client.fields.comparison import NO_RANK, Comparison, Tops, View, verify_once
-from quorumcache.core.client.full_read import commit_of, wait_before_miss_us
+from quorumcache.core.client.full_read import commit_of, plain_vouchers, wait_before_miss_us
 from quorumcache.core.client.operation import NEVER_US, Operation
 from quorumcache.core.client.outcome import UNAVAILABLE, Failed, Found, Missed, Outcome, is_gone
 from quorumcache.core.client.tally import LOST, WON, Tally
@@ -241,14 +241,14 @@ class FullKeyRead(Operation):
         if isinstance(reply, m.ReadFullReply) and self._wanted is not None:
             if len(reply.answers) != 1 + len(self._wanted):
                 raise Malformed("answers to other slots than were asked for")
-            view = View(self._base_of(reply.answers[0].entry), reply.answers[0].floor_us)
+            view = self._bare_view(reply.answers[0].entry, reply.answers[0].floor_us, reply.clock_us)
             for slot, answer in zip(self._wanted, reply.answers[1:], strict=True):
                 if answer.entry is not None:
                     self._add(view, answer.entry, slot)
             return view
         if not isinstance(reply, m.OutlineReply) or self._wanted is not None:
             raise Malformed("an answer to another question")
-        view = View(self._base_of(reply.base), reply.floor_us)
+        view = self._bare_view(reply.base, reply.floor_us, reply.clock_us)
         if reply.buckets:
             if view.base is None or len(reply.buckets) % 33:
                 raise Malformed("buckets without a base, or without digests")
@@ -259,6 +259,10 @@ class FullKeyRead(Operation):
             for entry in reply.entries:
                 self._add(view, entry, None)
         return view
+
+    def _bare_view(self, base: Entry | None, floor_us: int, clock_us: int) -> View:
+        is_unknown = floor_us >= self._context.configuration.first_floor_us(clock_us)
+        return View(self._base_of(base), floor_us, is_unknown=is_unknown)
 
     def _base_of(self, entry: Entry | None) -> Entry | None:
         if entry is None:
@@ -284,7 +288,7 @@ class FullKeyRead(Operation):
         """Settle the base, and then the fields of its generation. End the read once both are settled."""
         q = self._context.configuration.q
         views = self._tally.answers
-        absent = sum(view.base is None for view in views.values())
+        absent = self._vouchers()
         if self._tally.result_for(absent) == WON:
             self._end(Missed(absent), now_us)
             return
@@ -317,6 +321,12 @@ class FullKeyRead(Operation):
         fields = self._fields_of(holders, now_us)
         if fields is not None:
             self._end(Found(target.header, b"", target, fields, count_of(fields)), now_us)
+
+    def _vouchers(self) -> int:
+        views = self._tally.answers.values()
+        absent = [(view.floor_us, view.is_unknown) for view in views if view.base is None]
+        shown_us = max((stamp_time(view.generation) for view in views if view.base is not None), default=0)
+        return plain_vouchers(absent, shown_us, self._tally.needed)
 
     @property
     def bound_us(self) -> int | None:
@@ -493,7 +503,7 @@ class FullKeyRead(Operation):
     def wake(self, now_us: int) -> None:
         """End as a miss after a grace time without progress. Send requests again, or fail after op_time."""
         self.late_us = self._context.late_us(self._group, VALUE_COST * (1 + len(self._pool)))
-        vouchers = sum(view.base is None for view in self._tally.answers.values())
+        vouchers = self._vouchers()
         # Only readers (`tokens`) may wait longer than the grace time for a miss. If a write started this read, the
         # write reads again after an uncertain miss (generations.py).
         if self.tokens and not self._progressed:

@@ -1,10 +1,10 @@
 """Finds the generation under which a field is written (§6).
 
 A key's base is the entry that names its generation. A write of a field uses a remembered base, reads the base, or
-creates one in the same batch. A new generation discards all fields of the old one. So the client creates one only if
-f+1 nodes vouch for a miss, or if the write's patience is over (`patient_until_us`).
+creates one in the same batch. A new generation discards all fields of the old one, so nodes refuse it while they hold a
+live key. The client never overrides them: a write that runs out of time fails, and changes no data.
 
-To wipe a key means to end its generation with a tombstone first. A touch is a write of a new time to live.
+A touch is a write of a new time to live.
 """
 
 from __future__ import annotations
@@ -42,11 +42,8 @@ KNOWN_MAX: Final = 65_536
 #: The longest patience of a write, as a fraction of op_time: (numerator, denominator). `_PATIENCE_LEAST` is the
 #: shortest.
 _PATIENCE: Final = (3, 5)
-#: A write gives up a generation only if nodes refused the write under it recently: within this fraction of op_time.
-#: After an older refusal, the write first tries that generation again.
-_RECENT: Final = (2, 5)
 _PATIENCE_LEAST: Final = (2, 5)
-#: The round trips needed to read the key again, wipe it and create it, with half a round trip to spare.
+#: The round trips needed to read the key again, let nodes give it up, and create it, with half a round trip to spare.
 _ROUNDS_LEFT: Final = 6
 #: After this many attempts, a write waits until its patience is over. Nodes allow a writer only four open promises in
 #: each slot.
@@ -58,6 +55,9 @@ _VACANT_MAX: Final = 1024
 #: Limits for the fields in the batch of a new base. Further fields wait until the base is written.
 _WITH_BASE_MAX: Final = 256
 _WITH_BASE_BYTES_MAX: Final = 1 << 20
+_DISAGREEMENT: Final = (
+    "some nodes have the key and others lack it. Bring back the nodes that are down, or delete the key"
+)
 
 
 class OnlyIn(msgspec.Struct, frozen=True):
@@ -127,7 +127,7 @@ class Generations:
         self._known: OrderedDict[bytes, Entry] = OrderedDict()  # base slot -> base
         self._learning: dict[bytes, _Waiting] = {}  # base slot -> writes that wait for its read
         self._vacant: dict[bytes, int] = {}  # base slot -> until when the key counts as absent without a read
-        self._creating: dict[bytes, _Waiting] = {}  # base slot -> writes that wait for its new base or tombstone
+        self._creating: dict[bytes, _Waiting] = {}  # base slot -> writes that wait for its new base
 
     def base_of(self, slot: bytes, generation: bytes) -> Entry | None:
         """Return the remembered base of the key of `slot` if it has this `generation`, else None."""
@@ -150,7 +150,6 @@ class Generations:
         """Return the writes that can be proposed now, in units that must stay together. The others wait for a base."""
         ready: list[list[PendingWrite]] = []
         fresh: dict[bytes, list[FieldWrite]] = {}
-        doomed: dict[bytes, list[FieldWrite]] = {}
         for write in writes:
             if not isinstance(write, FieldWrite):
                 ready.append([write])
@@ -163,9 +162,6 @@ class Generations:
             slot = base_slot_of(write.slot)
             if slot in self._creating and write.slot != slot:
                 self._creating[slot].add(write)
-                continue
-            if write.blocked and write.slot != slot and self._may_wipe(write, slot, now_us):
-                doomed.setdefault(slot, []).append(write)
                 continue
             entry = self._known.get(slot)
             if entry is not None and not self._has_expired(entry, now_us) and self._may_use(write, entry):
@@ -181,8 +177,6 @@ class Generations:
                 continue
             self._learning[slot] = _Waiting(self._context, [write])
             self._learn(slot, now_us)
-        for slot, lost in doomed.items():
-            self._wipe(slot, lost + fresh.pop(slot, []), now_us)
         for slot, created in fresh.items():
             self._vacant.pop(slot, None)
             self._create(slot, created, now_us)
@@ -192,15 +186,12 @@ class Generations:
         return not self._was_tried(write, entry) and not _is_for_another(write, generation_of(entry.header))
 
     def _was_tried(self, write: FieldWrite, entry: Entry) -> bool:
-        """Return whether `write` was committed under this base's generation. Proposed again, it could appear twice."""
-        return write.committed == generation_of(entry.header)
+        """Return whether `write` was committed under this base's generation, or under a later one that will end it."""
+        return write.committed >= generation_of(entry.header)
 
     def _use_base(self, write: FieldWrite, entry: Entry) -> None:
-        generation = generation_of(entry.header)
         write.creates = None
-        if write.blocked != generation:
-            write.blocked = b""  # The blocking generation is gone.
-        write.metadata = generation
+        write.metadata = generation_of(entry.header)
 
     def _has_expired(self, entry: Entry, now_us: int) -> bool:
         expires_at_us = header_expires_at(entry.header)
@@ -218,32 +209,14 @@ class Generations:
 
     def _learned(self, slot: bytes, read: FullKeyRead, outcome: Outcome, now_us: int) -> None:
         context = self._context
-        writes = self._without_ended(read, outcome, self._learning.pop(slot).take(), now_us)
+        writes = self._without_ended(read, outcome, self._learning.pop(slot).take())
         if not writes:
             if slot not in self._creating:  # The base that this client is writing is newer than the read.
                 self._known.pop(slot, None)
             return
         if isinstance(outcome, Found):
             assert outcome.entry is not None
-            self.remember(outcome.entry)
-            recent_us = context.configuration.op_time_us * _RECENT[0] // _RECENT[1]
-            for write in writes:
-                if write.tried == generation_of(outcome.header) and now_us - write.tried_us <= recent_us:
-                    self._give_generation_up(write, write.tried, now_us)
-            writes = self._without_late_touches(slot, writes, generation_of(outcome.header))
-            if any(self._is_lost(write, outcome.entry, now_us) for write in writes):
-                # Reads find this generation, but no quorum accepts writes under it.
-                self._wipe(slot, writes, now_us)
-                return
-            fresh = [write for write in writes if not self._was_tried(write, outcome.entry)]
-            for write in fresh:
-                self._use_base(write, outcome.entry)
-            for write in writes:
-                if self._was_tried(write, outcome.entry):
-                    write.reason = "the key exists, but too few nodes store the write"
-                    self._give_generation_up(write, write.committed, now_us)
-                    self._later(write, now_us)
-            self._propose([[write] for write in fresh], now_us)
+            self._found(slot, outcome.entry, writes, now_us)
             return
         self._known.pop(slot, None)
         if not isinstance(outcome, Missed):
@@ -254,8 +227,6 @@ class Generations:
                 else:
                     context.finish_write(write, outcome)
             return
-        for write in writes:
-            write.missed_us = context.clock.time_us(read.began_us)
         touches = [write for write in writes if write.slot == slot]
         writes = [write for write in writes if write.slot != slot]
         for write in touches:
@@ -263,50 +234,49 @@ class Generations:
         if not writes:
             return
         patient_until_us = min(map(self.patient_until_us, writes))
-        if outcome.vouchers <= context.configuration.f and now_us < patient_until_us:
-            # Too few nodes vouch for the miss. The key may exist at slow nodes, and a new generation would erase it.
+        if not outcome.vouchers and now_us < patient_until_us:
+            # No node has dropped the key, so those that hold it would refuse a new generation.
             for write in writes:
-                write.reason = "the nodes disagree on whether the key exists"
+                write.reason = _DISAGREEMENT
                 self._later(write, now_us)
             return
         self._create(slot, writes, now_us)
 
-    def _without_ended(
-        self, read: FullKeyRead, outcome: Outcome, writes: list[FieldWrite], now_us: int
-    ) -> list[FieldWrite]:
+    def _found(self, slot: bytes, base: Entry, writes: list[FieldWrite], now_us: int) -> None:
+        """Go on with `writes`, after a read has found the live `base`."""
+        self.remember(base)
+        generation, ready, refused = generation_of(base.header), list[FieldWrite](), list[FieldWrite]()
+        for write in writes:
+            refused_us = now_us if write.committed == generation else write.tried_us
+            if _is_for_another(write, generation):
+                self._context.finish_write(write, Missed(0))
+            elif write.tried == generation and write.slot != slot and refused_us >= self.patient_until_us(write):
+                write.tried = b""
+                refused.append(write)
+            elif self._was_tried(write, base):
+                write.reason = "the key exists, but too few nodes store the write"
+                self._later(write, now_us)
+            else:
+                self._use_base(write, base)
+                ready.append(write)
+        self._propose([[write] for write in ready], now_us)
+        if refused:
+            # A liar may show a key that another node has evicted. Nodes with room refuse this base.
+            self._create(slot, refused, now_us)
+
+    def _without_ended(self, read: FullKeyRead, outcome: Outcome, writes: list[FieldWrite]) -> list[FieldWrite]:
         """End the writes that `read` shows to be done or overtaken. Return the others, with `bound_us` set if possible.
 
-        A tombstone at q nodes overtakes a write, unless the tombstone was complete when the write began. After the
-        write's patience is over, a later generation overtakes it too. So a write ends even if its key is deleted again
-        and again.
+        A tombstone at q nodes overtakes a write, unless the tombstone was complete when the write began. So a
+        write ends even if its key is deleted again and again.
         """
         left = []
         for write in writes:
-            if isinstance(outcome, Found):
-                is_late = not write.is_first and now_us >= self.patient_until_us(write)
-                is_overtaken = is_late and self._ends_before(write, generation_of(outcome.header))
-                if is_overtaken or self._is_found(write, outcome):
-                    continue
-            elif self._ends_before_deletion(write, read.tombstone):
+            if self._is_found(write, outcome) or self._ends_before_deletion(write, read.tombstone):
                 continue
             if write.bound_us is None and write.began_us <= read.began_us:
                 write.bound_us = read.bound_us
             left.append(write)
-        return left
-
-    def _without_late_touches(self, slot: bytes, writes: list[FieldWrite], generation: bytes) -> list[FieldWrite]:
-        """Return `writes` without the touches that have given up `generation`. Those touches end as misses.
-
-        Too few nodes still have the key to accept the touch. Unlike a field, a touch never wipes the key. A touch for
-        another generation is a miss too.
-        """
-        left = []
-        for write in writes:
-            is_given_up = write.slot == slot and write.given_up == generation != write.committed
-            if is_given_up or _is_for_another(write, generation):
-                self._context.finish_write(write, Missed(0))
-            else:
-                left.append(write)
         return left
 
     def _is_found(self, write: FieldWrite, outcome: Outcome) -> bool:
@@ -336,13 +306,6 @@ class Generations:
         is_unseen_field = not write.committed and not is_base_slot(write.slot)
         return is_unseen_field and _is_concurrent_end(write, tombstone) and self._end_with(write, tombstone)
 
-    def ends_with_its_generation(self, write: FieldWrite, now_us: int) -> bool:
-        """End `write` as overtaken, after q nodes have dropped its generation. Return whether it ended.
-
-        Its patience has to be over, and the generation must not have ended before the write began.
-        """
-        return now_us >= self.patient_until_us(write) and self._end_with(write, write.metadata[:STAMP_BYTES])
-
     def _end_with(self, write: FieldWrite, generation: bytes) -> bool:
         if not write.stamp or write.bound_us is None or stamp_time(generation) < write.bound_us:
             return False
@@ -359,7 +322,7 @@ class Generations:
             write.bound_us = nth_lowest(bounds, self._context.configuration.q)
 
     def patient_until_us(self, write: FieldWrite) -> int:
-        """Return until when `write` looks for a quorum with the old generation, before it begins a new one.
+        """Return until when `write` looks for a quorum with the old generation, before it asks for a new one.
 
         The patience is shorter if nodes are far away, so that the remaining round trips still fit into op_time.
         """
@@ -370,30 +333,12 @@ class Generations:
         )
         return write.began_us + max(least_us, min(most_us, op_time_us - _ROUNDS_LEFT * self._context.round_us))
 
-    def _give_generation_up(self, write: FieldWrite, generation: bytes, now_us: int) -> None:
-        """Allow `write` to wipe `generation` if the write's patience is over. No quorum accepted the write under it.
-
-        A write does this only once. It spares a young generation, which may still be on its way to a quorum.
-        """
-        young_us = self._context.clock.time_us(now_us) - 3 * self._context.configuration.grace_us
-        if not write.given_up and now_us >= self.patient_until_us(write) and stamp_time(generation) < young_us:
-            write.given_up = generation
-
-    def _is_lost(self, write: FieldWrite, entry: Entry, now_us: int) -> bool:
-        """Return whether `write` has given up the generation of the base `entry`, and can wipe it now."""
-        slot = header_slot(entry.header)
-        is_given_up = write.given_up == generation_of(entry.header) and write.slot != slot
-        return is_given_up and not self._context.is_in_flight(slot)
-
     def _create(self, slot: bytes, writes: list[FieldWrite], now_us: int) -> None:
         """Propose the base of a new generation, in one batch with `writes`."""
         context = self._context
         if context.is_in_flight(slot):
             for write in writes:  # This client's delete or touch of the key has to end first.
                 self._later(write, now_us)
-            return
-        if any(write.blocked for write in writes):
-            self._wipe(slot, writes, now_us)  # The read missed, but some nodes still keep a generation alive.
             return
         expires_at_us = writes[0].base_expires_at_us
         base = PendingWrite(slot, PUT, b"", expires_at_us, b"", [])
@@ -415,19 +360,6 @@ class Generations:
         self._wait_for(base, rest)
         self._propose([unit], now_us)
 
-    def _wipe(self, slot: bytes, writes: list[FieldWrite], now_us: int) -> None:
-        """Write a tombstone to end a generation that too few nodes hold. `writes` then begin a new generation."""
-        tombstone = PendingWrite(slot, DELETE, b"", 0, b"", [])
-        tombstone.deadline_us = min(write.deadline_us for write in writes)
-        tombstone.on_end = self._base_ended
-        tombstone.wipes = True
-        self._context.mark_in_flight(tombstone)
-        for write in writes:
-            write.blocked = b""
-        self._wait_for(tombstone, writes)
-        self.forget(slot)
-        self._propose([[tombstone]], now_us)
-
     def _wait_for(self, base: PendingWrite, writes: list[FieldWrite]) -> None:
         """Let `writes` wait for `base`. Writes that wait for a read of the old base join them."""
         if (reading := self._learning.get(base.slot)) is not None:
@@ -436,18 +368,14 @@ class Generations:
         self._creating[base.slot] = _Waiting(self._context, writes, base)
 
     def _base_ended(self, base: PendingWrite, outcome: Outcome) -> None:
-        """Release the writes that waited for the new base or tombstone `base`, whether it succeeded or not."""
+        """Release the writes that waited for the new `base`, whether it succeeded or not."""
         waiting = self._creating.pop(base.slot)
         known = self._known.get(base.slot)
-        if base.kind == DELETE or (known is not None and not isinstance(outcome, Written) and self._is_own(known)):
+        if known is not None and not isinstance(outcome, Written) and self._is_own(known):
             self.forget(base.slot)
-        if isinstance(outcome, Written) and base.kind == DELETE and not outcome.overtaken:
-            self._vacate(base.slot, base.deadline_us)  # `route` then creates the key without a read.
         for write in waiting.take():
             write.time_min_us = max(write.time_min_us, base.time_min_us)
             write.reason = base.reason or write.reason
-            if isinstance(outcome, Written):
-                write.blocked = b""
             self._context.make_ready(write)
 
     def _is_own(self, entry: Entry) -> bool:
@@ -484,31 +412,14 @@ class Generations:
                 is_news = write.slot != slot
                 if is_news:
                     self._vacate(slot, now_us + configuration.grace_us)
-            elif generation_of(shown.header) not in (write.blocked, write.given_up):
+            elif generation_of(shown.header) != write.tried:
                 is_news = True
                 self.remember(shown)
             write.time_min_us = max(write.time_min_us, stamp_time(shown.stamp) + 1)
         elif conflict is not None and conflict.absent >= configuration.q and write.slot != slot:
             is_news = True
             self._vacate(slot, now_us + configuration.grace_us)
-        elif creates is None and not is_news:
-            self._give_generation_up(write, generation, now_us)
         self._later(write, now_us, is_news=is_news)
-
-    def _may_wipe(self, write: FieldWrite, slot: bytes, now_us: int) -> bool:
-        """Return whether `write` may wipe the generation that blocks its new one.
-
-        All of these have to hold:
-
-        - The write has failed under that generation. Or a read found no base, although the generation had had three
-          grace times to reach a quorum.
-        - The write's patience is over.
-        - This client has no write of the base in flight.
-        """
-        missed_us = write.missed_us - 3 * self._context.configuration.grace_us
-        is_in_vain = write.blocked == write.tried or stamp_time(write.blocked) < missed_us
-        is_over = is_in_vain and now_us >= self.patient_until_us(write)
-        return is_over and not self._context.is_in_flight(slot)
 
     def _later(self, write: FieldWrite, now_us: int, *, is_news: bool = False) -> None:
         write.lookups += 1

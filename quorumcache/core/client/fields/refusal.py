@@ -102,20 +102,6 @@ def _count_shown_base(
         conflict.shown = proof
 
 
-def tombstone_in(verifier: Verifier, slot: bytes, stamp: bytes, refusals: dict[int, m.Refusal]) -> Entry | None:
-    """Return a certified tombstone of `slot` above `stamp` that a refusal shows with its salt, or None."""
-    for refusal in refusals.values():
-        proof = refusal.proof
-        if refusal.code == m.STALE and proof is not None and proof.salted and header_is_delete(proof.header):
-            try:
-                header = verifier.check_entry(proof)
-            except Malformed:
-                continue
-            if header.slot == slot and header.stamp > stamp:
-                return proof
-    return None
-
-
 def should_wait_for_base(
     refusals: dict[int, m.Refusal], hoped: int, configuration: Configuration, conflict: GenerationConflict, stamp: bytes
 ) -> bool:

@@ -40,8 +40,10 @@ class Key:
         "counts",
         "fields",
         "generation",
+        "is_given_up",
         "newest_us",
         "size",
+        "suspected_us",
     )
 
     def __init__(self, base: Held) -> None:
@@ -50,6 +52,10 @@ class Key:
         self.fields: dict[bytes, Held] = {}
         self.size = 0
         self.barrier_us = 0
+        #: True if the generation is a leftover (§8, rule 11), so that a new one may begin.
+        self.is_given_up = False
+        #: A new base up to this time causes no further question about that.
+        self.suspected_us = 0
         self.newest_us = base.time_us
         self._digest = b""
         self._buckets: dict[int, dict[bytes, bytes]] | None = None
@@ -78,6 +84,7 @@ class Key:
             self.fields = {}
             self.size = 0
             self.generation = generation
+            self.is_given_up = False
             self._buckets = None
         self.base = base
         self.newest_us = max(self.newest_us, base.time_us)

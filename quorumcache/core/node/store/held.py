@@ -12,6 +12,7 @@ from quorumcache.core.messages.exact import Locked
 from quorumcache.core.model import (
     STAMP_AT,
     TIME_AT,
+    TIME_US_MAX,
     Certificate,
     Entry,
     Grant,
@@ -159,16 +160,22 @@ class Promise(msgspec.Struct, eq=False, gc=False):
     leaves: bytes
     position: int
     row: int = 0
+    #: True for a new base whose client has gone on to write under an earlier generation. Storage does not keep this.
+    is_withdrawn: bool = False
 
 
 class Shard:
     """A shard's floor (microseconds, never decreasing), whether it is recovering, and which slots it has."""
 
-    __slots__ = ("floor_us", "gone", "number", "recovering", "slots", "sum")
+    __slots__ = ("caught_up_us", "floor_us", "gone", "lag_us", "number", "recovering", "slots", "sum")
 
     def __init__(self, number: int, floor_us: int, recovering: bool) -> None:
         self.number = number
         self.floor_us = floor_us
+        #: How far `plain_floor_us` is below `floor_us`.
+        self.lag_us = 0
+        #: The node has fetched all complete writes with stamps up to this time. Without peers, there are none to fetch.
+        self.caught_up_us = TIME_US_MAX
         self.recovering = recovering
         # A dict keeps its order. The order of a set would depend on the interpreter's hash seed.
         self.slots: dict[bytes, None] = {}
@@ -177,6 +184,11 @@ class Shard:
         self.gone: dict[bytes, int] = {}
         #: The cached checksum for anti-entropy. Each change of the shard clears it.
         self.sum = b""
+
+    @property
+    def plain_floor_us(self) -> int:
+        """The floor for entries outside exact namespaces. Dropped promises and exact entries do not raise it (§7)."""
+        return self.floor_us - self.lag_us
 
 
 class Instance(msgspec.Struct, frozen=True, gc=False):

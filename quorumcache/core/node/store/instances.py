@@ -251,7 +251,7 @@ class Instances:
             self.comparisons.forgotten(shard.number, slot, held.time_us)
         self.put(slot, NONE)
         self.forgotten_count += 1
-        self._slots.raise_floor(shard, now_us - self.life_us)
+        self._slots.raise_floor(shard, now_us - self.life_us, plain=False)
 
     def tick(self, now_us: int, count_max: int) -> None:
         """Forget old instances, the oldest first. Examine at most `count_max`."""

@@ -15,6 +15,7 @@ bench/memory.py.
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final
 
@@ -60,7 +61,18 @@ class Pool:
     the next search waits until `look_again_us`.
     """
 
-    __slots__ = ("bytes_max", "bytes_used", "exact_bytes", "look_again_us", "namespace", "number", "policy")
+    __slots__ = (
+        "bytes_max",
+        "bytes_used",
+        "evicted_us",
+        "exact_bytes",
+        "look_again_us",
+        "namespace",
+        "number",
+        "overdue",
+        "policy",
+        "unseen_count",
+    )
 
     def __init__(self, number: int, namespace: str, bytes_max: int, places: dict[bytes, Place]) -> None:
         self.number = number
@@ -70,6 +82,12 @@ class Pool:
         self.exact_bytes = 0
         self.look_again_us = 0
         self.policy = Policy(places)
+        #: When the node last evicted a key of this pool, or 0.
+        self.evicted_us = 0
+        #: Slot -> when its entry was due to be reaped, and its stamp. These wait until the node has caught up.
+        self.overdue: OrderedDict[bytes, tuple[int, bytes]] = OrderedDict()
+        #: How many of `overdue` the node has not looked at since it last caught up further.
+        self.unseen_count = 0
 
 
 class Memory:
@@ -269,9 +287,13 @@ class Memory:
         if [pool.namespace for pool in self.pools] == [pool.namespace for pool in before.pools]:
             for pool, old in zip(self.pools, before.pools, strict=True):
                 pool.policy, pool.bytes_used, pool.exact_bytes = old.policy, old.bytes_used, old.exact_bytes
+                pool.evicted_us, pool.overdue, pool.unseen_count = old.evicted_us, old.overdue, old.unseen_count
             self.places, self._shares, self.bytes_used = before.places, before._shares, before.bytes_used
             self._batches = before._batches
             return True
+        for old in before.pools:
+            for key, plan in old.overdue.items():
+                self.pool_of(key).overdue[key] = plan
         for key, place in before.places.items():
             if place.is_here:
                 self.charge(key, place.cost)

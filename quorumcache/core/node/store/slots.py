@@ -57,7 +57,10 @@ _EVICT_PAUSE_US: Final = 10_000
 #: A full node hands over keys of shards that it has left, this many at a time, before it evicts any.
 _ROOM_KEYS: Final = 16
 
-#: A shard's floor, its state (see `Slots.state_of`), and its `gone`.
+#: In storage, a shard's `lag_us` stands above this many bits for the flags of `Slots.state_of`.
+_FLAG_BITS: Final = 3
+
+#: A shard's floor, its state with its `lag_us`, and its `gone`.
 StoredShard = tuple[int, int, dict[bytes, int]]
 
 
@@ -95,6 +98,8 @@ class Slots(Promises):
             self.instances = Instances(self, configuration.exact_prefixes, silent=recovering)
         #: None unless some keys belong to shards that the node has left. No shard in `shards` lists these keys.
         self.departure: Departure | None = None
+        #: The shards that were recovering when an epoch accepted a loss. Their recovery may end without q reports.
+        self.loss_accepted = frozenset[int]()
         self.evicted_count = 0
         self.reaped_count = 0
         #: Keys with fields get no promise at or below this time. Storage does not keep the barrier of each key, so a
@@ -285,7 +290,17 @@ class Slots(Promises):
         """
         time_us = self.newest_us(slot)
         self.leave(slot, evicted=evicted)
-        self.raise_floor(self.shard(slot), time_us)
+        self.raise_floor(self.shard(slot), time_us, plain=not self.configuration.is_exact(slot))
+
+    def give_up(self, slot: bytes) -> None:
+        """Treat a leftover like an expired key: plan to reap it, and let a new generation begin meanwhile."""
+        if (key := self.keys.get(slot)) is not None:
+            key.is_given_up = True
+        self.schedule_reap(slot, self.current[slot].stamp, self.newest_us(slot))
+
+    def has_evicted_since(self, slot: bytes, time_us: int) -> bool:
+        """Return whether the node has evicted any key of the pool of `slot` after `time_us`."""
+        return self.memory.pool_of(slot).evicted_us > time_us
 
     def leave(self, slot: bytes, *, evicted: bool = False) -> None:
         """Remove a key of a shard that the node no longer serves. This raises no floor."""
@@ -364,11 +379,11 @@ class Slots(Promises):
         for slot, instance in journal.instances.items():
             if self.instances is not None:
                 self.instances.put_back(slot, instance)
-        for number, floor_us in journal.floors.items():
+        for number, (floor_us, lag_us) in journal.floors.items():
             # A key that was put back has lost its barrier. The raised floor covers that barrier, but is about to go
             # back down. So keep its time in `key_barrier_us`, which applies to all keys with fields.
             self.key_barrier_us = max(self.key_barrier_us, self.shards[number].floor_us if self.types else 0)
-            self.shards[number].floor_us = floor_us
+            self.shards[number].floor_us, self.shards[number].lag_us = floor_us, lag_us
         journal.clear_undone()
 
     def put_back(self, slot: bytes, held: Held | None) -> None:
@@ -432,7 +447,7 @@ class Slots(Promises):
         """Return all that storage keeps of a shard beside its entries. `put_back_shard` takes it again."""
         state = self.state_of(shard)
         # State 0 means that the shard has recovered. Nothing reads `gone` then.
-        return shard.floor_us, state, shard.gone.copy() if state else {}
+        return shard.floor_us, state | shard.lag_us << _FLAG_BITS, shard.gone.copy() if state else {}
 
     def is_behind(self, number: int) -> bool:
         """Return whether the node still has to recover a shard's entries, or the earlier votes of a joined shard."""
@@ -497,7 +512,9 @@ class Slots(Promises):
         """Raise a shard's floor to `floor_us`, and set its state and `gone`, in the form that `to_store` returns."""
         shard = self.shards[number]
         shard.gone.update(gone or {})
+        plain_us = max(shard.plain_floor_us, floor_us - (state >> _FLAG_BITS))
         shard.floor_us = max(shard.floor_us, floor_us)
+        shard.lag_us = shard.floor_us - plain_us
         shard.recovering = bool(state & 1)
         if state & 2 and self.instances is not None:
             self.instances.silent.add(number)
@@ -591,18 +608,38 @@ class Slots(Promises):
         return True
 
     def _evict_one(self, pool: Pool, now_us: int, keep: bytes) -> bool:
+        if pool.overdue and self._reap_early(pool, now_us, keep):
+            return True
         if now_us < pool.look_again_us:
             return False
         for looks, victim in enumerate(pool.policy.victims(), 1):
             if victim != keep and self._may_evict(victim, now_us):
                 self.drop(victim, evicted=True)
                 self.evicted_count += 1
+                pool.evicted_us = now_us
                 return True
             if looks == _EVICT_LOOKS_MAX:
                 break
         # The search found nothing. Without a pause, each header of a batch would repeat it.
         pool.look_again_us = now_us + _EVICT_PAUSE_US
         return False
+
+    def _reap_early(self, pool: Pool, now_us: int, keep: bytes) -> bool:
+        """Reap one key although the node has not caught up, because a live key would have to go otherwise."""
+        while pool.overdue:
+            slot, (due_us, stamp) = pool.overdue.popitem(last=False)
+            if not self._is_current(slot, stamp):
+                continue
+            if slot != keep and self._may_evict(slot, now_us):
+                self.drop(slot)
+                self.reaped_count += 1
+                return True
+            heapq.heappush(self._reap, (due_us, slot, stamp))
+        return False
+
+    def _is_current(self, slot: bytes, stamp: bytes) -> bool:
+        held = self.current.get(slot)
+        return held is not None and held.stamp == stamp and not (self.departure and slot not in self.shard(slot).slots)
 
     def _may_evict(self, slot: bytes, now_us: int) -> bool:
         """Return whether the key may be evicted: it is old enough (§7), and its shard is not recovering."""
@@ -621,6 +658,28 @@ class Slots(Promises):
             self._reap_max = len(self._reap) * 3 // 2 + _REAP_SLACK
         heapq.heappush(self._reap, (ends_us + self.age_us, slot, stamp))
 
+    def catch_up(self, shard: Shard, time_us: int) -> None:
+        """Note that the node has all complete writes of `shard` up to `time_us`. It may reap up to that time."""
+        if time_us > shard.caught_up_us:
+            shard.caught_up_us = time_us
+            for pool in self.memory.pools:
+                pool.unseen_count = len(pool.overdue)
+
+    def _has_caught_up(self, slot: bytes, due_us: int) -> bool:
+        """Return whether the node has caught up to the end of a key. It may have missed a longer time to live."""
+        return due_us - self.age_us <= self.shard(slot).caught_up_us
+
+    def _review_overdue(self, count_max: int) -> None:
+        """Look at `count_max` overdue keys of each pool, and plan to reap those that need wait no longer."""
+        for pool in self.memory.pools:
+            for _ in range(min(count_max, pool.unseen_count, len(pool.overdue))):
+                pool.unseen_count -= 1
+                slot, (due_us, stamp) = pool.overdue.popitem(last=False)
+                if self._has_caught_up(slot, due_us):
+                    heapq.heappush(self._reap, (due_us, slot, stamp))
+                else:
+                    pool.overdue[slot] = due_us, stamp
+
     def reap(self, now_us: int, count_max: int) -> int:
         """Remove at most `count_max` expired entries and tombstones that are due, and return how many."""
         reaped = looks = 0
@@ -628,11 +687,11 @@ class Slots(Promises):
         if self.frozen:
             return 0
         self.bury(now_us, 2 * count_max)
+        self._review_overdue(4 * count_max)
         while reaped < count_max and looks < 4 * count_max and self._reap and self._reap[0][0] < now_us:
-            _, slot, stamp = heapq.heappop(self._reap)
+            due_us, slot, stamp = heapq.heappop(self._reap)
             looks += 1
-            held = self.current.get(slot)
-            if held is None or held.stamp != stamp or (self.departure and slot not in self.shard(slot).slots):
+            if not self._is_current(slot, stamp):
                 continue
             if self.shard(slot).recovering:
                 waiting.append((now_us + self.age_us, slot, stamp))
@@ -647,6 +706,9 @@ class Slots(Promises):
                     waiting.append((self.instances.retry_us(slot, now_us), slot, stamp))
                     continue
                 self.instances.forget(slot, now_us)
+            elif not self._has_caught_up(slot, due_us := max(due_us, self.newest_us(slot) + self.age_us)):
+                self.memory.pool_of(slot).overdue[slot] = due_us, stamp
+                continue
             self.drop(slot)
             self.reaped_count += 1
             reaped += 1

@@ -15,9 +15,11 @@ from quorumcache.core import messages as m
 from quorumcache.core.model import Entry, Malformed, slot_parts
 from quorumcache.core.node import commit
 from quorumcache.core.node.node import Node
-from quorumcache.core.node.reports import SUM_BYTES, SUM_WORK_MAX, sum_of
+from quorumcache.core.node.reports import RECOVERING_SUM, SUM_BYTES, SUM_WORK_MAX, sum_of
+from quorumcache.core.node.store.slots import needs_reaping
+from quorumcache.core.node.upkeep.catch_up import CatchUp
 from quorumcache.core.node.upkeep.exact_repair import ExactRepair
-from quorumcache.core.node.upkeep.missed_entries import MissedRegisters
+from quorumcache.core.node.upkeep.missed_keys import MissedKeys
 from quorumcache.core.node.upkeep.overdue_promises import OverduePromises
 from quorumcache.core.node.upkeep.received_entries import ENTRY_COST, check_entry, held_of
 from quorumcache.core.types.base import is_base_slot
@@ -28,16 +30,18 @@ PATIENCE_US: Final = 10_000_000
 #: The peer is skipped after a round that had an invalid answer and brought no entry. The pause doubles each time, up to
 #: this many rounds.
 PAUSE_ROUNDS_MAX: Final = 64
-#: A shard that is being written is skipped in at most WRITTEN_ROUNDS_MAX rounds in a row. After a round that skipped
-#: a shard and took no entry, the next round waits for WRITTEN_INTERVALS intervals.
+#: A shard that is being written is skipped in at most WRITTEN_ROUNDS_MAX rounds in a row with one peer. After a round
+#: that skipped a shard and took no entry, the next round waits for WRITTEN_INTERVALS intervals.
 WRITTEN_ROUNDS_MAX: Final = 2
 WRITTEN_INTERVALS: Final = 4
 #: A round ends when listed keys have cost this many bytes without bringing an entry. The limit grows with the number of
 #: the node's own entries.
 WASTED_BYTES_MAX: Final = 16 << 20
-_WASTED_BYTES_EACH: Final = 3 * 128
+_WASTED_BYTES_EACH: Final = 1024
 #: The work of listing a key, expressed as bytes of the budget.
 _NAME_COST: Final = 512
+#: A round may take twice the patience, once more for each this many shards, and the time that its budget needs.
+_SHARDS_PER_PATIENCE: Final = 256
 
 
 class AntiEntropy:
@@ -80,14 +84,17 @@ class AntiEntropy:
                 for peer in group.members:
                     if peer != index:
                         self._shards.setdefault(peer, []).append(number)
-        #: Shard -> its local checksum when it last differed, and in how many rounds it was skipped.
-        self._left_out: dict[int, tuple[bytes, int]] = {}
+        #: Shard -> its local checksum when it last differed.
+        self._last_sums: dict[int, bytes] = {}
+        #: Shard and peer -> in how many rounds in a row the shard was skipped.
+        self._left_out: dict[tuple[int, int], int] = {}
         self._peers = deque(sorted(self._shards))
         self._peer = -1
-        self._heard_us = 0
+        self._heard_us = self._began_us = self._end_us = 0
         self._requests: dict[int, m.Request] = {}
         self._overdue = OverduePromises(node, self._new_id, self._send)
-        self.missed = MissedRegisters(node, self._new_id, self._send, sources=max(1, len(self._shards)))
+        self.missed = MissedKeys(node, first_id=first_id + (1 << 56), sources=max(1, len(self._shards)))
+        self._catch_up = CatchUp(node, (number for numbers in self._shards.values() for number in numbers))
         instances = node.slots.instances
         #: None if no namespace is exact.
         self.exact = None
@@ -104,6 +111,10 @@ class AntiEntropy:
         self._useless = 0
         self._wasted_bytes = 0
         self._wanted_in: set[int] = set()
+        #: For each shard that the peer lists and does not recover: the listed slots that this node holds or has missed.
+        self._listed: dict[int, set[bytes]] = {}
+        #: The shards that are listed to their end. They count as compared once all wanted entries are stored.
+        self._fetching: dict[int, None] = {}
 
     @property
     def peers(self) -> list[int]:
@@ -114,7 +125,7 @@ class AntiEntropy:
     def repaired_count(self) -> int:
         """Return how many entries the node has taken from peers, or has dropped as obsolete."""
         exact_count = 0 if self.exact is None else self.exact.disputes.settled_count
-        return self._stored_count + self.missed.settled_count + exact_count
+        return self._stored_count + self.missed.recovered_count + exact_count
 
     def wake(self, now_us: int) -> None:
         """Begin the next round, send the requests that the budget allows, and give up on a silent peer."""
@@ -125,11 +136,13 @@ class AntiEntropy:
         if now_us >= self._overdue.due_us(self._overdue_us) and self._budget > 0:
             self._overdue_us = now_us + self._overdue_interval_us
             self._budget -= self._overdue.ask(now_us, self._budget)
-        self._budget -= self.missed.advance(now_us, self._budget)
+        if self.missed.is_busy and self._budget > 0:
+            self.missed.wake(now_us)
+            self._send_for_missed()
         exact = self.exact
         if exact is not None:
             self._budget -= exact.advance(now_us, self._budget)
-        if self._peer >= 0 and now_us >= self._heard_us + self._patience_us:
+        if self._peer >= 0 and now_us >= min(self._end_us, self._heard_us + self._patience_us):
             self._end_round(now_us)
         if self._peer < 0 and now_us >= self._next_round_us:
             self._begin_round(now_us)
@@ -150,7 +163,10 @@ class AntiEntropy:
                 continue
             # Recovering shards are skipped. Each round would list all their keys without being able to store them.
             shards = self.node.slots.shards
-            self._peer, self._heard_us = peer, now_us
+            self._peer, self._heard_us, self._began_us = peer, now_us, now_us
+            # Without a limit, a liar that answers slowly could keep the node from its other peers for ever.
+            self._end_us = now_us + self._patience_us * (2 + len(self._shards[peer]) // _SHARDS_PER_PATIENCE)
+            self._end_us += 2 * _WASTED_BYTES_EACH * len(self.node.slots.current) * 1_000_000 // self._bytes_per_s
             self._to_sum = deque([number for number in self._shards[peer] if not shards[number].recovering])
             self._taken = self._useless = self._wasted_bytes = 0
             self._leaves_out = False
@@ -175,6 +191,8 @@ class AntiEntropy:
         self._to_sum.clear()
         self._to_list.clear()
         self._to_read.clear()
+        self._listed.clear()
+        self._fetching.clear()
         if self._taken:
             self._next_round_us = now_us  # Entries were missing, and other peers may have more.
         elif self._leaves_out:
@@ -184,6 +202,10 @@ class AntiEntropy:
 
     def _advance(self, now_us: int) -> None:
         digest = self.node.configuration.digest
+        if self._fetching and not (self._to_read or self._requests or self._useless):
+            for number in self._fetching:
+                self._catch_up.compared(number, self._peer, self._began_us)
+            self._fetching.clear()
         while self._peer >= 0 and self._budget > 0 and len(self._requests) < IN_FLIGHT_MAX:
             request: m.Request
             if self._to_read:
@@ -221,7 +243,7 @@ class AntiEntropy:
 
     def receive(self, peer: int, reply: m.Reply, now_us: int) -> None:
         """Take a reply from this round's peer, or one about overdue promises, missed entries or exact namespaces."""
-        if self.missed.awaits(reply.id):
+        if isinstance(reply, m.ReportReply) and self.missed.is_busy:
             self._receive_missed(peer, reply, now_us)
             return
         if reply.id in self._overdue.requests:
@@ -241,12 +263,16 @@ class AntiEntropy:
             self.useless_count += 1
         self._advance(now_us)
 
-    def _receive_missed(self, peer: int, reply: m.Reply, now_us: int) -> None:
-        try:
-            self._budget -= self.missed.receive(peer, reply, now_us)
-        except Malformed:
-            self.useless_count += 1
-        self._budget -= self.missed.advance(now_us, self._budget)
+    def _receive_missed(self, peer: int, reply: m.ReportReply, now_us: int) -> None:
+        if self.missed.awaits(reply.id, peer):
+            self._budget -= sum(len(entry.header) + len(entry.salted) for entry in reply.entries)
+        self.missed.receive(peer, reply, now_us)
+        if self._budget > 0:
+            self._send_for_missed()
+
+    def _send_for_missed(self) -> None:
+        self.outbox += self.missed.outbox
+        self.missed.outbox = []
 
     def _receive_exact(self, exact: ExactRepair, peer: int, reply: m.Reply, now_us: int) -> None:
         try:
@@ -309,24 +335,29 @@ class AntiEntropy:
             if found[number - request.first] == here:
                 if self.exact is not None:
                     self.exact.equal(number)
+                self.missed.keep_only(number, self._peer, set())
+                self._catch_up.lacks(number, self._peer, (), self._heard_us)
+                self._catch_up.compared(number, self._peer, self._began_us)
             elif not self._is_being_written(number, here):
                 self._to_list.append((number, b""))
+                if found[number - request.first] != RECOVERING_SUM:
+                    self._listed[number] = set()
 
     def _is_being_written(self, number: int, here: bytes) -> bool:
         """Return whether to skip a differing shard, whose local checksum is `here`, until a later round.
 
         While a shard is being written, most differences are writes on their way. Listing its keys would waste time.
         """
-        before, rounds = self._left_out.get(number, (here, 0))
-        leave = here != before and rounds < WRITTEN_ROUNDS_MAX
-        self._left_out[number] = (here, rounds + 1 if leave else 0)
+        before, self._last_sums[number] = self._last_sums.get(number, here), here
+        rounds = self._left_out.get((number, self._peer), 0)
+        leave = here != before and rounds < WRITTEN_ROUNDS_MAX and self.node.slots.shards[number].caught_up_us > 0
+        self._left_out[number, self._peer] = rounds + 1 if leave else 0
         self._leaves_out |= leave
         return leave
 
     def _take_names(self, request: m.ShardList, reply: m.ShardListReply, now_us: int) -> None:
         slots, configuration = self.node.slots, self.node.configuration
-        young_us = now_us - configuration.op_time_us
-        shard = slots.shards[request.shard]
+        shard, listed = slots.shards[request.shard], self._listed.get(request.shard)
         after = request.after
         before = self._budget
         for item in reply.items:
@@ -337,32 +368,40 @@ class AntiEntropy:
             self._budget -= _NAME_COST
             if slots.type_of(item.slot) is not None and not is_base_slot(item.slot):
                 raise Malformed("a field in the place of a key")
-            if slots.digest_at(item.slot) == item.digest:
-                continue
-            if item.time_us > young_us:
-                continue  # The writer's commit may still arrive.
-            if (
-                item.slot not in shard.slots
-                and item.time_us <= shard.floor_us
-                and not configuration.is_primary(item.slot)
-            ):
-                if slots.type_of(item.slot) is None and not configuration.is_exact(item.slot):
-                    self.missed.note(item.slot, self._peer, now_us)
-                continue  # The node may have forgotten a newer entry, so the commit rules would refuse this one.
-            if slots.type_of(item.slot) is None and item.slot in slots.current:
-                here = slots.current[item.slot]
-                if here.time_us > item.time_us:
-                    continue  # The peer is behind. It fetches the entry in a round of its own.
-            self._to_read.append(item.slot)
+            if slots.digest_at(item.slot) != item.digest:
+                self._want(item, now_us)
+            if listed is not None and (item.slot in shard.slots or item.slot in self.node.missed):
+                listed.add(item.slot)
         if self.exact is not None:
             self.exact.listed(request, reply)
         if reply.more and reply.items:
             self._to_list.append((request.shard, after))
+        elif listed is not None:
+            del self._listed[shard.number]
+            self._fetching[shard.number] = None
+            self.missed.keep_only(shard.number, self._peer, listed)
+            self._catch_up.lacks(shard.number, self._peer, [slot for slot in shard.slots if slot not in listed], now_us)
         self._wasted_bytes += int(before - self._budget)
         if self._wasted_bytes > WASTED_BYTES_MAX + _WASTED_BYTES_EACH * len(slots.current):
             self._to_sum.clear()
             self._to_list.clear()
             raise Malformed("too many listed keys that brought no entry")
+
+    def _want(self, item: m.Named, now_us: int) -> None:
+        """Plan to fetch a listed key that differs from the node's own, if that can help."""
+        slots, configuration, slot = self.node.slots, self.node.configuration, item.slot
+        here, is_exact = slots.current.get(slot), configuration.is_exact(slot)
+        # The commit of a young entry may still arrive. But that entry may hide an older one, which the floor must not
+        # pass unless the node keeps something in the slot.
+        is_young = item.time_us > now_us - configuration.op_time_us
+        if is_young and (is_exact or (here is not None and not needs_reaping(here.header))):
+            return
+        if here is None and item.time_us <= slots.floor_of(slot) and not configuration.is_primary(slot):
+            # The node may have forgotten a newer entry, so the commit rules would refuse this one.
+            if not is_exact and not slots.has_evicted_since(slot, item.time_us):
+                self.missed.note(slot, self._peer, now_us)
+        elif here is None or slot in slots.keys or here.time_us <= item.time_us:
+            self._to_read.append(slot)
 
     def _want_buckets(self, slot: bytes, buckets: bytes) -> None:
         """Ask for the buckets of a large key that differ from the local ones."""
@@ -392,6 +431,10 @@ class AntiEntropy:
         if before is not None and before.digest == header.digest:
             return
         code = commit.store(node, header, held_of(node, header, entry), now_us)
+        if code == m.COMMIT_FULL and not node.configuration.is_exact(header.slot):
+            number = node.configuration.shard_of(header.slot)  # The node has not caught up on this shard.
+            self._listed.pop(number, None)
+            self._fetching.pop(number, None)
         after = node.slots.current.get(header.slot)
         if code == m.OK and after is not None and after.digest == header.digest:
             self._taken += 1

@@ -202,6 +202,8 @@ def carry(old: Slots, new: Slots, key: bytes, now_us: int, counting: Container[b
     new.departure, old.departure = old.departure, None
     for number in stays:
         new.shards[number] = old.shards[number]
+    if after.loss_accepted_epoch == after.epoch:
+        new.loss_accepted = frozenset(new.recovering)
     for number in joined:
         new.put_back_shard(number, after.first_floor_us(now_us), int(after.n > 1))
     if new.instances is not None:
@@ -274,7 +276,7 @@ def _drop(slots: Slots, slot: bytes, *, evicted: bool = False) -> None:
     if held is not None and held.ballot:
         # In an exact namespace, the floor also has to cover every ballot up to the entry's own.
         time_us = stamp_time(held.ballot)
-        slots.raise_floor(shard, time_us)
+        slots.raise_floor(shard, time_us, plain=False)
     if slots.is_behind(shard.number):
         shard.gone[slot] = time_us
         if slots.journal is not None:
@@ -290,7 +292,7 @@ def _drop_locks(instances: Instances, old: Slots, after: Configuration) -> None:
         if not after.is_exact(slot):
             instances.put(slot, NONE)
         elif locked is not None and after.is_revoked(header_writer(locked.header)):
-            old.raise_floor(old.shard(slot), max(header_time(locked.header), stamp_time(locked.ballot)))
+            old.raise_floor(old.shard(slot), max(header_time(locked.header), stamp_time(locked.ballot)), plain=False)
             instances.put(slot, Instance(instance.promised, instance.voted))
 
 
@@ -304,9 +306,9 @@ def _renew_promises(old: Slots, after: Configuration, stays: Collection[int]) ->
         kept = []
         for x in promises if shard.number in stays else ():
             if after.is_revoked(x.header.writer):
-                old.raise_floor(shard, x.header.time_us)
+                old.raise_floor(shard, x.header.time_us, plain=False)
             else:
-                kept.append(Promise(x.header, x.recorded_us, x.group, b"", x.leaves, x.position))
+                kept.append(Promise(x.header, x.recorded_us, x.group, b"", x.leaves, x.position, 0, x.is_withdrawn))
         old.put_back_promises(slot, kept)
     # The oldest promises are dropped first, so the order has to be that of their age.
     old.promises = OrderedDict.fromkeys(sorted(old.promises, key=lambda promise: promise.recorded_us))

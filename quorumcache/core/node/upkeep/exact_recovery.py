@@ -224,7 +224,7 @@ class ExactRecovery(ReportCollector[_PeerReport, m.ExactReportReply]):
             if was_silent:
                 # This floor covers every ballot older than the start, and those that peers have forgotten since.
                 floor_us = now_us - instances.life_us + node.configuration.max_skew_us
-                node.slots.raise_floor(shard, floor_us)
+                node.slots.raise_floor(shard, floor_us, plain=False)
             instances.recovered(shard, doubtful)
             if self._before is not None:
                 return

@@ -13,13 +13,10 @@ from itertools import islice
 from typing import Final, NamedTuple
 
 from quorumcache.core import messages as m
-from quorumcache.core.model import ABSENT_DIGEST, Entry, Header, Malformed, header_expires_at, header_is_delete
-from quorumcache.core.node import misbehaviour
+from quorumcache.core.model import Entry, Header, Malformed, header_expires_at, header_is_delete
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.store.held import Held
-from quorumcache.core.node.upkeep.overdue_promises import DIGEST_BYTES
 from quorumcache.core.node.upkeep.received_entries import ENTRY_COST, check_entry, held_of
-from quorumcache.core.node.upkeep.recovery import settling_us
 
 #: The most bytes of slots that wait for a question. Each source has an equal share, so that a lying peer
 #: cannot crowd out the others. Further slots are found again in a later round.
@@ -212,50 +209,3 @@ class MissedEntries(ABC):
     @abstractmethod
     def _store(self, header: Header, held: Held, now_us: int) -> bool:
         """Store an entry that q peers hold, if nothing else forbids it."""
-
-
-class MissedRegisters(MissedEntries):
-    """Takes the missed entries of registers in mode quorum (§8, rule 10).
-
-    It asks about a slot only after all operations have ended that may count an earlier answer of this node.
-    """
-
-    def __init__(
-        self, node: Node, new_id: Callable[[], int], send: Callable[[int, m.Request], None], *, sources: int
-    ) -> None:
-        super().__init__(node, node.untouched, new_id, send, sources=sources)
-        self._settling: deque[tuple[int, bytes, int]] = deque()  # when to ask, slot, source
-
-    @property
-    def is_busy(self) -> bool:
-        """See `MissedEntries.is_busy`."""
-        return len(self._known) > len(self._settling)
-
-    def note(self, slot: bytes, source: int, now_us: int) -> None:
-        """Ask the group later about an empty `slot`, unless the node may have evicted its entry."""
-        node = self._node
-        if not node.slots.evicted_count and slot not in self._known and self._reserve(slot, source):
-            self._untouched.add(slot)
-            self._settling.append((now_us + settling_us(node.configuration), slot, source))
-
-    def advance(self, now_us: int, budget: float) -> int:
-        """See `MissedEntries.advance`."""
-        while self._settling and self._settling[0][0] <= now_us:
-            self._queue(*self._settling.popleft()[1:])
-        return super().advance(now_us, budget)
-
-    def _question(self, slots: list[bytes]) -> m.Request:
-        return m.Read(self._new_id(), self._node.configuration.digest, slots)
-
-    def _answers_in(self, reply: m.Reply) -> list[m.SlotFence]:
-        digests = reply.digests if isinstance(reply, m.ReadReply) else b""
-        found = [digests[at : at + DIGEST_BYTES] for at in range(0, len(digests), DIGEST_BYTES)]
-        return [m.SlotFence(b"" if digest == ABSENT_DIGEST else digest, 0, 0) for digest in found]
-
-    def _store(self, header: Header, held: Held, now_us: int) -> bool:
-        slots = self._node.slots
-        if not slots.store(header.slot, held, now_us):
-            return False
-        slots.settle_promises(header.slot, header.stamp)
-        misbehaviour.renew_incarnation(self._node)
-        return True

@@ -12,8 +12,9 @@ from itertools import islice, takewhile
 from typing import Final
 
 from quorumcache.core import messages as m
-from quorumcache.core.model import TIME_US_MAX, Header, parse_header, stamp_time
+from quorumcache.core.model import ABSENT_DIGEST, TIME_US_MAX, Header, parse_header, stamp_time
 from quorumcache.core.node.node import Node
+from quorumcache.core.types.base import is_base_slot
 
 #: The most promises that are asked about at once. The oldest come first.
 ASKED_MAX: Final = 4096
@@ -56,8 +57,8 @@ class OverduePromises:
         size = 0
         for header in islice(self._overdue(now_us), ASKED_MAX):
             slot = header.slot
-            if node.slots.type_of(slot) is not None:
-                continue  # For keys with fields, one digest is not enough. The rounds of anti-entropy repair them.
+            if node.slots.type_of(slot) is not None and not is_base_slot(slot):
+                continue  # No floor keeps a field out of its key. The rounds of anti-entropy bring it.
             if slot not in self._wanted:
                 if size > bytes_max:
                     break
@@ -105,6 +106,8 @@ class OverduePromises:
             if digest in self._wanted.get(slot, ()):
                 wanted.append(slot)
                 size += self._wanted[slot][digest]
+            elif slots.type_of(slot) is not None and digest != ABSENT_DIGEST:
+                wanted.append(slot)  # The digest of a key with fields does not tell its base.
         for at in range(0, len(wanted), m.READ_FULL_SLOTS_MAX):
             part = wanted[at : at + m.READ_FULL_SLOTS_MAX]
             self._ask(peer, m.ReadFull(self._new_id(), self._digest, part))

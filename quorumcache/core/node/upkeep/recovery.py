@@ -1,12 +1,12 @@
 """Fills the shards of a node that started without stored state (§7) or joined a group (§9).
 
-The node collects reports from the group, shard by shard. After a restart, a shard becomes active even if too few
-reports come in time.
+The node collects reports from the group, shard by shard. If too few come, it asks again, until administrators
+accept the loss.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from functools import partial
 from itertools import permutations
 from typing import Final
@@ -28,14 +28,16 @@ SHARDS_AT_ONCE_MAX: Final = 8
 ENTRIES_AT_ONCE: Final = 4096
 #: A report with more entries of one shard does not count, because a lying peer could go on for ever.
 SHARD_ENTRIES_MAX: Final = 1 << 20
-#: How often slow peers get more time before the node gives up a shard's entries. A liar may never finish its report.
+#: How often slow peers get more time before the node turns to other shards. A liar may never finish its report.
 EXTENSIONS_MAX: Final = 7
 #: Siblings replace each other, so recovery has to compare them in pairs. To bound that work, it skips a key for which
 #: the reports have more than `REPLACING_MAX * fields_max` entries. Readers write such a key back later.
 REPLACING_MAX: Final = 4
 
 
-class _PeerReport(PeerReport):
+class EntryReport(PeerReport):
+    """The entries that one peer has reported so far."""
+
     def __init__(self, verified: dict[bytes, tuple[Header, Entry]]) -> None:
         super().__init__()
         #: A header's bytes -> the first verified entry with this header. All reports of a round share this table.
@@ -55,7 +57,7 @@ def settling_us(configuration: Configuration) -> int:
     return max(2 * configuration.op_time_us, configuration.op_time_us + 3 * configuration.max_skew_us)
 
 
-class Recovery(ReportCollector[_PeerReport, m.ReportReply]):
+class Recovery(ReportCollector[EntryReport, m.ReportReply]):
     """Recovers the recovering shards of `node`, except those in `joined`.
 
     It begins `settling_us` after `started_us`. By then two kinds of writes have ended: writes that rely on an answer
@@ -75,6 +77,7 @@ class Recovery(ReportCollector[_PeerReport, m.ReportReply]):
     """
 
     _page_type = m.ReportReply
+    _waits_for_quorum = True
     _extensions_max = EXTENSIONS_MAX
 
     def __init__(
@@ -88,7 +91,6 @@ class Recovery(ReportCollector[_PeerReport, m.ReportReply]):
     ) -> None:
         super().__init__(node, first_id, before, SHARDS_AT_ONCE_MAX)
         configuration = node.configuration
-        self._waits_for_quorum = before is not None
         self._waiting: list[Shard] = []
         for shard in reversed(node.slots.shards):
             if not shard.recovering or (shard.number in joined) == (before is None):
@@ -109,20 +111,17 @@ class Recovery(ReportCollector[_PeerReport, m.ReportReply]):
         self._reported: set[int] = set()
         self._again: list[Shard] = []
         self.deadline_us = self._begin_us
+        #: How many rounds have ended with too few reports.
         self.abandoned_count = 0
-        instances = node.slots.instances
-        self._loss_accepted = frozenset(() if instances is None or before is not None else instances.loss_accepted)
+        #: How many shards became active without their entries, because a loss was accepted.
+        self.given_up_count = 0
+        self._loss_accepted = node.slots.loss_accepted if before is None else frozenset[int]()
 
     @property
     def finished(self) -> bool:
         """Return whether all shards of this recovery are active. Another recovery may have activated them."""
         shards = (*self._waiting, *self._again, *(active.shard for active in self._rounds.values()))
         return not any(shard.recovering for shard in shards)
-
-    @property
-    def given_up_count(self) -> int:
-        """The number of shards that became active without their entries. A shard that the node joins never does."""
-        return self.abandoned_count if self._before is None else 0
 
     def wake(self, now_us: int) -> None:
         """Do the work that is due, and set `deadline_us`."""
@@ -139,7 +138,7 @@ class Recovery(ReportCollector[_PeerReport, m.ReportReply]):
         while self._waiting and len(self._rounds) < at_once:
             shard = self._waiting.pop()
             if shard.recovering:
-                self._begin_round(shard, partial(_PeerReport, {}), now_us)
+                self._begin_round(shard, partial(EntryReport, {}), now_us)
 
     def _needed(self, shard: Shard) -> int:
         """Return q, or f+1 if a loss is accepted. The node then does not wait for peers that are gone."""
@@ -156,7 +155,7 @@ class Recovery(ReportCollector[_PeerReport, m.ReportReply]):
     def _request(self, request_id: int, shard: Shard, after: bytes) -> m.Request:
         return m.Report(request_id, self._asked.digest, shard.number, after, self._since_us(shard))
 
-    def _take(self, active: Round[_PeerReport], report: _PeerReport, reply: m.ReportReply) -> None:
+    def _take(self, active: Round[EntryReport], report: EntryReport, reply: m.ReportReply) -> None:
         if reply.more and not reply.entries:
             raise Malformed("an empty page that is not the last")
         slots = self.node.slots
@@ -184,7 +183,7 @@ class Recovery(ReportCollector[_PeerReport, m.ReportReply]):
         if len(report.entries) > SHARD_ENTRIES_MAX:
             raise Malformed("a report with too many entries")
 
-    def _continued_base(self, report: _PeerReport, headers: list[Header], reply: m.ReportReply) -> Header | None:
+    def _continued_base(self, report: EntryReport, headers: list[Header], reply: m.ReportReply) -> Header | None:
         """If this page continues the previous page's last key, remove that key's base from the page and return it.
 
         The key is marked as broken if the report may lack fields. That is the case if the key vanished, changed its
@@ -205,13 +204,13 @@ class Recovery(ReportCollector[_PeerReport, m.ReportReply]):
         report.entries[base_slot] = (base, entry)
         return base
 
-    def _check(self, report: _PeerReport, entry: Entry) -> Header:
+    def _check(self, report: EntryReport, entry: Entry) -> Header:
         """Verify `entry`, unless another peer has reported an identical one, and return its header."""
         same = report.verified.get(entry.header)
         return same[0] if same is not None and same[1] == entry else check_entry(self.node, entry)
 
     def _kept(
-        self, active: Round[_PeerReport], report: _PeerReport, header: Header, entry: Entry
+        self, active: Round[EntryReport], report: EntryReport, header: Header, entry: Entry
     ) -> tuple[Header, Entry]:
         """Return the header and entry to keep in `report`. Reports with the same header share them, to save memory."""
         same = report.verified.get(header.raw)
@@ -221,44 +220,50 @@ class Recovery(ReportCollector[_PeerReport, m.ReportReply]):
         self._count_unconfirmed(report, others, header.size)
         return same
 
-    def _has_doubts(self, reports: list[_PeerReport]) -> bool:
+    def _has_doubts(self, reports: list[EntryReport]) -> bool:
         return any(
             self._is_doubtful(slot, one.entries[slot][0].time_us, reports)
             for one, other in permutations(reports, 2)
             for slot in one.entries.keys() - other.entries.keys()
         )
 
-    def _conclude(self, active: Round[_PeerReport], reports: list[_PeerReport], now_us: int) -> None:
+    def _conclude(self, active: Round[EntryReport], reports: list[EntryReport], now_us: int) -> None:
         self._certificates.clear()
         if not active.shard.recovering:
             return
         if len(reports) >= self._q:
             slots = dict.fromkeys(slot for report in reports for slot in report.entries)
             self._entries_in_one = len(slots)
-            keys: dict[bytes, dict[bytes, None]] = {}
-            type_of = self.node.slots.type_of
-            is_exact = self.node.configuration.is_exact
-            for slot in slots:
-                if is_exact(slot) and not self._may_take_exact(active.shard):
-                    # exact_recovery.py takes these entries together with their locks.
-                    continue
-                if type_of(slot) is None:
-                    self._recover(slot, reports, now_us)
-                else:
-                    keys.setdefault(base_slot_of(slot), {})[slot] = None
-            for base_slot, found in keys.items():
-                self._recover_key(base_slot, [slot for slot in found if slot != base_slot], reports, now_us)
+            if not self._may_take_exact(active.shard):  # exact_recovery.py takes those entries with their locks.
+                slots = {slot: None for slot in slots if not self.node.configuration.is_exact(slot)}
+            self._recover_all(slots, reports, now_us)
             if self._before is not None and active.began_us < self._settled_us:
                 self._reported.add(active.shard.number)
                 self._again.append(active.shard)
                 return
-        elif active.shard.number not in self._reported:
+        elif active.shard.number in self._loss_accepted:
+            self.given_up_count += 1
+        else:
             self.abandoned_count += 1
-            if self._before is not None:
-                # Try the shard again last, so that slow nodes delay only the shards that need them.
-                self._waiting.insert(0, active.shard)
-                return
+            self._extensions_max = max(self._extensions_max, 2 * active.extended_count)  # Reports may be that slow.
+            # Try the shard again last, so that slow nodes delay only the shards that need them.
+            self._waiting.insert(0, active.shard)
+            return
         self.node.slots.activate(active.shard)
+
+    def _recover_all(self, slots: Iterable[bytes], reports: list[EntryReport], now_us: int) -> None:
+        keys: dict[bytes, list[bytes]] = {}
+        for slot in slots:
+            if self.node.slots.type_of(slot) is None:
+                self._recover(slot, reports, now_us)
+            else:
+                keys.setdefault(base_slot_of(slot), []).append(slot)
+        for base_slot, found in keys.items():
+            self._recover_key(base_slot, [slot for slot in found if slot != base_slot], reports, now_us)
+
+    def _may_take(self, header: Header, now_us: int) -> bool:
+        """Return whether the node may store the highest reported entry of a register, or base of a key."""
+        return not self.node.configuration.is_revoked(header.writer)
 
     def _may_take_exact(self, shard: Shard) -> bool:
         """Return whether the node already votes in a shard that it joined.
@@ -268,7 +273,7 @@ class Recovery(ReportCollector[_PeerReport, m.ReportReply]):
         instances = self.node.slots.instances
         return shard.number in self._reported and instances is not None and not instances.is_unsure(shard.number)
 
-    def _recover(self, slot: bytes, reports: list[_PeerReport], now_us: int) -> None:
+    def _recover(self, slot: bytes, reports: list[EntryReport], now_us: int) -> None:
         node = self.node
         is_primary = node.configuration.is_primary(slot)
         if slot in node.slots.current and not is_primary:
@@ -278,7 +283,7 @@ class Recovery(ReportCollector[_PeerReport, m.ReportReply]):
             self._recover_primary(found, now_us)
             return
         header, entry = max(found, key=lambda pair: pair[0].stamp + pair[0].digest)
-        if node.configuration.is_revoked(header.writer):
+        if not self._may_take(header, now_us):
             return  # The next-highest entry is no substitute: it may be older than a completed write.
         if self._is_doubtful(slot, header.time_us, reports):
             return
@@ -308,7 +313,7 @@ class Recovery(ReportCollector[_PeerReport, m.ReportReply]):
         count = sum(other.digest == header.digest for other, _ in found)
         return count > self._asked.f and not self.node.configuration.is_revoked(header.writer)
 
-    def _is_doubtful(self, slot: bytes, time_us: int, reports: list[_PeerReport]) -> bool:
+    def _is_doubtful(self, slot: bytes, time_us: int, reports: list[EntryReport]) -> bool:
         """Return whether the slot may have had an entry after `time_us` that no report shows."""
         shard = self.node.slots.shard(slot)
         if time_us < self._since_us(shard) or time_us <= shard.gone.get(slot, 0):
@@ -317,7 +322,7 @@ class Recovery(ReportCollector[_PeerReport, m.ReportReply]):
         doubts = sum(slot not in report.entries and report.floor_us >= time_us for report in reports)
         return len(reports) - doubts < self._q
 
-    def _recover_key(self, base_slot: bytes, fields: list[bytes], reports: list[_PeerReport], now_us: int) -> None:
+    def _recover_key(self, base_slot: bytes, fields: list[bytes], reports: list[EntryReport], now_us: int) -> None:
         """Store the highest base of a key, and the highest entry of each field in its generation.
 
         The key is stored completely or not at all. A node that reports a generation must have every field that it
@@ -330,7 +335,7 @@ class Recovery(ReportCollector[_PeerReport, m.ReportReply]):
         bases = [report.entries.get(base_slot) for report in reports]
         header, entry = max((found for found in bases if found is not None), key=lambda pair: rank_of(pair[0].raw))
         generation = generation_of(header.raw)
-        if is_revoked(header.writer) or self._is_doubtful(base_slot, stamp_time(generation), reports):
+        if not self._may_take(header, now_us) or self._is_doubtful(base_slot, stamp_time(generation), reports):
             return
         chosen: list[tuple[Header, Entry]] = [(header, entry)]
         for slot in fields:

@@ -34,14 +34,14 @@ def test_a_promise_is_kept_for_2_max_skew_and_op_time() -> None:
 
 
 def test_dropping_a_promise_raises_the_floor_to_its_time() -> None:
-    """§3: A dropped promise raises the floor to the time of its stamp, so its entry is no longer accepted."""
+    """§3: A dropped promise raises the floor to the time of its stamp, for promises only."""
     alone = Alone()
     draft = alone.draft().put(at_us=START_US + SECOND_US)
     assert alone.grants(draft)
     later(alone, PROMISE_AGE_US + 1)
     assert alone.floor() == START_US + SECOND_US
-    assert alone.commit(draft) == ["EVICTED"]
     assert alone.refusal(draft).code == m.BELOW_FLOOR
+    assert alone.commit(draft) == ["OK"]
 
 
 def test_promises_age_out_instead_of_blocking() -> None:

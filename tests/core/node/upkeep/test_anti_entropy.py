@@ -74,7 +74,9 @@ def test_running_writes_are_left_to_their_writers() -> None:
     """
     cluster = cluster_of()
     client = cluster.client()
-    machine = AntiEntropy(cluster.nodes[3], first_id=0, now_us=cluster.now_us)
+    machine = run(cluster, 3, seconds=9)
+    for node in cluster.nodes.values():
+        node.request_counts.clear()
 
     def asked(name: str) -> int:
         return sum(node.request_counts.get(name, 0) for node in cluster.nodes.values())
@@ -116,7 +118,7 @@ def test_an_entry_below_the_floor_is_taken_only_from_q_peers_and_after_a_wait(ob
     newer = Draft(cluster.configuration, "w2").put("k", b"newer", at_us=cluster.now_us + S // 2).entry()
     cluster.down = {2} if obstacle == "a peer is down" else set()
     raise_floor(cluster, 3, "k", cluster.now_us + S)
-    node.slots.evicted_count = int(obstacle == "the node has evicted")
+    node.slots.memory.pools[0].evicted_us = cluster.now_us + S if obstacle == "the node has evicted" else 0
     cluster.advance(6 * S)
     machine = AntiEntropy(node, first_id=0, now_us=cluster.now_us)
     for second in range(30):
@@ -129,7 +131,7 @@ def test_an_entry_below_the_floor_is_taken_only_from_q_peers_and_after_a_wait(ob
         cluster.advance(S)
     assert (slot("k") in node.slots.current) == machine.repaired_count == (obstacle is None)
     if obstacle is None:
-        assert not node.untouched
+        assert not node.missed
 
 
 def test_a_newer_entry_is_not_replaced_by_an_older() -> None:

@@ -157,22 +157,21 @@ def test_recovery_stores_no_entry_of_a_revoked_writer() -> None:
     assert not restart.node.slots.shards[0].recovering
 
 
-def test_without_enough_reports_it_becomes_active_as_it_is() -> None:
-    """§7: Without 2f+1 reports in time, the shard becomes active as it is."""
+def test_without_enough_reports_it_asks_until_the_peer_returns() -> None:
+    """§7, recovery rule 8."""
     restart = Restart(fill=put(1, 2, 3))
     restart.cluster.down = {2}
     restart.run()
+    assert restart.node.slots.shards[0].recovering
+    restart.cluster.down = set()
+    restart.run()
     assert restart.recovery.finished
-    assert restart.recovery.abandoned_count == 1
-    assert restart.value() is None
-    assert not restart.node.slots.shards[0].recovering
+    assert restart.value() == b"v"
 
 
-@pytest.mark.parametrize(("pages", "expected"), [(6, b"v"), (40, None)], ids=["slow", "without end"])
-def test_peers_that_keep_sending_get_more_time(
-    monkeypatch: pytest.MonkeyPatch, pages: int, expected: bytes | None
-) -> None:
-    """§7, recovery rule 8: A peer that keeps sending pages gets more than 2 `op_time`, up to a limit."""
+@pytest.mark.parametrize("pages", [6, 20], ids=["slow", "slower than a round"])
+def test_peers_that_keep_sending_get_more_time(monkeypatch: pytest.MonkeyPatch, pages: int) -> None:
+    """§7, recovery rule 8: A peer that keeps sending pages gets more than 2 `op_time`, and more next time."""
     monkeypatch.setattr(m, "REPORT_ENTRIES_MAX", 1)
     restart = Restart(fill=both(*(put(1, 2, 3, key=f"k{i}") for i in range(pages))))
     next_page_us = 0
@@ -186,10 +185,10 @@ def test_peers_that_keep_sending_get_more_time(
         return reply
 
     restart.tamper = one_page_in_op_time
-    restart.run(20 * OP_TIME_US)
+    restart.run(60 * OP_TIME_US)
     assert restart.recovery.finished
-    assert restart.value("k0") == expected
-    assert restart.recovery.given_up_count == (expected is None)
+    assert restart.value("k0") == b"v"
+    assert restart.recovery.abandoned_count == (pages == 20)
 
 
 def test_the_silent_are_asked_again() -> None:
@@ -233,7 +232,7 @@ LIES = ("a value of its own", "too few grants", "out of order", "a slot twice", 
 def test_recovery_stores_nothing_forged_if_a_peer_lies(how: str, f: int) -> None:
     """§7: A report with an invalid entry does not count, and nothing forged is stored.
 
-    With f = 1, the other reports are too few, and the shard becomes active as it is.
+    With f = 1, the other reports are too few, and the shard stays recovering.
     """
     everyone = tuple(range(1, 3 * f + 1))
     restart = Restart(f, fill=both(put(*everyone), put(*everyone, key="l")))
@@ -244,10 +243,9 @@ def test_recovery_stores_nothing_forged_if_a_peer_lies(how: str, f: int) -> None
 
     restart.tamper = lie
     restart.run()
-    assert restart.recovery.finished
+    assert restart.recovery.finished == (f > 1)
     expected = (None, None) if f == 1 else (b"v", b"v")
     assert (restart.value(), restart.value("l")) == expected
-    assert restart.recovery.abandoned_count == (f == 1)
 
 
 def test_a_report_with_an_entry_of_another_shard_does_not_count() -> None:
@@ -322,8 +320,8 @@ def test_a_report_without_end_does_not_count(monkeypatch: pytest.MonkeyPatch) ->
     monkeypatch.setattr(repair, "SHARD_ENTRIES_MAX", 5)
     restart = Restart(fill=both(*(put(1, 2, 3, key=f"k{i}") for i in range(6))))
     restart.run()
-    assert restart.recovery.finished
-    assert restart.recovery.abandoned_count == 1
+    assert not restart.recovery.finished
+    assert not restart.node.slots.current
 
 
 def test_shards_of_other_groups_are_not_recovered() -> None:

@@ -159,5 +159,9 @@ def test_a_liar_that_repeats_a_base_on_every_page_is_no_longer_asked() -> None:
             return m.ReportReply(reply.id, reply.clock_us, reply.floor_us, [base], True, True)
         return reply
 
-    cluster.lies[1] = lie
-    recovered(cluster, lambda page: None)
+    def reform_later(page: int) -> None:
+        if cluster.now_us > reformed_us:  # Time passes only while the node asks nobody.
+            cluster.lies.clear()
+
+    cluster.lies[1], reformed_us = lie, cluster.now_us + 15 * S
+    assert len(recovered(cluster, reform_later).slots.keys[base_slot("map")].fields) == 100

@@ -65,8 +65,7 @@ def test_a_joining_node_gets_writes_below_its_floor(leaver_is_gone: bool) -> Non
     assert all(name in slots.current for name in names)
 
 
-def test_a_node_that_heard_the_old_group_once_can_finish_without_it() -> None:
-    """A node that has heard the old group once can finish without it. The old members may have been stopped since."""
+def test_a_node_that_joins_repeats_its_second_question_until_the_old_group_answers() -> None:
     world = moved(locked=False)
     joining = Joining(world)
     recovery = Recovery(joining.node, world.now_us, first_id=9, joined=(0,), before=FIRST)
@@ -76,6 +75,10 @@ def test_a_node_that_heard_the_old_group_once_can_finish_without_it() -> None:
         assert not recovery.finished
         world.now_us += wait_us
         exchange(world, joining, recovery)
+    assert not recovery.finished
+    world.is_lost = lambda source, target: False
+    world.now_us += 2 * FIRST.op_time_us
+    exchange(world, joining, recovery)
     assert recovery.finished
 
 

@@ -1,0 +1,103 @@
+"""Recovers keys that a node lacks below its floor, although q peers hold them (§8, rule 10).
+
+One peer's word is not enough, because the node may have forgotten a newer entry. So the node takes such keys as it does
+after the loss of its state: after a wait, and from q reports. `AntiEntropy` finds the keys and drives this.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from functools import partial
+from typing import Final, NamedTuple
+
+from quorumcache.core.model import Header, header_is_delete
+from quorumcache.core.node import misbehaviour
+from quorumcache.core.node.node import Node
+from quorumcache.core.node.upkeep.recovery import EntryReport, Recovery, settling_us
+from quorumcache.core.node.upkeep.shard_reports import Round
+from quorumcache.core.types.base import rank_of
+
+#: The most bytes of noted slots. Each peer has an equal share, so that a liar cannot crowd out the others. Further
+#: slots are found again in a later round.
+NOTED_BYTES_MAX: Final = 8 << 20
+#: The memory for one slot beside its own bytes.
+_SLOT_COST: Final = 512
+
+
+class _Note(NamedTuple):
+    #: The peer that listed the slot first.
+    source: int
+    #: By this time, all operations have ended that may count an earlier answer of this node.
+    settled_us: int
+    #: The peers that have listed the slot since `settled_us`.
+    holders: set[int]
+
+
+class MissedKeys(Recovery):
+    """Asks for the reports of one shard at a time. Up to `sources` peers suggest slots."""
+
+    def __init__(self, node: Node, *, first_id: int, sources: int) -> None:
+        super().__init__(node, 0, first_id=first_id, joined=range(len(node.slots.shards)))
+        self._notes: dict[int, dict[bytes, _Note]] = {}  # by shard and slot
+        self._noted_bytes: Counter[int] = Counter()  # by source
+        self._share_bytes = NOTED_BYTES_MAX // sources
+        self._due: dict[int, None] = {}  # The shards to ask for, in order.
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether `wake` has work left."""
+        return bool(self._due or self._rounds)
+
+    def awaits(self, request_id: int, peer: int) -> bool:
+        """Return whether `peer` owes the page that `request_id` asks for."""
+        return any(active.requests.get(peer) == request_id for active in self._rounds.values())
+
+    def note(self, slot: bytes, peer: int, now_us: int) -> None:
+        """Note that `peer` lists `slot`, which the floor keeps out of this node."""
+        configuration = self.node.configuration
+        number = configuration.shard_of(slot)
+        notes = self._notes.setdefault(number, {})
+        note = notes.get(slot)
+        if note is None:
+            if self._noted_bytes[peer] < self._share_bytes:
+                self._noted_bytes[peer] += len(slot) + _SLOT_COST
+                notes[slot] = _Note(peer, now_us + settling_us(configuration), set())
+                self.node.missed[slot] = b""
+        elif now_us >= note.settled_us:
+            note.holders.add(peer)
+            if len(note.holders) >= self._q and number not in self._rounds:
+                self._due[number] = None
+
+    def keep_only(self, number: int, peer: int, listed: set[bytes]) -> None:
+        """Forget the slots of a shard that `peer` has suggested, unless they are `listed` again."""
+        notes = self._notes.get(number, {})
+        self._forget(number, [slot for slot, note in notes.items() if note.source == peer and slot not in listed])
+
+    def _forget(self, number: int, slots: list[bytes]) -> None:
+        for slot in slots:
+            self._noted_bytes[self._notes[number].pop(slot).source] -= len(slot) + _SLOT_COST
+            self.node.missed.pop(slot, None)
+
+    def _advance(self, now_us: int) -> None:
+        if self._due and not self._rounds:
+            number = next(iter(self._due))
+            del self._due[number]
+            self._begin_round(self.node.slots.shards[number], partial(EntryReport, {}), now_us)
+
+    def _conclude(self, active: Round[EntryReport], reports: list[EntryReport], now_us: int) -> None:
+        self._certificates.clear()
+        number, count, place_of = active.shard.number, self.recovered_count, self.node.slots.place_of
+        settled = {slot: None for slot, note in self._notes[number].items() if note.settled_us <= active.began_us}
+        if len(reports) >= self._q:
+            reported = (slot for report in reports for slot in report.entries if place_of(slot) in settled)
+            self._recover_all(dict.fromkeys(reported), reports, now_us)
+            self._forget(number, list(settled))
+        if self.recovered_count > count:
+            misbehaviour.renew_incarnation(self.node)
+
+    def _may_take(self, header: Header, now_us: int) -> bool:
+        """Take only a live key that is not older than any commit which the node has confirmed during the wait."""
+        confirmed = self.node.missed.get(header.slot)
+        if confirmed is None or header_is_delete(header.raw) or 0 < header.expires_at_us <= now_us:
+            return False
+        return rank_of(header.raw) >= confirmed and super()._may_take(header, now_us)

@@ -1,0 +1,69 @@
+"""Mutants of the rules that let acknowledged data last (§5, guarantee 9)."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from quorumcache.core.client.fields import full_read
+from quorumcache.core.node import fields
+from quorumcache.core.node.store.slots import Slots
+from quorumcache.core.node.upkeep import catch_up
+from quorumcache.core.node.upkeep.leftovers import Leftovers
+from quorumcache.core.node.upkeep.recovery import Recovery
+from sim.mutants.base import Catalogue, Patches
+
+catalogue = Catalogue()
+add = catalogue.add
+
+
+@add("7, floor 6: a node reaps only what it has caught up on", scenario="reaped_while_behind")
+def _reaps_before_catching_up(patches: Patches) -> None:
+    patches.set(Slots, "_has_caught_up", lambda self, slot, due_us: True)
+
+
+@add("7, floor 6: a comparison with fewer than 2f peers proves nothing", scenario="reaped_while_behind")
+def _catches_up_with_one_peer(patches: Patches) -> None:
+    patches.set(catch_up, "reached_by", lambda count, times_us: max(times_us))
+
+
+@add("7, floor 7: a dropped promise does not raise the plain floor", scenario="reaped_while_behind")
+def _promise_raises_plain_floor(patches: Patches) -> None:
+    raise_floor = Slots.raise_floor
+    patches.set(Slots, "raise_floor", lambda self, shard, time_us, plain=True: raise_floor(self, shard, time_us))
+
+
+@add("7, recovery 8: a node asks until it has q reports", scenario="recovered_late")
+def _recovery_gives_up(patches: Patches) -> None:
+    def make(conclude: Any) -> Any:
+        def mutant(self: Recovery, active: Any, reports: Any, now_us: int) -> None:
+            conclude(self, active, reports, now_us)
+            self.node.slots.activate(active.shard)
+
+        return mutant
+
+    patches.wrap(Recovery, "_conclude", make)
+
+
+@add("8, rule 11: to lack a key is no evidence against it", scenario="lacked_and_denied")
+def _lack_is_evidence(patches: Patches) -> None:
+    patches.set(Leftovers, "_is_dropped", lambda self, slot, floors_us: len(floors_us) > self.node.configuration.f)
+
+
+@add("8, rule 11: a node with room needs the evidence of f+1 peers", scenario="lacked_and_denied")
+def _one_peer_is_evidence(patches: Patches) -> None:
+    patches.set(Slots, "has_evicted_since", lambda self, slot, time_us: True)
+
+
+@add("8, rule 11: a node gives up a key that f+1 peers have dropped", scenario="deleted_while_away")
+def _leftovers_stay(patches: Patches) -> None:
+    patches.set(Slots, "give_up", lambda self, slot: None)
+
+
+@add("4, read 3: a node that only lacks a shown key does not vouch for a miss", scenario="lacked_and_denied")
+def _lack_vouches(patches: Patches) -> None:
+    patches.set(full_read, "plain_vouchers", lambda absent, shown_us, q: len(absent))
+
+
+@add("6, commit 6: a node confirms no field while a later base is open", scenario="created_twice")
+def _contested_field_confirmed(patches: Patches) -> None:
+    patches.set(fields, "is_contested", lambda node, header: False)

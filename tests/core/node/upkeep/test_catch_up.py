@@ -1,0 +1,165 @@
+"""A node catches up before it forgets (§7), and drops the keys that its peers have dropped (§8, rule 11)."""
+
+from __future__ import annotations
+
+import pytest
+
+from quorumcache.core import messages as m
+from quorumcache.core.client.outcome import Failed, Written
+from quorumcache.core.node.state import NodeLimits
+from quorumcache.core.node.store.journal import Journal
+from quorumcache.core.node.upkeep.anti_entropy import AntiEntropy
+from tests.support.cluster import Cluster, slot
+from tests.support.fields import base_slot, configuration, delete_key, evict_at, put, value_of
+from tests.support.steps import finish
+
+S = 1_000_000
+
+
+class Group(Cluster):
+    """Four nodes with one shard, which do their upkeep in `live`. Nodes in `lonely` do not reach their peers."""
+
+    def __init__(self, limits: NodeLimits | None = None) -> None:
+        super().__init__(1, configuration(shards=1))
+        self.writer = self.client()
+        self.lonely: set[int] = set()
+        nodes = [self.start(index, floor_us=0, limits=limits) for index in range(4)]
+        self.machines = [AntiEntropy(node, first_id=0, now_us=self.now_us) for node in nodes]
+
+    def live(self, seconds: int) -> None:
+        for _ in range(2 * seconds):
+            self.advance(S // 2)
+            for index in self.nodes.keys() - self.down:
+                self.nodes[index].tick(self.now_us)
+                if index not in self.lonely:
+                    self._compare(self.machines[index])
+                    self.ask_about_leftovers(index)
+
+    def _compare(self, machine: AntiEntropy) -> None:
+        machine.wake(self.now_us)
+        while machine.outbox:
+            (peer,), request = machine.outbox.pop(0)
+            if (reply := self.answer(peer, request)) is not None:
+                machine.receive(peer, reply, self.now_us)
+
+    def miss_a_set(self, members: int = 1) -> None:
+        """Write a set while node 3 is down. Then give that node the tombstone of another key."""
+        self.down = {3}
+        for token in [put(self.writer, "set", b"%d" % number) for number in range(members)]:
+            finish(self.writer, token)
+        self.down = set()
+        self.now_us += S
+        finish(self.writer, self.writer.delete("other"))
+
+
+def test_a_node_reaps_only_after_it_has_fetched_what_it_missed() -> None:
+    group = Group()
+    group.lonely = {3}
+    group.miss_a_set()
+    group.live(60)
+    assert list(group.nodes[3].slots.shards[0].slots) == [slot("other")]
+    group.lonely, group.down = set(), {0}
+    group.live(30)
+    assert list(group.nodes[3].slots.shards[0].slots) == [base_slot("set")]
+
+
+def test_a_comparison_with_a_recovering_peer_does_not_count() -> None:
+    group = Group()
+    group.start(0)
+    group.down, group.lonely = {1}, {0}
+    group.live(60)
+    assert group.nodes[3].slots.shards[0].caught_up_us == 0
+
+
+def test_a_liar_that_lists_slowly_and_without_end_does_not_stop_reaping() -> None:
+    group = Group()
+    finish(group.writer, group.writer.delete("other"))
+    machine = group.machines[3]
+    for number in range(60):  # The node gets one answer in each second.
+        group.now_us += S
+        machine.wake(group.now_us)
+        for _ in range(len(machine.outbox)):
+            (peer,), request = machine.outbox.pop(0)
+            reply = group.nodes[peer].handle(request, group.now_us)
+            if peer == 0 and isinstance(request, m.ShardSums):
+                reply = m.ShardSumsReply(request.id, group.now_us, b"?" * 16)
+            elif peer == 0 and isinstance(request, m.ShardList):
+                reply = m.ShardListReply(request.id, group.now_us, [m.Named(slot(f"{number:03}"), bytes(32), 1)], True)
+            machine.receive(peer, reply, group.now_us)
+        group.nodes[3].tick(group.now_us)
+    assert not group.nodes[3].slots.current
+
+
+def test_a_shard_that_is_always_being_written_is_reaped_too() -> None:
+    group = Group()
+    finish(group.writer, group.writer.delete("other"))
+    for number in range(90):
+        group.down = {3} if number % 2 else set()
+        group.writer.set(f"busy {number % 2}", b"v")
+        group.down = set()
+        group.live(1)
+    assert slot("other") not in group.nodes[3].slots.current
+
+
+def test_a_full_node_reaps_early_instead_of_evicting() -> None:
+    group = Group(NodeLimits(bytes_max=30_000))
+    group.lonely = {0, 1, 2, 3}
+    group.writer.set("live", b"v")
+    for number in range(40):
+        assert isinstance(finish(group.writer, group.writer.delete(f"k{number}")), Written)
+        group.live(1)
+    slots = group.nodes[0].slots
+    assert slots.reaped_count > 0
+    assert slots.evicted_count == 0
+
+
+@pytest.mark.parametrize("dead", [set(), {0}], ids=["all up", "one dead"])
+def test_a_node_that_missed_100_deletions_drops_those_keys(dead: set[int]) -> None:
+    group = Group()
+    writer, names = group.writer, [f"k{number}" for number in range(99)]
+    for name in (*names, "kept"):
+        writer.write(name, b"v")
+    finish(writer, put(writer, "set", b"a"))
+    group.down = {3}
+    for name in names:
+        writer.delete(name)
+    finish(writer, delete_key(writer, "set"))
+    group.live(60)
+    assert (len(group.nodes[1].slots.current), len(group.nodes[3].slots.current)) == (1, 102)
+    group.down = dead
+    group.live(60)
+    assert list(group.nodes[3].slots.current) == [slot("kept")]
+
+
+def test_a_large_set_below_the_floor_comes_back_from_q_peers() -> None:
+    """Nodes of earlier versions have such floors on their disks."""
+    group = Group()
+    group.miss_a_set(members=600)
+    group.nodes[3].slots.drop(slot("other"))
+    group.live(30)
+    assert len(group.nodes[3].slots.keys[base_slot("set")].fields) == 600
+
+
+@pytest.mark.parametrize("are_full", [False, True])
+def test_only_full_nodes_give_up_a_key_that_one_peer_has_dropped(are_full: bool) -> None:
+    group = Group()
+    finish(group.writer, put(group.writer, "set", b"old"))
+    evict_at(group, 0, "set")
+    for node in () if are_full else group.nodes.values():
+        node.slots.memory.pools[0].evicted_us = 0
+    group.down = {3}
+    assert isinstance(finish(group.writer, put(group.writer, "set", b"new")), Written if are_full else Failed)
+    group.down = set()
+    assert value_of(group.writer, "set") == {b"new" if are_full else b"old"}
+
+
+def test_the_plain_floor_is_stored_and_undone_with_the_floor() -> None:
+    slots, restarted = (Group().nodes[0].slots for _ in range(2))
+    shard = slots.shards[0]
+    slots.raise_floor(shard, 100)
+    slots.raise_floor(shard, 300, plain=False)
+    slots.journal = Journal()
+    slots.raise_floor(shard, 200)
+    restarted.put_back_shard(0, *slots.to_store(shard))
+    slots.undo(slots.journal)
+    assert [(each.plain_floor_us, each.floor_us) for each in (shard, restarted.shards[0])] == [(100, 300), (200, 300)]
