@@ -155,6 +155,22 @@ groups:
           summary: "Less than 10 % of the disk of {{ $labels.node }} is free. Make room."
           runbook: docs/operate/operations.md#quorumcachediskalmostfull
 
+      - alert: QuorumcacheDiskDistrusted
+        expr: quorumcache_node_disk_distrusted == 1
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.node }} set aside a database that was damaged or lacked writes. Check its disk."
+          runbook: docs/operate/operations.md#quorumcachediskdistrusted
+
+      - alert: QuorumcacheOpenFilesShort
+        expr: quorumcache_node_open_files_short == 1
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.node }} is near its limit of open files, and refuses clients. Raise the limit."
+          runbook: docs/operate/operations.md#quorumcacheopenfilesshort
+
       - alert: QuorumcacheNoRoom
         expr: sum by (cluster, node) (rate(quorumcache_node_refusals_total{reason="FULL"}[2m])) > 0
         for: 5m

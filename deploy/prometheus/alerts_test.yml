@@ -163,6 +163,21 @@ tests:
           - {labels: '{alertname="QuorumcacheNoRoom", node="n3"}', value: 1}
           - {labels: '{alertname="QuorumcacheNodeLagging", node="n3"}', value: 1}
 
+  - name: a damaged database, and too few open files
+    interval: 1m
+    input_series:
+      - *f
+      - *up
+      - {series: 'quorumcache_node_disk_distrusted{cluster="c", node="n2"}', values: 0+0x20}
+      - {series: 'quorumcache_node_disk_distrusted{cluster="c", node="n3"}', values: 1+0x20}
+      - {series: 'quorumcache_node_open_files_short{cluster="c", node="n2"}', values: 1+0x20}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{alertname="QuorumcacheDiskDistrusted", node="n3"}', value: 1}
+          - {labels: '{alertname="QuorumcacheOpenFilesShort", node="n2"}', value: 1}
+
   - name: a misused key
     interval: 1m
     input_series:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import contextlib
+import os
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -107,9 +109,10 @@ def node(
     from quorumcache.files.key_files import read_key_file
     from quorumcache.files.sealrecord import SealRecord, record_beside
     from quorumcache.node import RunningNode
+    from quorumcache.node.key_lock import key_locked
     from quorumcache.storage import storage_of
 
-    with service_log(log_format, slow_ms):
+    with service_log(log_format, slow_ms), contextlib.ExitStack() as stack:
         path = cluster_path(cluster)
         if (key is None) == (name is None):
             raise Misuse("which node is it? Name its key file with --key, or the node with --name")
@@ -127,6 +130,8 @@ def node(
                 f"{key}: this key is not in a file, so the node's record of ended epochs has no default place. "
                 "Name the record's directory with --seals. For a key that was never used, add --first-start"
             )
+        if os.name == "posix" and key.is_file():  # On Windows, a lock would keep others from reading the file.
+            stack.enter_context(key_locked(key, "rb"))
         record = SealRecord(record_beside(key) if seals is None else seals, secret.public)
         if first_start:
             record.begin()

@@ -1,4 +1,4 @@
-"""Writes files so that they survive a loss of power."""
+"""Writes files so that they survive a loss of power, and locks them."""
 
 from __future__ import annotations
 
@@ -30,6 +30,21 @@ def sync_directory(directory: Path) -> None:
             os.fsync(descriptor)  # fdatasync may leave out a new name.
     finally:
         os.close(descriptor)
+
+
+def lock(descriptor: int) -> None:
+    """Lock the file until `descriptor` is closed. Raises OSError: BlockingIOError if another one holds the lock."""
+    if sys.platform == "win32":
+        import msvcrt
+
+        try:
+            msvcrt.locking(descriptor, msvcrt.LK_NBLCK, 1)
+        except PermissionError as fault:
+            raise BlockingIOError(*fault.args) from None
+    else:
+        import fcntl
+
+        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
 
 
 def replace_file(file: Path, text: str, *, mode: int = 0o666) -> None:

@@ -59,11 +59,14 @@ class SealRecord:
     - `DIGEST.serves`: the node began to serve in this epoch.
     - `DIGEST.json` is a configuration that the node knows.
     - `KEY.proof` proves that the owner of this key misbehaved.
+    - `lock` is locked while a node runs with the key.
+    - `progress` counts the transactions of the node's database (storage/progress.py). Only this file is overwritten.
     """
 
     def __init__(self, directory: Path, key: bytes) -> None:
         self.directory = directory
         self.key = key
+        self.lock_file = directory / "lock"
 
     def begin(self, *, is_new: bool = False) -> None:
         """Create the record of a key that has never sealed anything. A second call changes nothing.

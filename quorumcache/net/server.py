@@ -28,6 +28,7 @@ from quorumcache.net.at_once import AtOnce
 from quorumcache.net.fair_turns import Turns
 from quorumcache.net.held_answers import HeldAnswers
 from quorumcache.net.http_server import Connection, Listener, error
+from quorumcache.net.open_files import OpenFiles
 from quorumcache.net.pings import Pings, cut_when_silent
 from quorumcache.telemetry.node_metrics import node_metrics
 from quorumcache.telemetry.prometheus import CONTENT_TYPE
@@ -134,6 +135,7 @@ class NodeServer:
         self._admission = Admission(sessions_max, frozenset(node.key for node in configuration.nodes))
         #: Decides which key's requests are next. Nodes are exempt, because they forward what clients wrote.
         self.turns = Turns(is_exempt=lambda client: client in self._admission.nodes)
+        self.open_files = OpenFiles()
         self._wrap = wrap
         self._timings = Timings()
         self._sockets: set[web.WebSocketResponse] = set()
@@ -327,6 +329,10 @@ class NodeServer:
             return None
         if refusal := self._refusal(hello):
             await self._refuse(websocket, *refusal)
+            return None
+        socket = None if hello.client in self._admission.nodes else websocket.get_extra_info("socket")
+        if socket is not None and (why := self.open_files.refusal(socket.fileno())):
+            await self._refuse(websocket, h.TOO_MANY, why)
             return None
         channel, answer = h.welcome(
             opening,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import os
 import time
@@ -29,16 +30,18 @@ from quorumcache.node.accusations import Accusations
 from quorumcache.node.convictions import Convictions
 from quorumcache.node.empty_start import EmptyStarts
 from quorumcache.node.job_tasks import JobTasks
+from quorumcache.node.key_lock import key_locked
 from quorumcache.node.no_record import NoRecord
 from quorumcache.node.peer_watch import PeerWatch
 from quorumcache.node.status import describe_move, status_of
 from quorumcache.node.stored_state import StateInStorage
-from quorumcache.storage import MemoryStorage, NotStored, Storage
+from quorumcache.storage import MemoryStorage, NotStored, SqliteStorage, Storage
+from quorumcache.storage.progress import outdate_databases
 from quorumcache.wire.keys import SigningKey, verify
 
 #: A stopping node waits at most this long for watching clients to take its last answers.
 TELL_S_MAX: Final = 0.5
-#: How many stored entries of shards that the node left are deleted in one step.
+#: How many stored entries are deleted in one step, if the node left their shards or its disk is full.
 FORGET_AT_ONCE: Final = 256
 #: After storage refused a write, the node tests this often whether it accepts writes again.
 PROBE_S: Final = 1.0
@@ -79,6 +82,8 @@ class RunningNode:
             is_unused = record.is_unused()  # Ask first, because the lifecycle marks the key as used.
         notes = record or NoRecord()
         self.storage = storage or MemoryStorage()
+        self._record = record
+        self._locks = contextlib.ExitStack()
         #: Set when the node cannot go on. `failure` has the reason.
         self.failed = asyncio.Event()
         self.failure: BaseException | None = None
@@ -251,6 +256,7 @@ class RunningNode:
     def status(self) -> dict[str, Any]:
         """Return the node's status for operators, ready for JSON."""
         status = status_of(self.lifecycle, self.storage, self._peer_watch, self.started_us, self.clock_us())
+        status["open_files_short"] = self.server.open_files.are_short()
         return status | self._accusations.status() | self._empty_starts.status(self.clock_us())
 
     # --- start and stop ---
@@ -259,8 +265,11 @@ class RunningNode:
         """Load the stored state, listen, and begin the background work.
 
         Raises OSError if the node cannot listen on its address, and the errors of `storage` if it cannot be opened.
+        Raises Misuse if another node runs with the same record.
         """
         try:
+            if self._record is not None:
+                self._use_record(self._record)
             self.lifecycle.load(self.clock_us())
             self.started_us = self.clock_us()
             self._empty_starts.note_start(self.started_us)
@@ -268,10 +277,30 @@ class RunningNode:
             self._journal = self.node.slots.journal
             self._convictions.load(self.node)
             await self.server.start(routes_of(self._accusations.take, self._accusations.held))
+            if self._record is not None:
+                self._outdate_databases(self._record)  # No session is open yet: a handshake takes several turns.
         except BaseException:
             self.storage.close()
+            self._locks.close()
+            await self.server.stop()
             raise
         self._background = asyncio.get_running_loop().create_task(self._run(), name=f"node {self.info.name}")
+
+    def _use_record(self, record: SealRecord) -> None:
+        """Lock `record`, and let it reveal old copies of the node's database."""
+        self._locks.enter_context(key_locked(record.lock_file, "ab"))
+        if isinstance(self.storage, SqliteStorage):
+            self.storage.progress_directory = record.directory
+
+    def _outdate_databases(self, record: SealRecord) -> None:
+        """Note that other databases will lack the writes of this run. A start that fails must not do that."""
+        try:
+            if isinstance(self.storage, SqliteStorage):
+                self.storage.claim_note()
+            else:
+                outdate_databases(record.directory)
+        except OSError as fault:
+            raise DiskFailed(f"{record.directory}: cannot be written: {fault.strerror}") from None
 
     async def stop(self) -> None:
         """Stop listening and end the background work."""
@@ -286,6 +315,7 @@ class RunningNode:
         await self.server.stop()
         self.stored()
         self.storage.close()
+        self._locks.close()
 
     async def _run(self) -> None:
         watching = asyncio.create_task(self._peer_watch.run(), name=f"peers of {self.info.name}")
@@ -371,9 +401,27 @@ class RunningNode:
         try:
             self.storage.probe()
         except NotStored:
-            return  # The log already says that the node refuses writes.
+            self._free_disk()  # The log already says that the node refuses writes.
+            return
         self.node.slots.frozen = False
         _log.warning("%s takes writes again", self.info.name, extra={"event": "disk_returned"})
+
+    def _free_disk(self) -> None:
+        """Delete entries that nobody needs. Storage keeps a reserve for that while it refuses other writes."""
+        slots, journal = self.node.slots, self._journal
+        assert journal is not None
+        slots.frozen = False
+        try:
+            if slots.reap(self.clock_us(), FORGET_AT_ONCE):
+                self.storage.write(journal, slots)
+                journal.clear()
+                self._probe_at_s = 0.0
+            if not journal:
+                self.storage.forget_left(FORGET_AT_ONCE, latest=not self._keeps_left())
+        except NotStored:
+            slots.undo(journal)  # The next probe tries again.
+        finally:
+            slots.frozen = True
 
     # --- from epoch to epoch ---
 
@@ -405,10 +453,12 @@ class RunningNode:
         Shards that it left in the latest change of epoch keep their entries while other nodes may ask for them. The
         journal has to be written first: storage must know all entries that still use a batch.
         """
-        ended = self.membership.ended
-        keeps = ended is not None and ended.keeps_left(self.clock_us())
         if self._journal is not None and not (self.lifecycle.is_stuck or self.node.slots.frozen):
             try:
-                self.storage.forget_left(FORGET_AT_ONCE, latest=not keeps)
+                self.storage.forget_left(FORGET_AT_ONCE, latest=not self._keeps_left())
             except NotStored as fault:
                 self._freeze(self._journal, fault)
+
+    def _keeps_left(self) -> bool:
+        ended = self.membership.ended
+        return ended is not None and ended.keeps_left(self.clock_us())

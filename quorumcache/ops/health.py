@@ -46,6 +46,8 @@ Kind = Literal[
     "recovering",
     "lagging",
     "incomplete",
+    "distrusted",
+    "files",
     "slow",
     "reported",
 ]
@@ -78,6 +80,11 @@ REMEDIES: Final[dict[Kind, str]] = {
     "recovering": "It takes its entries from the other nodes. Wait for that: quorumcache admin wait --ready",
     "lagging": f"Check its network and its log. If this lasts for minutes, replace it: {_REPLACE}",
     "incomplete": "When all other nodes are up, stop it and start it without its data directory.",
+    "distrusted": (
+        "Its log says why. Check its disk. When it has recovered and no data was lost, delete the files "
+        "entries.sqlite.* in its data directory."
+    ),
+    "files": "Raise its limit of open files with ulimit -n or LimitNOFILE, and restart it.",
     "slow": "Check the load and the network of its machine.",
     "reported": "Either the node or these witnesses lie. Check it yourself: quorumcache status --deep",
 }
@@ -91,6 +98,8 @@ _STATES: Final[dict[Kind, str]] = {
     "clock": "wrong clock",
     "floor": "its clock was ahead",
     "loss": "lost exact keys",
+    "distrusted": "set its database aside",
+    "files": "too many open files",
     "incomplete": "lacks older entries",
 }
 
@@ -216,6 +225,7 @@ def judge(
     ]
     notes += [Problem(name, "slow", f"it needs {1000 * min(x):.0f} ms to answer a read") for name, x in slow.items()]
     notes += [x for x in known if x.kind == "slow" and x.node not in slow]
+    notes += [note for report in reports for note in _own_notes(report)]
     notes += [Problem(case.node, "reported", case.summary) for case in cases if not case.is_accused]
     first: dict[tuple[str, Kind], Problem] = {}
     for problem in sorted(found, key=lambda problem: list(REMEDIES).index(problem.kind)):
@@ -260,9 +270,18 @@ def _own_problems(configuration: Configuration, report: NodeReport) -> Iterator[
     if (ahead_s := number_of(status, "floor_ahead_s")) > 0:
         yield Problem(name, "floor", f"it refuses writes for {ahead_s:.0f} s more, because its clock was ahead")
     if count := number_of(status, "shards_recovering"):
-        yield Problem(name, "recovering", f"it recovers {count:g} shards")
+        after = ", after it set its database aside" if status.get("storage_set_aside") else ""
+        yield Problem(name, "recovering", f"it recovers {count:g} shards{after}")
     elif count := number_of(status, "shards_silent"):
         yield Problem(name, "recovering", f"it does not vote yet in {count:g} shards")
+
+
+def _own_notes(report: NodeReport) -> Iterator[Problem]:
+    name, status = report.node.name, report.status or {}
+    if status.get("storage_distrusted") is True:
+        yield Problem(name, "distrusted", "it set aside a database that was damaged or lacked writes, and began empty")
+    if status.get("open_files_short") is True:
+        yield Problem(name, "files", "it is near its limit of open files, and refuses further clients")
 
 
 def _wrong_clocks(configuration: Configuration, reports: Sequence[NodeReport]) -> Iterator[Problem]:

@@ -8,24 +8,28 @@ from __future__ import annotations
 
 import contextlib
 import json
+import logging
 import os
-import sys
+import re
 from pathlib import Path
 from typing import Final
 
 from quorumcache.errors import DiskFailed, Misuse
-from quorumcache.files.disk import replace_file, sync_directory
+from quorumcache.files.disk import lock, replace_file, sync_directory
+from quorumcache.storage.room import free_and_reserve
 
 _MARK_FILE: Final = "state.json"
 _MARK_BYTES_MAX: Final = 4096
 _BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
-#: At most this many damaged databases are kept. The oldest is deleted first.
+#: At most this many databases are kept aside.
 ASIDE_MAX: Final = 3
 SUFFIXES: Final = ("", "-wal", "-shm")
 
 RUNNING: Final = "running"
 STOPPED: Final = "stopped"
 BROKEN: Final = "broken"
+
+_log = logging.getLogger("quorumcache.storage")
 
 
 def boot_id() -> str:
@@ -34,18 +38,6 @@ def boot_id() -> str:
         return _BOOT_ID.read_text(encoding="ascii").strip()
     except (OSError, UnicodeDecodeError):
         return ""
-
-
-def _lock(descriptor: int) -> None:
-    """Lock the file until `descriptor` is closed. Raises OSError if another descriptor holds the lock."""
-    if sys.platform == "win32":
-        import msvcrt
-
-        msvcrt.locking(descriptor, msvcrt.LK_NBLCK, 1)
-    else:
-        import fcntl
-
-        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
 
 
 class Directory:
@@ -71,7 +63,7 @@ class Directory:
         except OSError as fault:
             raise DiskFailed(f"{path}: cannot be used as a data directory: {fault.strerror}") from None
         try:
-            _lock(self._lock)
+            lock(self._lock)
         except OSError:
             os.close(self._lock)
             raise Misuse(
@@ -90,6 +82,8 @@ class Directory:
             with (self.path / _MARK_FILE).open("rb") as file:
                 mark = json.loads(file.read(_MARK_BYTES_MAX))
             state, durability, boot = mark["state"], mark["durability"], mark["boot"]
+        except PermissionError:
+            raise  # The node runs as the wrong user. That says nothing about the data.
         except (OSError, ValueError, KeyError, TypeError):
             return "there is no record of how the node ended"
         self.is_same_boot = bool(boot) and boot == self._boot
@@ -110,24 +104,49 @@ class Directory:
 
     def remove(self) -> None:
         """Remove the database."""
-        for suffix in SUFFIXES:
-            Path(f"{self.database}{suffix}").unlink(missing_ok=True)
+        _remove(self.database)
 
     def set_aside(self, why: str) -> Path:
         """Rename the database to NAME.`why`-N, and return its new path. Raises OSError."""
         # Several files cannot be renamed at once. After a crash in between, the next start must not trust the rest.
-        self.mark(BROKEN, "process")
-        aside = self.path / f"{self.database.name}.{why}"
-        numbers = sorted(
-            int(number)
-            for path in self.path.glob(f"{aside.name}-*")
-            if (number := path.name.removeprefix(f"{aside.name}-")).isdecimal()
-        )
-        for old in numbers[: max(0, len(numbers) - ASIDE_MAX + 1)]:
-            for suffix in SUFFIXES:
-                Path(f"{aside}-{old}{suffix}").unlink(missing_ok=True)
-        target = Path(f"{aside}-{numbers[-1] + 1 if numbers else 1}")
-        for suffix in SUFFIXES:
+        # Removing the mark works on a full disk too.
+        (self.path / _MARK_FILE).unlink(missing_ok=True)
+        sync_directory(self.path)
+        kept = self.kept_aside()
+        for old in kept[: max(0, len(kept) - ASIDE_MAX + 1)]:
+            _remove(old)
+        target = Path(f"{self.database}.{why}-{max(map(_number_of, kept), default=0) + 1}")
+        for suffix in reversed(SUFFIXES):
             with contextlib.suppress(FileNotFoundError):
                 Path(f"{self.database}{suffix}").rename(f"{target}{suffix}")
         return target
+
+    def kept_aside(self) -> list[Path]:
+        """Return the databases that were set aside, the smallest first. Raises OSError.
+
+        They are deleted in this order. So a node that fails again and again keeps the database that has its entries.
+        """
+        found = (x for x in self.path.iterdir() if re.fullmatch(r"entries\.sqlite\.[a-z-]+-[0-9]+", x.name))
+        return sorted(found, key=lambda path: (_size_of(path), _number_of(path)))
+
+    def make_room(self, size_bytes: int) -> None:
+        """Delete databases that were set aside, until `size_bytes` fit beside the disk's reserve. Raises OSError."""
+        for old in self.kept_aside():
+            free, reserve = free_and_reserve(self.path)
+            if free >= reserve + size_bytes:
+                return
+            _log.warning("%s is deleted, because the disk is full", old)
+            _remove(old)
+
+
+def _number_of(aside: Path) -> int:
+    return int(aside.name.rpartition("-")[2])
+
+
+def _size_of(database: Path) -> int:
+    return sum(file.stat().st_size for suffix in SUFFIXES if (file := Path(f"{database}{suffix}")).exists())
+
+
+def _remove(database: Path) -> None:
+    for suffix in reversed(SUFFIXES):
+        Path(f"{database}{suffix}").unlink(missing_ok=True)

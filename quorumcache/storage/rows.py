@@ -20,6 +20,7 @@ from quorumcache.core.node.store.journal import Journal
 from quorumcache.core.node.store.slots import Slots
 from quorumcache.core.proofs.certificate import Batch
 from quorumcache.storage.interface import Identity
+from quorumcache.storage.progress import Progress
 
 #: Format 2 has the column `gone` in the table `shards`, and exact entries may share a batch (`granted_together`).
 #: In format 3, exact entries may be packed (`Held.packed`). `upgrade` converts older databases.
@@ -31,6 +32,8 @@ _SUM_MASK: Final = (1 << 63) - 1
 _INSTANCES: Final = "CREATE TABLE IF NOT EXISTS instances (slot BLOB PRIMARY KEY, instance BLOB, crc INTEGER)"
 #: The limits of departed_shards.py. The table is made when it is first needed. Its row counts in `Totals.prepares`.
 _LIMITS: Final = "CREATE TABLE IF NOT EXISTS limits (id INTEGER PRIMARY KEY, limits BLOB, crc INTEGER)"
+#: The row of progress.py. A database that lacks the table gets it when it is opened.
+_PROGRESS: Final = "CREATE TABLE progress (database_id INTEGER, number INTEGER)"
 _TABLES: Final = (
     "CREATE TABLE about (id INTEGER PRIMARY KEY, format INTEGER, identity BLOB, crc INTEGER)",
     "CREATE TABLE entries (id INTEGER PRIMARY KEY, header BLOB, salted BLOB, batch INTEGER, position INTEGER, "
@@ -149,6 +152,17 @@ def write_identity(database: sqlite3.Connection, identity: Identity) -> None:
     database.execute(
         "INSERT OR REPLACE INTO about VALUES (1, ?, ?, ?)", (DATABASE_FORMAT, raw, _crc((DATABASE_FORMAT,), raw))
     )
+
+
+def create_progress(database: sqlite3.Connection, progress: Progress) -> None:
+    """Begin to count the database's transactions, in the caller's transaction."""
+    database.execute(_PROGRESS)
+    database.execute("INSERT INTO progress VALUES (?, ?)", progress)
+
+
+def write_progress(database: sqlite3.Connection, progress: Progress) -> None:
+    """Write the number of the caller's transaction."""
+    database.execute("UPDATE progress SET number = ?", (progress.transaction,))
 
 
 def forget_shards(database: sqlite3.Connection, count: int) -> None:
@@ -296,6 +310,20 @@ class Change:
         self.next_row = row + 1
         return row
 
+    @property
+    def adds(self) -> bool:
+        """Whether the change has entries or promises that are not stored yet."""
+        return bool(self._fresh)
+
+    def size_bytes(self) -> int:
+        """Return about how much disk space the written rows need."""
+        size = sum([len(row[1]) + len(row[2]) for row in (*self._entries, *self._batches)])
+        return size + sum([len(row[1]) for row in (*self._promised.values(), *self._instances)])
+
+    def pages_count(self) -> int:
+        """Return about how many pages the change touches, if each entry is on another page."""
+        return len(self._entries) + len(self._entries_gone) + len(self._instances) + len(_TABLES)
+
     def write(self, database: sqlite3.Connection) -> None:
         """Write the rows, in the caller's transaction. Raises sqlite3.Error."""
         many = database.executemany
@@ -391,6 +419,16 @@ def read_about(database: sqlite3.Connection) -> tuple[int, Identity]:
     if number not in (1, 2, DATABASE_FORMAT) or not isinstance(raw, bytes) or crc != _crc((number,), raw):
         raise Damaged("its format is unknown, or the name of its node is unreadable")
     return number, _identity_of(raw)
+
+
+def read_progress(database: sqlite3.Connection) -> Progress | None:
+    """Return the database's progress, or None if it does not count its transactions. Raises Damaged."""
+    if not database.execute("SELECT 1 FROM sqlite_master WHERE name = 'progress'").fetchall():
+        return None
+    found = list(_checked(database, "SELECT database_id, number FROM progress", ()))
+    if len(found) != 1:
+        raise Damaged("its count of transactions is not readable")
+    return Progress(*found[0])
 
 
 def read_totals(database: sqlite3.Connection) -> Totals:

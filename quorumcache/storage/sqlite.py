@@ -4,16 +4,19 @@ Transactions run on the event loop's thread. They only append to the write-ahead
 takes tens of microseconds, which is less than handing them to a thread. Slow work runs in threads: syncing the log, for
 durability "power", and moving the log into the database file.
 
-Every row has a checksum. Counts and sums over all rows tell whether one is missing.
+Every row has a checksum. Counts and sums over all rows tell whether one is missing. progress.py tells whether whole
+transactions are missing.
 """
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import logging
 import os
 import shutil
 import sqlite3
+import time
 from codecs import BOM_UTF8
 from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, wait
@@ -33,6 +36,8 @@ from quorumcache.storage.connection import checkpoint, connect
 from quorumcache.storage.departed_shards import DepartedEntries
 from quorumcache.storage.directory import BROKEN, RUNNING, STOPPED, Directory
 from quorumcache.storage.interface import DURABILITIES, Earlier, EmptyStart, Identity, NotStored
+from quorumcache.storage.progress import Progress, ProgressNote, new_progress, outdate_databases, why_behind
+from quorumcache.storage.room import room_of
 from quorumcache.storage.rows import Damaged
 from quorumcache.storage.syncing import Syncer
 from quorumcache.storage.wal import committed_frames, is_damaged
@@ -44,6 +49,13 @@ LOG_BYTES_MAX: Final = 64 << 20
 #: Small transactions write few rows in few places: small pages make them cheap.
 _PAGE_BYTES: Final = 2048
 _PROBE_BYTES: Final = 256 << 10
+#: The disk's room is measured again after this many bytes were written, or earlier if little is left.
+_UNMEASURED_BYTES_MAX: Final = 4 << 20
+#: The status reports a distrusted database for this long after the start, and for as long as its file is kept.
+DISTRUST_S: Final = 3600.0
+_OTHER_CONFIGURATION: Final = "other-configuration"
+#: SQLite opens a file read-only if this byte of its header is above 2 (https://www.sqlite.org/fileformat2.html).
+_WRITE_VERSION_AT: Final = 18
 _CACHE_KIB: Final = 4 << 10
 _EMPTY_START_FILE: Final = "empty-start.json"
 _EMPTY_START_BYTES_MAX: Final = 4096
@@ -63,6 +75,8 @@ _NOT_DAMAGE: Final = frozenset(
         sqlite3.SQLITE_IOERR,
     }
 )
+#: After these errors nobody knows what the disk holds. Linux reports a lost write only once, so a retry would succeed.
+_FATAL: Final = frozenset({sqlite3.SQLITE_IOERR_FSYNC, sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB})
 _READ_ERRORS: Final = frozenset({sqlite3.SQLITE_IOERR_READ, sqlite3.SQLITE_IOERR_SHORT_READ})
 
 
@@ -93,7 +107,16 @@ class SqliteStorage:
         self._departed = DepartedEntries()
         self._next_row = 1
         self._failed = False
-        self._damaged = False
+        #: Why the stored state can no longer be trusted; empty while it can. Any thread may set it.
+        self._broken = ""
+        #: The directory for the note of progress.py. Only outside the data directory can the note reveal an old copy.
+        #: If you set another one, call `claim_note` before the node answers anybody.
+        self.progress_directory = directory
+        self._note: ProgressNote | None = None
+        self._owns_note = False
+        self._progress = new_progress()
+        self._unmeasured_bytes_left = 0
+        self._distrusted_until_s = 0.0
         #: Why the node did not use the stored state at its start; empty if it did.
         self.set_aside = ""
         self.transactions_count = 0
@@ -111,6 +134,7 @@ class SqliteStorage:
             self._release()
             raise DiskFailed(f"{self._path}: {fault.strerror or fault}") from None
         except sqlite3.Error as fault:
+            self._break_if_fatal(fault)
             self._release()
             raise DiskFailed(f"{directory.database}: {fault}") from None
         except BaseException:
@@ -118,39 +142,51 @@ class SqliteStorage:
             raise
 
     def _open(self, directory: Directory, identity: Identity, slots: Slots, earlier: Earlier | None) -> bool:
-        found = directory.database.exists()
-        if found and (why := directory.distrust()):
-            _log.warning("%s cannot be trusted, and is removed: %s", directory.database, why)
-            self.set_aside, found = why, False
+        note = self._note = ProgressNote(self.progress_directory)
+        noted = note.read()
+        found = directory.database.exists() and self._load(directory, identity, slots, earlier, noted)
+        self._owns_note = found or self.progress_directory == self._path
         if not found:
             directory.remove()
-        else:
-            found = self._load(directory, identity, slots, earlier)
+            directory.make_room(0)
         database = self._connect(directory) if self._database is None else self._database
         if not found:
             self._totals = rows.Totals()
             self._prepares.clear()
             self._create(database, identity)
+        self._progress = rows.read_progress(database) or self._begin_to_count(database)
         sync_directory(directory.path)
         self._log_file = os.open(f"{directory.database}-wal", os.O_RDWR)
+        self._sync_all(database)  # An earlier run may have left data that is not synced.
         if self.durability == "power":
-            # An earlier run may have had the durability "process", and left data that is not synced.
-            database.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
-            assert self._file is not None
-            sync(self._file)
-            sync(self._log_file)
-            log_file = self._log_file
-            self._syncer = Syncer(lambda: sync(log_file))
+            self._syncer = Syncer(self._sync_log)
         self._mover = ThreadPoolExecutor(1, thread_name_prefix="checkpoint")
         directory.mark(RUNNING, self.durability)
         return found
 
-    def _load(self, directory: Directory, identity: Identity, slots: Slots, earlier: Earlier | None) -> bool:
+    def claim_note(self) -> None:
+        """Make every other database of the node count as an old copy. Raises OSError."""
+        assert self._note is not None
+        if not self._owns_note:
+            self._note.keep(Progress(self._progress.database_id, 0))
+            self._owns_note = True
+
+    def _load(
+        self, directory: Directory, identity: Identity, slots: Slots, earlier: Earlier | None, noted: Progress | None
+    ) -> bool:
+        if why := directory.distrust():
+            self._set_aside(directory, "incomplete", why)
+            return False
         # Read the log's index first, because SQLite overwrites it when it opens the database.
         committed_count = committed_frames(Path(f"{directory.database}-shm"))
         try:
+            _check_header(directory.database)
             database = self._connect(directory)
-            self._check(database, directory, committed_count)
+            if noted is None:
+                self._check_log(database, directory, committed_count)
+            (verdict,), *_ = database.execute("PRAGMA quick_check(1)").fetchall()
+            if verdict != "ok":
+                raise Damaged(verdict)
             stored_format, stored = rows.read_about(database)
             if (stored.cluster_id, stored.key) != (identity.cluster_id, identity.key):
                 raise Misuse(
@@ -158,6 +194,10 @@ class SqliteStorage:
                     f"{stored.cluster_id}, not of this one (key {identity.key.hex()}, cluster {identity.cluster_id}): "
                     "each node needs a data directory of its own"
                 )
+            progress = rows.read_progress(database)
+            if noted is not None and (why := why_behind(progress, noted)):
+                self._set_aside(directory, "incomplete", why)
+                return False
             earlier_slots = None
             if stored.configuration != identity.configuration and earlier is not None:
                 earlier_slots = earlier(stored.configuration)
@@ -166,18 +206,27 @@ class SqliteStorage:
                     rows.upgrade(database, stored_format, stored)
                 self._fill(database, slots if earlier_slots is None else earlier_slots)
                 return True
-            why, kind = "it was kept under another configuration", "other-configuration"
+            why, kind = "it was kept under another configuration", _OTHER_CONFIGURATION
         except (Damaged, Malformed, msgspec.MsgspecError, UnicodeDecodeError) as fault:
             why, kind = f"it is damaged ({fault})", "damaged"
         except sqlite3.Error as fault:
             if not _is_damage(fault):
                 raise
             why, kind = f"it is damaged ({fault})", "damaged"
-        self._disconnect()
-        aside = directory.set_aside(kind)
-        _log.warning("%s cannot be used, and was renamed to %s: %s", directory.database, aside.name, why)
-        self.set_aside = why
+        self._set_aside(directory, kind, why)
         return False
+
+    def _set_aside(self, directory: Directory, kind: str, why: str) -> None:
+        # SQLite deletes the log of a database that it closes, unless the file was renamed. Only POSIX allows that.
+        if os.name != "posix":
+            self._disconnect()
+        aside = directory.set_aside(kind)
+        self._disconnect()
+        text = "%s cannot be used, and was renamed to %s: %s"
+        _log.warning(text, directory.database, aside.name, why, extra={"event": "disk_distrusted"})
+        self.set_aside = why
+        if kind != _OTHER_CONFIGURATION:
+            self._distrusted_until_s = time.monotonic() + DISTRUST_S
 
     def _connect(self, directory: Directory) -> sqlite3.Connection:
         # Only the owner may read the file. SQLite gives the log and its index the same mode.
@@ -192,9 +241,11 @@ class SqliteStorage:
         database.execute(f"PRAGMA journal_size_limit = {LOG_BYTES_STEP // 2}").fetchall()
         database.execute(f"PRAGMA cache_size = -{_CACHE_KIB}")
         database.execute("PRAGMA cell_size_check = ON")
+        # Some builds overwrite freed pages. A deletion would then need as much room in the log as it frees.
+        database.execute("PRAGMA secure_delete = FAST").fetchall()
         return database
 
-    def _check(self, database: sqlite3.Connection, directory: Directory, committed_count: int | None) -> None:
+    def _check_log(self, database: sqlite3.Connection, directory: Directory, committed_count: int | None) -> None:
         # SQLite reads the log at the first query. The passive checkpoint tells how many of its frames are valid.
         database.execute("SELECT count(*) FROM sqlite_master").fetchall()
         (_, valid_count, _), *_ = database.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchall()
@@ -203,9 +254,12 @@ class SqliteStorage:
             Path(f"{directory.database}-wal"), max(0, valid_count), committed_count
         ):
             raise Damaged("its log holds transactions that can no longer be read")
-        (verdict,), *_ = database.execute("PRAGMA quick_check(1)").fetchall()
-        if verdict != "ok":
-            raise Damaged(verdict)
+
+    def _begin_to_count(self, database: sqlite3.Connection) -> Progress:
+        database.execute("BEGIN IMMEDIATE")
+        rows.create_progress(database, progress := new_progress())
+        database.execute("COMMIT")
+        return progress
 
     def _create(self, database: sqlite3.Connection, identity: Identity) -> None:
         database.execute("BEGIN IMMEDIATE")
@@ -298,20 +352,50 @@ class SqliteStorage:
         database = self._database
         assert database is not None
         try:
+            # A move may use the reserve, because the node has to stop if the move fails.
+            self._make_room(database, change.size_bytes(), change.pages_count(), adds=change.adds and also is None)
             database.execute("BEGIN IMMEDIATE")
             change.write(database)
             if also is not None:
                 change.totals = also(database, change.totals)
-            database.execute("COMMIT")
-        except sqlite3.Error as fault:
+            self._commit(database)
+        except (sqlite3.Error, OSError) as fault:
             change.forget()
             raise self._not_stored(database, fault) from fault
         change.settle()
         self._next_row = change.next_row
         self._wrote(database, change.totals)
 
-    def _not_stored(self, database: sqlite3.Connection, fault: sqlite3.Error) -> NotStored:
+    def _commit(self, database: sqlite3.Connection) -> None:
+        progress = Progress(self._progress.database_id, self._progress.transaction + 1)
+        rows.write_progress(database, progress)
+        database.execute("COMMIT")
+        self._progress = progress
+
+    def _make_room(self, database: sqlite3.Connection, size_bytes: int, pages_count: int, *, adds: bool) -> None:
+        """Prepare the disk for a transaction. Raises OSError if it `adds` rows that would take the disk's reserve."""
+        log_bytes = size_bytes + pages_count * _PAGE_BYTES
+        self._unmeasured_bytes_left -= log_bytes
+        if self._unmeasured_bytes_left > 0:
+            return
+        directory = self._directory
+        assert directory is not None
+        room = room_of(database, directory.database)
+        if room.log_bytes > max(0, room.spare_bytes - 2 * log_bytes):
+            self._empty_log(database)
+        if adds and size_bytes > room.entries_bytes:
+            self._empty_log(database)
+            directory.make_room(size_bytes)
+            room = room_of(database, directory.database)
+            if size_bytes > room.entries_bytes:
+                raise OSError("the disk is full")
+        left = min(room.spare_bytes // 8, room.entries_bytes // 2, _UNMEASURED_BYTES_MAX)
+        self._unmeasured_bytes_left = left - log_bytes
+
+    def _not_stored(self, database: sqlite3.Connection, fault: Exception) -> NotStored:
         self._failed = True
+        self._unmeasured_bytes_left = 0
+        self._break_if_fatal(fault)
         with contextlib.suppress(sqlite3.Error):
             database.execute("ROLLBACK")
         return NotStored(f"{self._path}: {fault}")
@@ -321,6 +405,8 @@ class SqliteStorage:
         self.transactions_count += 1
         if self._syncer is not None:
             self._syncer.wrote()
+        else:
+            self._note_progress(self._progress)
         if self.transactions_count % 64 == 0:
             self._keep_log_short(database)
 
@@ -333,11 +419,12 @@ class SqliteStorage:
         assert database is not None
         batches, limits = self._departed.free_after(gone), self._departed.limits_after(gone)
         try:
+            self._make_room(database, 0, len(gone), adds=False)
             database.execute("BEGIN IMMEDIATE")
             totals = rows.forget(database, gone, batches, self._totals)
             totals = rows.write_limits(database, self._departed.limits, limits, totals)
-            database.execute("COMMIT")
-        except sqlite3.Error as fault:
+            self._commit(database)
+        except (sqlite3.Error, OSError) as fault:
             raise self._not_stored(database, fault) from fault
         self._departed.forget(gone)
         self._departed.limits = limits
@@ -352,15 +439,18 @@ class SqliteStorage:
         try:
             values = rows.read_values(database, entries)
         except (Damaged, sqlite3.Error) as fault:
-            self._damaged = True
-            with contextlib.suppress(OSError):
-                directory.mark(BROKEN, self.durability)  # Record it at once: the node may not stop cleanly.
+            self._break(fault)
             raise DiskFailed(f"{directory.database} cannot be read: {fault}") from fault
         self.fetched_count += len(values)
         return values
 
     def synced(self) -> Awaitable[None] | None:
         """See `Storage.synced`."""
+        if self._broken:
+            failed = asyncio.get_running_loop().create_future()
+            failed.set_exception(OSError(self._broken))
+            failed.exception()  # Not every caller waits, and asyncio would log that.
+            return failed
         return None if self._syncer is None else self._syncer.wait()
 
     def probe(self) -> None:
@@ -369,11 +459,12 @@ class SqliteStorage:
         assert database is not None
         try:
             self._keep_log_short(database)
+            self._make_room(database, _PROBE_BYTES, 0, adds=True)
             database.execute("BEGIN IMMEDIATE")
             database.execute("INSERT INTO probe VALUES (zeroblob(?))", (_PROBE_BYTES,))
             database.execute("DELETE FROM probe")
             database.execute("COMMIT")
-        except sqlite3.Error as fault:
+        except (sqlite3.Error, OSError) as fault:
             raise self._not_stored(database, fault) from fault
         self._failed = False
 
@@ -404,40 +495,107 @@ class SqliteStorage:
         for name, suffix in (("storage_bytes", ""), ("storage_log_bytes", "-wal")):
             path = Path(f"{database}{suffix}")
             sizes[name] = path.stat().st_size if path.is_file() else 0
+        is_distrusted = time.monotonic() < self._distrusted_until_s
         with contextlib.suppress(OSError):  # The rest of the status is needed most when the disk is gone.
             sizes["disk_bytes"], _, sizes["disk_free_bytes"] = shutil.disk_usage(self._path)
+            aside = [] if self._directory is None else self._directory.kept_aside()
+            is_distrusted |= any(_OTHER_CONFIGURATION not in each.name for each in aside)
         return {
             "storage": "sqlite",
             "durability": self.durability,
             "storage_knows_boot": self._directory is not None and self._directory.knows_boot,
-            "storage_takes_writes": not self._failed,
+            "storage_takes_writes": not (self._failed or self._broken),
+            "storage_distrusted": is_distrusted,
             "storage_set_aside": self.set_aside,
             "storage_values_read": self.fetched_count,
             **sizes,
         }
+
+    # --- syncs and their failures ---
+
+    def _sync_log(self) -> None:
+        progress = self._progress  # Read it first: the sync may not cover transactions that end while it runs.
+        self._sync(self._log_file)
+        self._note_progress(progress)
+
+    def _note_progress(self, progress: Progress) -> None:
+        assert self._note is not None
+        if self._owns_note and not self._broken:
+            self._note.advance(progress)
+
+    def _sync_all(self, database: sqlite3.Connection) -> None:
+        assert self._note is not None
+        self._empty_log(database)
+        self._sync(self._file)
+        self._sync(self._log_file)
+        if self._owns_note:
+            self._note.keep(self._progress)
+
+    def _sync(self, descriptor: int | None) -> None:
+        assert descriptor is not None
+        try:
+            sync(descriptor)
+        except OSError as fault:
+            self._break(fault)
+        if self._broken:
+            raise OSError(self._broken)
+
+    def _break_if_fatal(self, fault: Exception) -> None:
+        if _is_fatal(fault):
+            self._break(fault)
+
+    def _break(self, fault: Exception) -> None:
+        """Stop trusting the stored state. Record that at once, because the node may not stop cleanly."""
+        assert self._directory is not None
+        if self._broken:
+            return
+        self._broken = (
+            f"{self._path}: the disk has lost data ({fault}). Check or replace it. At its next start, the node takes "
+            "its entries from the other nodes"
+        )
+        _log.error("%s", self._broken, extra={"event": "disk_distrusted"})
+        try:
+            self._directory.mark(BROKEN, self.durability)
+        except OSError:
+            try:
+                outdate_databases(self.progress_directory)  # This needs no room, and may be on another disk.
+            except OSError as further:
+                _log.error("%s: the failure cannot be recorded (%s): delete this directory", self._path, further)
 
     # --- the log ---
 
     def _keep_log_short(self, database: sqlite3.Connection) -> None:
         assert self._log_file is not None
         assert self._mover is not None
-        assert self._directory is not None
         size = os.fstat(self._log_file).st_size
         self._moved_bytes = min(self._moved_bytes, size)
         if size - self._moved_bytes < LOG_BYTES_STEP:
             return
         if size > LOG_BYTES_MAX:
-            # The thread does not keep up. Wait for it, and then move the rest here.
             self._moved_bytes = size
-            if self._moving is not None:
-                wait([self._moving])
-            with contextlib.suppress(sqlite3.Error):
-                database.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
+            self._empty_log(database)  # The thread does not keep up.
+        elif self._moving is None or self._moving.done():
+            self._moved_bytes = size
+            assert self._directory is not None
+            path = self._directory.database
+            self._moving = self._mover.submit(self._move_log, lambda: checkpoint(path))
+
+    def _empty_log(self, database: sqlite3.Connection) -> None:
+        if self._moving is not None:
+            wait([self._moving])
+        self._move_log(lambda: database.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall())
+
+    def _move_log(self, move: Callable[[], object]) -> None:
+        """Move the log into the database file with `move`, and handle its failure."""
+        if self._broken:
             return
-        if self._moving is not None and not self._moving.done():
-            return
-        self._moved_bytes = size
-        self._moving = self._mover.submit(_move, self._directory.database)
+        try:
+            move()
+        except sqlite3.Error as fault:
+            self._break_if_fatal(fault)
+            if not (_is_fatal(fault) or self._failed):
+                # Nothing is lost. The data stays in the log until the next attempt.
+                _log.warning("%s: the log could not be moved into the database: %s", self._path, fault)
 
     # --- closing ---
 
@@ -446,17 +604,12 @@ class SqliteStorage:
         directory, database = self._directory, self._database
         if directory is None or database is None:
             return
-        failed = self._damaged or (self._syncer is not None and self._syncer.failure is not None)
         self._stop_threads()
+        if self._syncer is not None and self._syncer.failure is not None:
+            self._break(self._syncer.failure)
         try:
-            if failed:
-                directory.mark(BROKEN, self.durability)
-            else:
-                database.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
-                assert self._file is not None
-                assert self._log_file is not None
-                sync(self._log_file)
-                sync(self._file)
+            if not self._broken:
+                self._sync_all(database)
                 directory.mark(STOPPED, self.durability)
         except (OSError, sqlite3.Error) as fault:
             _log.warning("%s: could not be closed cleanly: %s", directory.path, fault)
@@ -483,9 +636,16 @@ class SqliteStorage:
 
     def _release(self) -> None:
         self._disconnect()
+        if self._note is not None:
+            self._note.close()
+            self._note = None
         if self._directory is not None:
             self._directory.close()
             self._directory = None
+
+
+def _is_fatal(fault: Exception) -> bool:
+    return getattr(fault, "sqlite_errorcode", None) in _FATAL
 
 
 def _is_damage(fault: sqlite3.Error) -> bool:
@@ -496,10 +656,9 @@ def _is_damage(fault: sqlite3.Error) -> bool:
     return code in _READ_ERRORS or code & 0xFF not in _NOT_DAMAGE
 
 
-def _move(path: Path) -> None:
-    """Move the log into the database file, while the node goes on writing."""
-    try:
-        checkpoint(path)
-    except sqlite3.Error as fault:
-        # Nothing is lost. The data stays in the log until the next attempt.
-        _log.warning("%s: the log could not be moved into the database: %s", path, fault)
+def _check_header(path: Path) -> None:
+    """Raise Damaged if SQLite would take the file for read-only. Call this before SQLite opens and locks the file."""
+    with path.open("rb") as file:
+        file.seek(_WRITE_VERSION_AT)
+        if file.read(1) > b"\x02":
+            raise Damaged("its header forbids writing")

@@ -4,6 +4,8 @@ SQLite reads a log up to the first frame that is not valid, and silently ignores
 process was killed: the frame is half-written, and nobody was told that its transaction is stored. If later frames
 follow, the frame was damaged, and stored transactions are missing.
 
+This check is for a start without the note of progress.py, which notices more.
+
 Formats: https://www.sqlite.org/fileformat2.html#the_write_ahead_log and https://www.sqlite.org/walformat.html
 """
 

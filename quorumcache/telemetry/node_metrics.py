@@ -36,6 +36,8 @@ _NODE_NUMBERS: Final = {
     "stored_bytes": ("stored_bytes", "Disk space that entries take."),
     "stored_bytes_max": ("stored_limit_bytes", "Disk space that entries may take."),
     "storage_takes_writes": ("disk_writable", "1 if the disk takes writes."),
+    "storage_distrusted": ("disk_distrusted", "1 if the node set aside a database that it could not trust."),
+    "open_files_short": ("open_files_short", "1 if the node was near its limit of open files in the last minute."),
     "storage_values_read": ("disk_reads_total", "Values read from disk."),
     "disk_free_bytes": ("disk_free_bytes", "Free space on the disk of the data directory."),
     "disk_bytes": ("disk_size_bytes", "The size of that disk."),

@@ -289,7 +289,7 @@ def test_a_damaged_file_is_set_aside_and_the_node_starts_empty(
         kept.storage.close()
         assert loaded(tmp_path) == picture(kept.slots)
     assert "damaged-1" in caplog.text
-    assert len(list(tmp_path.glob("*.damaged-*"))) == ASIDE_MAX
+    assert len(list(tmp_path.glob("*.damaged-?"))) == ASIDE_MAX
 
 
 def test_invalid_text_counts_as_damage(tmp_path: Path) -> None:
@@ -487,8 +487,8 @@ def test_the_log_stays_short_and_checkpoints_lose_nothing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, slow_s: float
 ) -> None:
     """The log is moved into the database in the background. If that is too slow, writes wait for it."""
-    move = module._move
-    monkeypatch.setattr(module, "_move", lambda path: (time.sleep(slow_s), move(path)))
+    move = module.checkpoint
+    monkeypatch.setattr(module, "checkpoint", lambda path: (time.sleep(slow_s), move(path)))
     monkeypatch.setattr(module, "LOG_BYTES_STEP", 64 << 10)
     monkeypatch.setattr(module, "LOG_BYTES_MAX", 2 << 20)
     kept = Kept(tmp_path / "a")
@@ -514,8 +514,8 @@ def test_a_failed_checkpoint_logs_a_warning_and_loses_nothing(
     """If the log cannot be moved into the database, storage logs a warning and keeps working."""
     monkeypatch.setattr(module, "LOG_BYTES_STEP", 32 << 10)
     kept = Kept(tmp_path / "a")
-    move = module._move
-    monkeypatch.setattr(module, "_move", lambda path: move(path.parent / "nowhere" / path.name))
+    move = module.checkpoint
+    monkeypatch.setattr(module, "checkpoint", lambda path: move(path.parent / "nowhere" / path.name))
     for number in range(200):
         kept.frame([("store", number % 4, number // 10 + 1)])
     moving = kept.storage._moving
