@@ -3,7 +3,9 @@
 Hypothesis is seeded. It has no deadline, because a slow machine is not a bug. It prints how to replay a failure.
 
 `--update-vectors` and `--update-scenarios` rewrite the golden files of tests/vectors and tests/scenarios. Review the
-result as a diff. If a test fails because the machine stood still, it is skipped (tests/support/standstill.py).
+result as a diff.
+
+`async` tests run on virtual time (tests/support/virtual_time.py), until they start a process.
 
 A TLS handshake takes longer than most tests. So clusters have `tls=False`, unless connections matter to the test.
 Tests of attacks, of restarts and of the command line use TLS. So does one test that adds, replaces and removes nodes.
@@ -20,13 +22,13 @@ import pytest_timeout
 from hypothesis import HealthCheck, settings
 from nacl.bindings import crypto_sign_open
 
+from tests.support import companions
 from tests.support.costly import costly_tests
 from tests.support.drivers import is_for_both_drivers, use_blocking_driver
 from tests.support.forked import Forked
-from tests.support.standstill import Watch, is_excused
+from tests.support.virtual_time import CLOCK, VirtualLoop
 from tests.support.watchdog import Watchdog
 
-_WATCH = pytest.StashKey[Watch]()
 _WATCHDOG = pytest.StashKey[Watchdog]()
 _LIMIT_S = pytest.StashKey[float]()
 
@@ -34,6 +36,26 @@ settings.register_profile(
     "quorumcache", deadline=None, derandomize=True, print_blob=True, suppress_health_check=[HealthCheck.too_slow]
 )
 settings.load_profile("quorumcache")
+companions.install()
+
+
+def pytest_asyncio_loop_factories() -> dict[str, type[VirtualLoop]]:
+    return {"virtual": VirtualLoop}
+
+
+@pytest.fixture(autouse=True, scope="module")
+def _time_of_module(request: pytest.FixtureRequest) -> None:
+    """Follow the mark `real_time`. A thread that an earlier module left behind does not hold back the clock."""
+    CLOCK.companions = [lambda: True] if request.node.get_closest_marker("real_time") else []
+
+
+@pytest.fixture(autouse=True)
+def _time_of_test(request: pytest.FixtureRequest) -> Iterator[None]:
+    is_real = request.node.get_closest_marker("real_time") is not None
+    if is_real:
+        CLOCK.run(lambda: is_real)
+    yield
+    is_real = False
 
 
 @pytest.fixture(autouse=True, scope="module")
@@ -97,9 +119,10 @@ def pytest_configure(config: pytest.Config) -> None:
     worker = os.environ.get("PYTEST_XDIST_WORKER", "")
     if worker:
         # Each worker has its own ports. Otherwise another worker could take a free port before the test listens there.
-        first = 12_000 + 2_000 * int(worker.removeprefix("gw"))
-        os.environ["QUORUMCACHE_PORTS"] = f"{first}-{first + 1_999}"
-    config.stash[_WATCH] = Watch()
+        first, last = map(int, (os.environ.get("QUORUMCACHE_PORTS") or "12000-21999").split("-"))
+        count = (last + 1 - first) // int(os.environ["PYTEST_XDIST_WORKER_COUNT"])
+        first += count * int(worker.removeprefix("gw"))
+        os.environ["QUORUMCACHE_PORTS"] = f"{first}-{first + count - 1}"
     config.stash[_WATCHDOG] = Watchdog()
 
 
@@ -137,21 +160,11 @@ def pytest_collection() -> Generator[None, object, object]:
         gc.enable()
 
 
-def pytest_unconfigure(config: pytest.Config) -> None:
-    if _WATCH in config.stash:
-        config.stash[_WATCH].stop()
-
-
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport(
     item: pytest.Item, call: pytest.CallInfo[None]
 ) -> Generator[None, pytest.TestReport, pytest.TestReport]:
     report = yield
-    longest_s = item.config.stash[_WATCH].longest_s()
-    if call.excinfo is not None and report.failed and is_excused(call.excinfo.value, longest_s):
-        report.outcome = "skipped"
-        path, line, _ = item.location
-        report.longrepr = (path, line or 0, f"the machine stood still for {longest_s:.1f} s: {call.excinfo.value}")
     if call.when == "teardown" and "because of a bug, and is opened again" in report.caplog:
         report.outcome, report.longrepr = "failed", "A session ended with an unexpected exception: see the log."
     return report

@@ -12,9 +12,10 @@ import faulthandler
 import gc
 import os
 import threading
-import time
 from collections.abc import Iterator
 from typing import Any, Final
+
+from tests.support.virtual_time import REAL
 
 #: After the time limit, a test gets this long to fail in the usual way.
 GRACE_S: Final = 20.0
@@ -32,7 +33,7 @@ class Watchdog:
 
     def guard(self, name: str, limit_s: float) -> None:
         """End this process unless `release` or `guard` is called within `limit_s` and the grace time."""
-        self._guarded = name, time.monotonic() + limit_s + self._grace_s / 2
+        self._guarded = name, REAL.monotonic() + limit_s + self._grace_s / 2
         # faulthandler's thread works even while a C call holds the interpreter lock.
         faulthandler.dump_traceback_later(limit_s + self._grace_s, file=self._stderr, exit=True)
 
@@ -43,9 +44,9 @@ class Watchdog:
 
     def _look(self) -> None:
         while True:
-            time.sleep(LOOK_S)
+            REAL.sleep(LOOK_S)
             guarded = self._guarded
-            if guarded is not None and time.monotonic() > guarded[1]:
+            if guarded is not None and REAL.monotonic() > guarded[1]:
                 self._guarded = None
                 os.write(self._stderr, "\n".join(["", f"{guarded[0]} hangs.", *_waiting_tasks(), ""]).encode())
 
