@@ -18,7 +18,7 @@ endif
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help demo up test test-thorough test-lowest test-postgres test-programs test-like-redis test-deploy attack fuzz check docs reference bench sim model soak coverage notebooks notebooks-save
+.PHONY: help demo up test test-thorough test-ci test-slow test-lowest test-postgres test-programs test-like-redis test-deploy attack fuzz check docs reference bench sim model soak coverage notebooks notebooks-save
 
 help:  ## Show this list.
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  make \1\t\2/' | expand -t 22
@@ -29,12 +29,21 @@ demo: $(RUNS)  ## Four nodes, one of them lying, writers racing: about 20 second
 up: $(RUNS)  ## Run a local 4-node cluster until Ctrl-C.
 	$(PY) -m quorumcache.cli up $(ARGS)
 
-# Many tests wait for timers, so four workers keep two cores busy. Without root certificates, processes start faster.
-test: $(READY)  ## Run the tests, except those marked slow or thorough.
-	SSL_CERT_FILE=/dev/null $(PY) -m pytest -q -m "not slow and not thorough" -n 4 --dist worksteal -p no:nbmake $(ARGS)
+# Tests with processes wait at times, so three workers keep two cores busy.
+# Without root certificates, processes start faster.
+PYTEST := SSL_CERT_FILE=/dev/null $(PY) -m pytest -q -n 3 --dist worksteal -p no:nbmake
 
-test-thorough: $(READY)  ## Run the tests marked thorough: more seeds, mutants and searches. CI runs them too.
-	$(PY) -m pytest -q -m "thorough and not slow" -n 2 --dist worksteal -p no:nbmake $(ARGS)
+test: $(READY)  ## Run the tests, except those marked slow or thorough.
+	$(PYTEST) -rfE -m "not slow and not thorough" $(ARGS)
+
+test-thorough: $(READY)  ## Run the tests marked thorough: more seeds, mutants and searches.
+	$(PYTEST) -m "thorough and not slow" $(ARGS)
+
+test-ci: $(READY)  ## Run test and test-thorough in one go, and fail if redis-server is missing.
+	$(PYTEST) -m "not slow" --require-redis $(ARGS)
+
+test-slow: $(READY)  ## Run all tests that CI leaves out: long loads, browsers, PostgreSQL.
+	$(PY) -m pytest -q -m slow $(ARGS)
 
 test-lowest: $(READY)  ## Test with the lowest versions of the dependencies, and each extra by itself.
 	.ci/lowest $(PY) $(ARGS)

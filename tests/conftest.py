@@ -8,10 +8,12 @@ result as a diff.
 `async` tests run on virtual time (tests/support/virtual_time.py), until they start a process.
 
 A TLS handshake takes longer than most tests. So clusters have `tls=False`, unless connections matter to the test.
-Tests of attacks, of restarts and of the command line use TLS. So does one test that adds, replaces and removes nodes.
+Tests of attacks, of restarts and of `quorumcache up` use TLS. So does one test that adds, replaces and removes nodes.
 """
 
+import contextlib
 import gc
+import importlib
 import inspect
 import os
 from collections.abc import Generator, Iterator
@@ -20,6 +22,7 @@ from functools import lru_cache
 import pytest
 import pytest_timeout
 from hypothesis import HealthCheck, settings
+from hypothesis.internal.conjecture import providers
 from nacl.bindings import crypto_sign_open
 
 from tests.support import companions
@@ -29,6 +32,8 @@ from tests.support.forked import Forked
 from tests.support.virtual_time import CLOCK, VirtualLoop
 from tests.support.watchdog import Watchdog
 
+pytest_plugins = ["tests.support.left_out", "tests.support.liars"]
+
 _WATCHDOG = pytest.StashKey[Watchdog]()
 _LIMIT_S = pytest.StashKey[float]()
 
@@ -36,6 +41,8 @@ settings.register_profile(
     "quorumcache", deadline=None, derandomize=True, print_blob=True, suppress_health_check=[HealthCheck.too_slow]
 )
 settings.load_profile("quorumcache")
+# Hypothesis would also draw the constants of all imported modules. Then a test would get other examples in another run.
+providers.is_local_module_file = lambda _path: False
 companions.install()
 
 
@@ -147,11 +154,21 @@ def pytest_enter_pdb(config: pytest.Config) -> None:
     config.stash[_WATCHDOG].release()
 
 
+def _compile_own_share(config: pytest.Config) -> None:
+    """Import a share of the test files first. Otherwise every worker would compile every file in a fresh clone."""
+    if hasattr(config, "workerinput") and config.args == ["tests"]:
+        paths = sorted(config.rootpath.glob("tests/**/test_*.py"))
+        for path in paths[int(config.workerinput["workerid"].removeprefix("gw")) :: config.workerinput["workercount"]]:
+            with contextlib.suppress(Exception, pytest.skip.Exception):  # The collection reports it again.
+                importlib.import_module(".".join(path.relative_to(config.rootpath).with_suffix("").parts))
+
+
 @pytest.hookimpl(wrapper=True)
-def pytest_collection() -> Generator[None, object, object]:
+def pytest_collection(session: pytest.Session) -> Generator[None, object, object]:
     # Otherwise each full garbage collection would walk through all modules and tests.
     gc.disable()
     try:
+        _compile_own_share(session.config)
         return (yield)
     finally:
         gc.collect()

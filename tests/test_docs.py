@@ -192,7 +192,8 @@ def test_the_table_of_attacks_and_the_marked_tests_agree() -> None:
     marked = {
         (str(path.relative_to(ROOT)), function.name)
         for path in (ROOT / "tests").rglob("test_*.py")
-        for function in ast.walk(ast.parse(path.read_text(encoding="utf-8")))
+        if "mark.attack" in (source := path.read_text(encoding="utf-8"))
+        for function in ast.walk(ast.parse(source))
         if isinstance(function, ast.FunctionDef | ast.AsyncFunctionDef)
         and any(ast.unparse(mark) == "pytest.mark.attack" for mark in function.decorator_list)
     }

@@ -27,7 +27,7 @@ async def test_every_type_is_restored_in_another_cluster_despite_a_forging_node(
     file, old, new, secrets = (tmp_path / name for name in ("backup", "old.toml", "new", "data.keys"))
     await run_beside("keygen", secrets, "--role", "data")
     data_keys = read_data_keys(secrets)
-    async with LocalCluster(namespaces=SPACES, byzantine={1: "forged-value"}, op_time=20) as source:
+    async with LocalCluster(tls=False, namespaces=SPACES, byzantine={1: "forged-value"}, op_time=20) as source:
         old.write_text(to_toml(source.signed))
         client = await source.client(data_keys=data_keys)
         for name in PLAIN:

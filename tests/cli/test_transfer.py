@@ -83,7 +83,7 @@ async def test_follow_switch_and_go_back(tmp_path: Path) -> None:
         return await asyncio.create_subprocess_exec(*command, stdout=subprocess.PIPE)
 
     with real_redis() as path:
-        async with LocalCluster(namespaces=WITH_EXACT) as cluster, aclosing(Peer(path)) as source:
+        async with LocalCluster(tls=False, namespaces=WITH_EXACT) as cluster, aclosing(Peer(path)) as source:
             (tmp_path / "cluster.toml").write_text(to_toml(cluster.signed))
             write_key_file(tmp_path / "writer.key", cluster.writers["default"], role="writer")
             await source.run(SAMPLE)

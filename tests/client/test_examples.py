@@ -76,7 +76,7 @@ def files(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     """A directory with the files that the manual names. Its cluster has a namespace of each type."""
     namespaces = [NamespaceInfo(name, kind) for name, kind in TYPES.items()]
     private = NamespaceInfo("private", encryption="client")
-    cluster = LocalCluster(max_skew=0.02, op_time=30.0, grace=0.05, namespaces=[*namespaces, private])
+    cluster = LocalCluster(tls=False, max_skew=0.02, op_time=30.0, grace=0.05, namespaces=[*namespaces, private])
     path = tmp_path_factory.mktemp("manual")
     keys = path / "mycluster" / "keys"
     keys.mkdir(parents=True)

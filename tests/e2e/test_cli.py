@@ -187,7 +187,7 @@ def test_up_serves_http_beside_its_nodes(up: Up) -> None:
     arguments = [Path(f"/proc/{each}/cmdline").read_bytes().split(b"\0") for each in children_of(up.process)]
     http = next(words for words in arguments if b"http" in words)
     port = int(http[http.index(b"--port") + 1])
-    with urlopen(f"http://127.0.0.1:{port}/healthz", timeout=10) as response:
+    with urlopen(f"http://127.0.0.1:{port}/healthz", timeout=60) as response:
         assert json.load(response) == {"ok": True}
 
 

@@ -63,7 +63,7 @@ async def test_another_cluster_epoch_or_key_is_a_clear_error_at_the_handshake() 
 
 
 async def test_keys_values_and_batches_over_their_bounds_are_refused_before_anything_is_sent() -> None:
-    async with LocalCluster(value_bytes_max=1000) as cluster, await cluster.client() as client:
+    async with LocalCluster(tls=False, value_bytes_max=1000) as cluster, await cluster.client() as client:
         for key in ("", "k" * 1025, "\ud800", 7):
             with pytest.raises(InvalidKey):
                 await client.get(key)  # type: ignore[call-overload]
@@ -115,7 +115,7 @@ async def test_cancellation_leaves_no_task_and_no_stuck_key() -> None:
 
 
 async def test_a_callers_timeout_and_a_silent_quorum_leave_nothing_behind() -> None:
-    async with LocalCluster(op_time=1.5, byzantine={2: "honest", 3: "honest"}) as cluster:
+    async with LocalCluster(tls=False, op_time=1.5, byzantine={2: "honest", 3: "honest"}) as cluster:
         client = await cluster.client()
         await client.set("k", b"0")
         tasks = _kinds_of_tasks()
@@ -165,7 +165,7 @@ async def test_a_client_that_reads_no_replies_is_not_read_from_and_costs_no_memo
 @pytest.mark.attack
 async def test_flooding_beyond_the_credit_waits_and_ends_well() -> None:
     """A client that sends more than a node's credit allows has to wait. Memory is limited, and all operations end."""
-    async with LocalCluster(op_time=30) as cluster, await cluster.client() as client:
+    async with LocalCluster(tls=False, op_time=30) as cluster, await cluster.client() as client:
         value = os.urandom(256 << 10)
         peak = 0
 

@@ -43,7 +43,7 @@ async def test_the_liar_is_named(lie: str, tmp_path: Path, monkeypatch: pytest.M
     monkeypatch.setattr(peer_watch, "PING_S", 3600)  # The command has to find the lie without the nodes' help.
     for module in (spot_check, divergence):
         monkeypatch.setattr(module, "PAUSE_S", 0.05)
-    async with LocalCluster(byzantine={1: lie}, shards=4) as cluster:
+    async with LocalCluster(tls=False, byzantine={1: lie}, shards=4) as cluster:
         client = await cluster.client()
         for value in (b"old", b"new"):
             await client.set("k", value)
@@ -58,7 +58,7 @@ async def test_the_liar_is_named(lie: str, tmp_path: Path, monkeypatch: pytest.M
 
 async def test_peers_accuse_a_node_that_lies_only_in_its_grants(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(peer_watch, "PING_S", 0.05)
-    async with LocalCluster(byzantine={1: "equivocating-grants"}, shards=4) as cluster, asyncio.timeout(60):
+    async with LocalCluster(tls=False, byzantine={1: "equivocating-grants"}, shards=4) as cluster, asyncio.timeout(60):
         cases = ()
         while not any(x.is_accused for x in cases):
             await asyncio.sleep(0.05)

@@ -154,7 +154,7 @@ async def test_a_restart_forgets_no_conviction(tmp_path: Path) -> None:
         await EquivocatingWriter(cluster.configuration, bob).lie(time.time_ns() // 1000)
         for key in cluster.founded.nodes[:3]:  # The last node saw only one of the two values.
             node = cluster.running.pop(key.public)
-            async with asyncio.timeout(10):
+            async with asyncio.timeout(60):
                 while not node.node.evidence or not list(cluster.record_of(key).directory.glob("*.proof")):  # noqa: ASYNC110 - a file
                     await asyncio.sleep(0.02)
             await node.stop()

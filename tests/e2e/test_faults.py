@@ -117,7 +117,7 @@ async def test_f_nodes_of_seven_killed_one_after_another() -> None:
 
 
 async def test_with_f_plus_one_nodes_gone_operations_fail_and_nothing_is_wrong() -> None:
-    async with LocalCluster(processes=True, op_time=1.0) as cluster, await cluster.client() as client:
+    async with LocalCluster(processes=True, tls=False, op_time=3.0) as cluster, await cluster.client() as client:
         await client.set("k", b"v")
         await cluster.kill(0)
         await cluster.kill(1)

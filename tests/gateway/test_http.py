@@ -16,7 +16,7 @@ pytestmark = pytest.mark.asyncio(loop_scope="module")
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def cluster() -> AsyncIterator[LocalCluster]:
-    async with LocalCluster(value_bytes_max=1000) as cluster:
+    async with LocalCluster(tls=False, value_bytes_max=1000) as cluster:
         yield cluster
 
 
@@ -168,7 +168,7 @@ async def test_a_client_without_a_key_may_not_write(cluster: LocalCluster) -> No
 
 
 async def test_without_a_quorum_it_says_unavailable_and_not_a_miss() -> None:
-    async with LocalCluster(op_time=0.5) as cluster, serving(await cluster.client()) as http:
+    async with LocalCluster(tls=False, op_time=0.5) as cluster, serving(await cluster.client()) as http:
         async with http.put("/v1/default/k", data=b"v") as response:
             assert response.status == 204
         await cluster.kill(0)

@@ -31,7 +31,7 @@ MIB = 1 << 20
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def client() -> AsyncIterator[Client]:
-    async with LocalCluster() as cluster:
+    async with LocalCluster(tls=False) as cluster:
         yield await cluster.client()
 
 

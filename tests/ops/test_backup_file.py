@@ -15,7 +15,10 @@ from quorumcache.testing import LocalCluster
 @pytest.fixture
 async def data() -> bytes:
     """Return a backup of two maps with one field each."""
-    async with LocalCluster(namespaces=[NamespaceInfo("maps", "map")]) as cluster, await cluster.client() as client:
+    async with (
+        LocalCluster(tls=False, namespaces=[NamespaceInfo("maps", "map")]) as cluster,
+        await cluster.client() as client,
+    ):
         for key in "ab":
             await client.map_(key).set("name", b"value")
         writer = BackupWriter(file := BytesIO())

@@ -58,7 +58,7 @@ async def test_status_names_a_key_that_two_nodes_lost(tmp_path: Path, monkeypatc
         monkeypatch.setattr(module, "PAUSE_S", 0.05)
     key = b"[red]\x1b\xff"
     lost = slot_of(b"exact", key)
-    async with LocalCluster(namespaces=[NamespaceInfo("exact", "exact")], shards=2) as cluster:
+    async with LocalCluster(tls=False, namespaces=[NamespaceInfo("exact", "exact")], shards=2) as cluster:
         client = await cluster.client(namespace="exact")
         await client.set_many({key: b"v", b"well": b"v"})
         async with asyncio.timeout(60):

@@ -30,7 +30,7 @@ async def test_load_evictions_and_earlier_epochs_make_no_node_look_bad(tmp_path:
 
 async def test_a_namespace_that_strangers_cannot_read_is_only_checked_with_a_key() -> None:
     spaces = [NamespaceInfo("closed", readers=("*",))]
-    async with LocalCluster(namespaces=spaces, byzantine={1: "forged-value"}) as cluster:
+    async with LocalCluster(tls=False, namespaces=spaces, byzantine={1: "forged-value"}) as cluster:
         await (await cluster.client(namespace="closed")).set("k", b"v")
         found = await spot_check(cluster.configuration, None, timeout_s=10)
         assert (found.unreadable, found.problems) == (["closed"], [])

@@ -22,7 +22,7 @@ DATABASES = {0: DatabaseNames("locks"), 1: DatabaseNames("default")}
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def client() -> AsyncIterator[Client]:
     spaces = [NamespaceInfo("locks", "exact"), NamespaceInfo("maps", type="map"), NamespaceInfo("other")]
-    async with LocalCluster(max_skew=0.02, grace=0.05, namespaces=spaces, byzantine={3: "stale"}) as cluster:
+    async with LocalCluster(tls=False, max_skew=0.02, grace=0.05, namespaces=spaces, byzantine={3: "stale"}) as cluster:
         yield await cluster.client()
 
 

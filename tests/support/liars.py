@@ -41,7 +41,8 @@ def _judge_liars(request: pytest.FixtureRequest) -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(local, "LIAR_JUDGES", [liars.take])
         yield
-    if liars.tests_count >= TESTS_MIN:
+    # Workers may share a file. The result must not depend on which part this one got.
+    if liars.tests_count >= max(TESTS_MIN, sum(item.path == request.path for item in request.session.items)):
         for (node, behaviour), told in liars.in_fixtures.items():
             warn_if_no_lie(node, behaviour, told)
 

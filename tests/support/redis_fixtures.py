@@ -17,7 +17,7 @@ from tests.support.redis_gateway import NAMESPACES, Raw, serving
 async def cluster(request: pytest.FixtureRequest) -> AsyncIterator[LocalCluster]:
     liar = getattr(request.module, "LIAR", "changing")
     spaces = getattr(request.module, "SPACES", NAMESPACES)
-    async with LocalCluster(namespaces=spaces, byzantine={1: liar}) as cluster:
+    async with LocalCluster(tls=False, namespaces=spaces, byzantine={1: liar}, change_s=0.3) as cluster:
         yield cluster
 
 

@@ -132,7 +132,8 @@ async def main(cluster, key, marks, tasks):
                 file.write("x")
             await asyncio.sleep(0.5)
             return b"value"
-        sys.stdin.readline()
+        print("connected", flush=True)
+        await asyncio.to_thread(sys.stdin.readline)
         began = time.monotonic()
         found = await asyncio.gather(*(client.get_or_set("cold", load, 60, lock="locks") for _ in range(tasks)))
         print(json.dumps([len(found), set(found) == {b"value"}, time.monotonic() - began]))
@@ -156,7 +157,7 @@ async def test_two_hundred_callers_of_a_missing_key_run_one_loader(
     command = [sys.executable, "-c", _PROCESS, str(file), str(key), str(marks), "20"]
     pipes = {"stdin": PIPE, "stdout": PIPE}
     processes = [await asyncio.create_subprocess_exec(*command, **pipes) for _ in range(10)]
-    await asyncio.sleep(5.0)
+    assert [await each.stdout.readline() for each in processes] == [b"connected\n"] * 10
     began_s = time.monotonic()
     told = await asyncio.gather(*(each.communicate(b"\n") for each in processes))
     answers = [json.loads(out) for out, _ in told]

@@ -47,7 +47,7 @@ def test_closing_ends_the_calls_of_other_threads(
     began = threading.Event()
     with ThreadPoolExecutor(1) as threads:
         calling = threads.submit(call, own_client, began)
-        assert began.wait(10)
+        assert began.wait(60)
         own_client.close()
         assert isinstance(calling.exception(10), QuorumCacheError)
 

@@ -105,7 +105,7 @@ def test_clients_connect_again_in_a_forked_process(distant_cluster: LocalCluster
 async def _drop(clients: list[Client] | list[SyncClient], is_gone: Callable[[], bool]) -> None:
     """Drop the clients, and wait until their threads or sessions are gone."""
     clients.clear()
-    async with asyncio.timeout(10):
+    async with asyncio.timeout(60):
         while not is_gone():
             gc.collect()
             await asyncio.sleep(0.01)

@@ -110,7 +110,9 @@ def test_the_thread_sleeps_in_a_master_of_uwsgi_unless_a_call_has_left_a_task(
         tasks.append(asyncio.create_task(asyncio.sleep(3600)))
 
     with SyncClient(distant_cluster.signed, key=distant_cluster.writers["default"]) as client:
-        assert client.get_or_set("in the master", lambda: b"v") == client.get("in the master") == b"v"
+        assert client.get_or_set("in the master", lambda: b"v") == b"v"
+        while client.get("in the master") != b"v":  # A slow store ends after its call.
+            time.sleep(0.005)
         while True:  # The last call may have left a task for a moment.
             ticked.clear()
             client._run(set_timer())

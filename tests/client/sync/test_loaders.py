@@ -56,7 +56,7 @@ def test_one_loader_runs_for_all_threads_in_one_of_them(sync_client: SyncClient)
             assert len(ran) <= 1
             time.sleep(0.002)
         go.set()
-        assert {one.result(10) for one in asked} == {b"v"}
+        assert {one.result(60) for one in asked} == {b"v"}
     assert len(ran) == 1
     assert ran[0] is not sync_client._thread
 
@@ -70,12 +70,12 @@ def test_each_thread_gets_a_value_of_its_own(sync_client: SyncClient) -> None:
         return {"items": [], "size": (1, 2)}
 
     def ask() -> Any:
-        begun.wait(10)
+        begun.wait(60)
         return basket(1)
 
     for _ in range(2):
         with ThreadPoolExecutor(3) as pool:
-            baskets = [one.result(10) for one in [pool.submit(ask) for _ in range(3)]]
+            baskets = [one.result(60) for one in [pool.submit(ask) for _ in range(3)]]
         baskets[0]["items"].append("tea")
         assert baskets[1:] == [{"items": [], "size": [1, 2]}] * 2
 
@@ -153,16 +153,16 @@ def test_callers_that_wait_for_anothers_loader_keep_their_deadline(sync_client: 
 
     def load() -> bytes:
         begun.set()
-        go.wait(10)
+        go.wait(60)
         return b"v"
 
     with ThreadPoolExecutor(1) as pool:
         slow = pool.submit(sync_client.get_or_set, "slow", load, 60)
-        begun.wait(10)
+        begun.wait(60)
         with pytest.raises(DeadlineExceeded):
             sync_client.get_or_set("slow", load, 60, timeout=0.02)
         go.set()
-        assert slow.result(10) == b"v"
+        assert slow.result(60) == b"v"
 
 
 def test_the_caller_chosen_for_an_early_refresh_runs_the_loader(

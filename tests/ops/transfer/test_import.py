@@ -231,7 +231,7 @@ async def test_the_export_leaves_out_a_key_that_it_cannot_read_whole(source: Pee
 async def test_a_full_cluster_stops_the_import(source: Peer) -> None:
     await source.run([("SET", number, bytes(50_000)) for number in range(60)])
     async with (
-        LocalCluster(namespaces=WITH_EXACT, bytes_max=1 << 20) as cluster,
+        LocalCluster(tls=False, namespaces=WITH_EXACT, bytes_max=1 << 20) as cluster,
         serving(await cluster.client(), maxmemory_policy="noeviction") as gateway,
     ):
         with pytest.raises(QuorumCacheError, match="is full"):

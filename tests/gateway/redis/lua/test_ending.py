@@ -37,7 +37,7 @@ def state_of(pid: int) -> str:
     ("processes", "number"), [(1, signal.SIGTERM), (1, signal.SIGKILL), (2, signal.SIGTERM), (2, signal.SIGKILL)]
 )
 async def test_a_signal_ends_the_gateway_and_its_busy_worker(tmp_path: Path, processes: int, number: int) -> None:
-    async with LocalCluster() as cluster:
+    async with LocalCluster(tls=False) as cluster:
         (tmp_path / "cluster.toml").write_text(to_toml(cluster.signed))
         options = [
             "-c",
