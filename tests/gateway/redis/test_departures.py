@@ -59,6 +59,7 @@ async def test_only_a_client_that_has_waited_loses_its_write_by_closing(
     assert await length_of(gateway, key) == length
 
 
+@pytest.mark.real_time
 async def test_a_script_is_dropped_if_its_client_gives_up_while_it_runs(
     gateway: RedisGateway, monkeypatch: pytest.MonkeyPatch
 ) -> None:
