@@ -6,6 +6,7 @@ from typing import Final
 
 from sim.checkers.ballots import NoForgedBallots
 from sim.checkers.base import Checker, View
+from sim.checkers.causality import Causality
 from sim.checkers.confirmed import Confirmed
 from sim.checkers.convergence import Convergence
 from sim.checkers.durability import Durability
@@ -58,6 +59,7 @@ ALL: Final[tuple[type[Checker], ...]] = (
     Confirmed,
     Counters,
     ShownSiblings,
+    Causality,
     HonestVectors,
     ConvergedKeys,
     NodeConvergence,

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Any
+from collections import ChainMap
+from typing import Any, Final
 
 import msgspec
 
@@ -13,11 +14,12 @@ from quorumcache.core.client.fields.full_read import FullKeyRead
 from quorumcache.core.client.fields.generations import Generations
 from quorumcache.core.client.pending_write import FieldWrite
 from quorumcache.core.client.write import WriteBatch
-from quorumcache.core.model import STAMP_AT, Entry
+from quorumcache.core.model import STAMP_AT, Entry, header_time
 from quorumcache.core.node import fields
 from quorumcache.core.node.store import promises
 from quorumcache.core.node.upkeep import recovery
 from quorumcache.core.proofs import evidence
+from quorumcache.core.types import siblings
 from quorumcache.core.types.base import generation_of, is_base_slot
 from sim.mutants.base import Catalogue, Patches
 from sim.mutants.fields import TYPED
@@ -127,3 +129,27 @@ def _no_field_write_back(patches: Patches) -> None:
         return [(settled[slot].header, settled[slot].salted) for slot in sorted(settled)]
 
     patches.set(FullKeyRead, "_fields_of", mutant)
+
+
+_WITH_SIBLINGS: Final[dict[str, Any]] = {"features": ("types", "contention"), "byzantine_writers": 0}
+
+
+@add("6, siblings: a context has the highest time of each client object", **_WITH_SIBLINGS)
+def _join_keeps_the_first_time(patches: Patches) -> None:
+    patches.set(siblings, "join", lambda vectors: dict(ChainMap(*vectors)))
+
+
+@add("6, siblings: a context covers no write that the read did not see", **_WITH_SIBLINGS)
+def _join_mixes_up_authors(patches: Patches) -> None:
+    def make(join: Any) -> Any:
+        return lambda vectors: dict.fromkeys(joined := join(vectors), max(joined.values(), default=0))
+
+    patches.wrap(siblings, "join", make)
+
+
+@add("6, siblings: a context has the vectors of the siblings, not only their stamps", **_WITH_SIBLINGS)
+def _context_without_vectors(patches: Patches) -> None:
+    def seen_in(_self: object, found: Any) -> siblings.Seen:
+        return siblings.join({siblings.author_of(raw): header_time(raw)} for raw, _ in found)
+
+    patches.set(siblings.Siblings, "seen_in", seen_in)

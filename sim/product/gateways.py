@@ -66,8 +66,11 @@ class Gateway:
         await gateway.start()
         self.server = gateway
 
-    async def call(self, commands: Sequence[Words]) -> list[Any]:
-        """Send commands over a new connection, and return their replies. Raises Died."""
+    async def call(self, commands: Sequence[Words], *later: Sequence[Words]) -> list[Any]:
+        """Send commands over a new connection, and return their replies. Raises Died.
+
+        Each part of `later` follows after the replies so far, unless the last one is an error.
+        """
 
         async def converse() -> list[Any]:
             assert self.server is not None
@@ -76,7 +79,14 @@ class Gateway:
             await asyncio.sleep(0)
             connection.data_received(b"".join(map(_encoded, commands)))
             try:
-                return await transport.replies
+                replies = await transport.replies
+                for part in later:
+                    if isinstance(replies[-1], Error):
+                        break
+                    transport.expect(len(part))
+                    connection.data_received(b"".join(map(_encoded, part)))
+                    replies = await transport.replies
+                return replies
             finally:
                 connection.connection_lost(None)
 
@@ -137,6 +147,11 @@ class _Transport(asyncio.Transport):
         self.replies: asyncio.Future[list[Any]] = process.create_future()
         self._count = count
         self._data = b""
+
+    def expect(self, count: int) -> None:
+        """Wait for `count` further replies."""
+        self.replies = self.replies.get_loop().create_future()
+        self._count += count
 
     def write(self, data: Any) -> None:
         self._data += data

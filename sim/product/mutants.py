@@ -12,14 +12,21 @@ from quorumcache.client.backing.behind import WriteBehind
 from quorumcache.client.collections.handle import Handle
 from quorumcache.client.collections.shared import SharedHandle
 from quorumcache.core.client.clock import ClusterClock
+from quorumcache.core.client.exact.draft import Change
+from quorumcache.core.client.transaction import steps
+from quorumcache.core.client.transaction.commit import Commit
+from quorumcache.core.client.transaction.marks import Content
 from quorumcache.core.model import PUT
 from quorumcache.core.node.upkeep.disputes import Disputes
+from quorumcache.driver.exact import transaction
 from quorumcache.driver.exact.locks import Lock
 from quorumcache.driver.namespace.lease import Lease
 from quorumcache.frameworks.entries import Entries
-from quorumcache.ops import backup
+from quorumcache.gateway.redis.commands import transactions
+from quorumcache.ops import backup, revocation, rewrite
 from quorumcache.ops.restore import Restorer, revoked_in
 from quorumcache.ops.revocation import Keeper
+from quorumcache.redis_store import homes
 from quorumcache.redis_store.database import Database
 from quorumcache.redis_store.executor import batch, checks, commits, moves, sweeper, victims
 from quorumcache.redis_store.executor.store import read_record
@@ -328,6 +335,65 @@ def _backend_locks_one_process(patches: Patches) -> None:
         return lambda self, operations, key, ttl, wait: init(self, operations, key + current().name.encode(), ttl, wait)
 
     patches.wrap(Lock, "__init__", make)
+
+
+@_mutant("18, rule 3: a transaction does not validate the keys that it only read", workload="skew")
+def _read_keys_not_validated(patches: Patches) -> None:
+    patches.wrap(Commit, "_validate", lambda validate: lambda self, slots: validate(self, []))
+
+
+def _expecting_only_written(commit: Any) -> Any:
+    return lambda owner, expected, writes: commit(owner, {s: v for s, v in expected.items() if s in writes}, writes)
+
+
+@_mutant("18, rule 1: a Python transaction forgets the keys that it only read", workload="skew")
+def _python_forgets_read_keys(patches: Patches) -> None:
+    patches.wrap(transaction, "commit", _expecting_only_written)
+
+
+@_mutant("redis-gateway: a commit forgets the keys that its commands only read", workload="skew")
+def _gateway_forgets_read_keys(patches: Patches) -> None:
+    patches.wrap(commits, "commit", _expecting_only_written)
+
+
+@_mutant("redis-gateway: EXEC ignores the watched keys", workload="skew")
+def _exec_ignores_watch(patches: Patches) -> None:
+    patches.wrap(transactions, "_commit", lambda commit: lambda session, calls, watched: commit(session, calls, {}))
+
+
+def _lasting(kind: int, value: bytes = b"", _expires_at_us: int = 0, salt: bytes = b"") -> Change:
+    return Change(kind, value, 0, salt)
+
+
+@_mutant("redis-storage, pages 4: a fence drops the time to live", workload="expiries", stop_chance=0.8)
+def _fence_drops_expiry(patches: Patches) -> None:
+    patches.set(sweeper, "Change", _lasting)
+
+
+@_mutant("redis-storage: the move of a map or set drops the time to live", workload="expiries")
+def _move_drops_expiry(patches: Patches) -> None:
+    def make(merged: Any) -> Any:
+        return lambda record, *rest: merged(record._replace(expires_at_us=0), *rest)
+
+    patches.wrap(homes, "merged", make)
+
+
+@_mutant("18, rule 6: the value that replaces a mark has no time to live", workload="expiries")
+def _release_drops_expiry(patches: Patches) -> None:
+    def make(change_to: Any) -> Any:
+        return lambda content, **options: change_to(content and Content(content.salted, 0), **options)
+
+    patches.wrap(steps, "change_to", make)
+
+
+@_mutant("leaked-key: keep-data drops the time to live", workload="expiries")
+def _keep_data_drops_expiry(patches: Patches) -> None:
+    patches.set(revocation, "Change", _lasting)
+
+
+@_mutant("backup: a restore drops the time to live", workload="expiries")
+def _restore_drops_expiry(patches: Patches) -> None:
+    patches.set(rewrite, "Change", _lasting)
 
 
 @_mutant("database: nobody takes over the queue file of a dead process", workload="behind", stop_chance=0.8)

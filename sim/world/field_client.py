@@ -30,6 +30,8 @@ from sim.world.record import Op
 #: A client object remembers at most this many of the headers that it signed. When a write ends, its outcome has
 #: no header, so the client looks the header up by slot and stamp.
 _SIGNED_MAX: Final = 4096
+#: In `Op.known` of a sibling's write: the headers in the read that gave its context.
+CONTEXT: Final = "context"
 
 
 class KeyedClient:
@@ -39,7 +41,7 @@ class KeyedClient:
         self._core = core
         self._draw = draw
         self._writer = writer
-        self._contexts: dict[bytes, Seen] = {}
+        self._contexts: dict[bytes, tuple[Seen, list[bytes]]] = {}
         self._tallies: dict[bytes, CounterTotals] = {}
         self._writing: set[bytes] = set()
         self._signed: dict[bytes, bytes] = {}  # slot and stamp -> header
@@ -91,7 +93,8 @@ class KeyedClient:
             elif op.type == "siblings":
                 self._writing.add(op.base)
                 if what == "resolve":
-                    details = encode_seen(self._contexts.get(op.base, {}))
+                    seen, op.known[CONTEXT] = self._contexts.get(op.base, ({}, []))
+                    details = encode_seen(seen)
             core.write(op.slot, PUT, op.value, 0, op, details, op.expires_at_us)
 
     # --- what was signed on the way ---
@@ -148,7 +151,7 @@ class KeyedClient:
             op.value = repr(sorted(value) if isinstance(value, set | frozenset) else value).encode()
             op.writer = header_writer(outcome.header)
             if isinstance(kind, Siblings):
-                self._contexts[op.base] = kind.seen_in(outcome.fields)
+                self._contexts[op.base] = kind.seen_in(outcome.fields), [raw for raw, _ in outcome.fields]
         elif outcome.fields:
             raw, salted = outcome.fields[0]
             op.stamp = header_stamp(raw)

@@ -13,6 +13,7 @@ from sim.product.workloads import (
     cached,
     collections,
     commands,
+    expiries,
     full,
     journal,
     lasting,
@@ -23,6 +24,7 @@ from sim.product.workloads import (
     plain,
     queues,
     revocation,
+    skew,
     strings,
 )
 
@@ -41,6 +43,8 @@ WORKLOADS: Final[dict[str, Callable[[Stage], Coroutine[Any, Any, None]]]] = {
     "commands": commands.run,
     "plain": plain.run,
     "strings": strings.run,
+    "skew": skew.run,
+    "expiries": expiries.run,
     "journal": journal.run,
     "backends": backends.run,
     "lasting": lasting.run,

@@ -25,6 +25,8 @@ CHECKERS = {
     "revocation": {"revocation", "pages-whole"},
     "backups": {"backup"},
     "full": {"eviction"},
+    "skew": {"serializable"},
+    "expiries": {"expiries", "pages-whole"},
     "locks": {"locks"},
     "cached": {"cached"},
     "backends": {"backends"},
