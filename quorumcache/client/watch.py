@@ -241,11 +241,13 @@ class Watch:
             listening = self._listening
         # This takes no place in the client's window, because a watch may wait for ever.
         future: asyncio.Future[Outcome] = engine.loop.create_future()
+        engine.callers[future] = None
         listening.wait(lambda outcome: None if future.done() else future.set_result(outcome), now_us())
         engine.kick()
         try:
             outcome = await future
         finally:
+            engine.callers.pop(future, None)
             listening.leave()
         if type(outcome) is not Heard:
             raise error_of(outcome)

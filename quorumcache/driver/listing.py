@@ -178,6 +178,7 @@ async def _list(
         future = await engine.place()
         present = engine.configuration
         if present.shards != configuration.shards:
+            future.cancel()
             engine.window.leave(1)
             raise Unavailable("the cluster has another number of shards now: list again, from the start")
         engine.core.scan(operations.namespace.encode(), prefix, start, count, future)

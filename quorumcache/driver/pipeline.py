@@ -11,7 +11,7 @@ from typing import NamedTuple, Protocol
 from quorumcache.core.client.copies import Copies, Copy
 from quorumcache.core.client.exact.draft import Changer
 from quorumcache.core.client.failures import CLOSED
-from quorumcache.core.client.outcome import Outcome
+from quorumcache.core.client.outcome import Confirmed, Outcome
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.runtime.bulk import Many, Part, Receiver, run_many
 from quorumcache.driver.runtime.engine import Engine, Token
@@ -77,7 +77,7 @@ def begin_pipeline(space: Operations, parts: Sequence[Operation], receiver: Rece
     engine = space.connection.engine
     if not engine.is_ready or not engine.window.take_all(len(parts), sum(map(_cost_of, parts))):
         return None
-    many = Many(receiver, len(parts), [None] * len(parts))
+    many = Many(engine, receiver, len(parts), [None] * len(parts))
     begun = 0
     try:
         for part in parts:
@@ -85,6 +85,7 @@ def begin_pipeline(space: Operations, parts: Sequence[Operation], receiver: Rece
             begun += 1
     finally:
         if begun < len(parts):
+            del engine.callers[many]
             engine.window.leave(len(parts) - begun)
         engine.kick()
     return many.outcomes
@@ -95,7 +96,7 @@ def line_up_pipeline(space: Operations, parts: Sequence[Operation], receiver: Re
     outcomes, engine = begin_pipeline(space, parts, receiver), space.connection.engine
     if outcomes is not None or not engine.is_ready:
         return outcomes
-    many = Many(receiver, len(parts), [None] * len(parts))
+    many = Many(engine, receiver, len(parts), [None] * len(parts))
     for index, part in enumerate(parts):
         engine.window.line_up(_InLine(engine, part, Part(many, index)))
     return many.outcomes
@@ -129,7 +130,7 @@ def begin_reads(space: Operations, slots: Sequence[bytes], receiver: Receiver) -
     engine = space.connection.engine
     if not engine.is_ready or not engine.window.take_all(len(slots), 0):
         return False
-    many, read = Many(receiver, len(slots), [None] * len(slots)), engine.core.read
+    many, read = Many(engine, receiver, len(slots), [None] * len(slots)), engine.core.read
     for index, slot in enumerate(slots):
         read(slot, Part(many, index))
     engine.kick()
@@ -144,6 +145,21 @@ class CopyReceiver(Protocol):
 
     def set_result(self, result: Outcome | list[Outcome], /) -> None:
         """Take a `Confirmed`, or the outcomes of the reads. Must not raise."""
+
+
+class _Confirming:
+    """The token of a confirmation. If the engine fails, no copy counts as confirmed."""
+
+    __slots__ = ("_receiver", "_wanted")
+
+    def __init__(self, receiver: CopyReceiver, wanted: list[Copy]) -> None:
+        self._receiver, self._wanted = receiver, wanted
+
+    def done(self) -> bool:
+        return self._receiver.done()
+
+    def set_result(self, outcome: Outcome, /) -> None:
+        self._receiver.set_result(outcome if type(outcome) is Confirmed else Confirmed(0, self._wanted))
 
 
 def begin_with_copies(
@@ -167,7 +183,8 @@ def begin_with_copies(
         engine.window.leave(len(parts))
         return 0
     for part in parts:
-        engine.core.confirm(copies, part, receiver)
+        engine.core.confirm(copies, part, token := _Confirming(receiver, part))
+        engine.callers[token] = None
     engine.kick()
     return len(parts) + bool(slots)
 

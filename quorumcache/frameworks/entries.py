@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping
+from contextlib import asynccontextmanager
 from functools import partial
 from hashlib import blake2b
 from typing import Any, Final, TypeVar
@@ -28,7 +29,7 @@ from quorumcache.driver.runtime.outcomes import error_of
 from quorumcache.driver.runtime.process import this_process
 from quorumcache.driver.values import envelope
 from quorumcache.driver.values.interrupts import is_interrupt
-from quorumcache.errors import Misuse, OutcomeUnknown, PermissionDenied, Unavailable
+from quorumcache.errors import DeadlineExceeded, Misuse, OutcomeUnknown, PermissionDenied, QueueFull, Unavailable
 
 T = TypeVar("T")
 #: Takes the present value, or None for no value. Returns the new one, or None to change nothing.
@@ -40,6 +41,9 @@ _LockedWork = Callable[[Lock], Awaitable[bool]]
 
 #: How often a change in a plain namespace begins again because others wrote the key.
 CHANGE_TRIES: Final = 16
+#: So many callers of one process may line up for the lock of one key, each for so many times a lock's duration.
+LINE_CALLERS_MAX: Final = 4096
+LINE_LOCK_TIMES_MAX: Final = 4
 _HASH_BYTES: Final = 16
 #: Django runs a function only for a missing key.
 _LOADING: Final = Policy(
@@ -99,6 +103,39 @@ async def _work_and_release(work: _LockedWork, lock: Lock) -> bool:
     return is_changed
 
 
+def _log_failure(changing: asyncio.Task[bool]) -> None:
+    if not changing.cancelled() and (error := changing.exception()) is not None:
+        _log.warning("a change failed after its caller was cancelled: %r", error)
+
+
+class _Line:
+    """The callers of one process that want the lock of one key. They take turns, so that only one of them polls."""
+
+    def __init__(self) -> None:
+        self._first = asyncio.Lock()
+        self._count = 0
+
+    @asynccontextmanager
+    async def turn(self, wait_s: float) -> AsyncIterator[None]:
+        """Wait for the earlier callers. Raises QueueFull, or DeadlineExceeded after `wait_s`."""
+        advice = "and nothing was changed: try again, or keep busy keys in an exact namespace"
+        if self._count >= LINE_CALLERS_MAX:
+            raise QueueFull(f"{self._count} calls wait for the lock of this key, {advice}")
+        self._count += 1
+        try:
+            try:
+                async with asyncio.timeout(wait_s):
+                    await self._first.acquire()
+            except TimeoutError:
+                raise DeadlineExceeded(f"earlier calls used the lock of this key for {wait_s:g} s, {advice}") from None
+            try:
+                yield
+            finally:
+                self._first.release()
+        finally:
+            self._count -= 1
+
+
 class Entries:
     """The entries of one namespace. A `ttl` is in seconds: `math.inf` for ever, and 0 or less for expired at once.
 
@@ -116,7 +153,7 @@ class Entries:
         self._lock = lock or next((info.name for info in configuration.namespaces if info.type == EXACT), None)
         # Long enough for a read and a write. Others wait for so long if the holder dies.
         self._lock_s = (2 * configuration.op_time_us + 4 * configuration.max_skew_us) / 1e6
-        self._turns: WeakValueDictionary[tuple[int, bytes], asyncio.Lock] = WeakValueDictionary()
+        self._turns: WeakValueDictionary[tuple[int, bytes], _Line] = WeakValueDictionary()
         self._changing: set[asyncio.Task[bool]] = set()
         if self._lock is not None:
             check_lock(operations, self._lock, self._lock_s)
@@ -237,22 +274,20 @@ class Entries:
 
     async def _under_lock(self, slot: bytes, work: _LockedWork) -> bool:
         operations = self._operations
-        # The callers of one process line up, so that only one of them polls.
-        async with self._turns.setdefault((this_process(), slot), asyncio.Lock()):
+        async with self._turns.setdefault((this_process(), slot), _Line()).turn(LINE_LOCK_TIMES_MAX * self._lock_s):
             name = b"changing " + blake2b(slot, digest_size=_HASH_BYTES).hexdigest().encode()
             lock = Lock(operations.with_settings(name=self._lock), name, self._lock_s, wait=2 * self._lock_s)
             await lock.acquire()
             # A write goes on if its caller is cancelled, so the release has to wait for it in a task of its own.
             changing = asyncio.create_task(_work_and_release(work, lock))
             self._changing.add(changing)
-            changing.add_done_callback(self._forget)
-            await asyncio.wait([changing])
+            changing.add_done_callback(self._changing.discard)
+            try:
+                await asyncio.wait([changing])
+            except asyncio.CancelledError:
+                changing.add_done_callback(_log_failure)
+                raise
             return changing.result()
-
-    def _forget(self, changing: asyncio.Task[bool]) -> None:
-        self._changing.discard(changing)
-        if not changing.cancelled():
-            changing.exception()  # The caller gets the error, unless it has left.
 
     async def _change_under(self, slot: bytes, changed: _EntryChanger, lock: Lock) -> bool:
         operations = self._operations

@@ -14,7 +14,7 @@ from quorumcache.core import messages as m
 from quorumcache.core.client.outcome import Missed
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.driver.exact.locks import Lock
-from quorumcache.errors import OutcomeUnknown
+from quorumcache.errors import DeadlineExceeded, OutcomeUnknown, QueueFull
 from quorumcache.frameworks.entries import Entries
 from quorumcache.testing import LocalCluster
 from tests.support.monitoring import until
@@ -95,3 +95,34 @@ async def test_a_loader_that_ran_after_an_uncertain_miss_does_not_reset_a_counte
         assert await entries.aget_or_set(b"n", lambda: b"loaded", 600) == b"loaded"
         await until(lambda: not engine.loads)
     assert await client.get("n") == b"0"
+
+
+async def test_the_error_of_a_cancelled_change_is_logged(
+    client: Client, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    write = SlowWrite(client)
+    await until(lambda: write.grants)
+    write.call.cancel()
+    await asyncio.wait([write.call])
+    monkeypatch.setattr(Lock, "left", 0.0)
+    write.resume()
+    await until(lambda: not write.entries._changing)
+    assert "longer than its lock" in caplog.text
+
+
+async def test_the_line_for_a_lock_is_bounded_in_length_and_time(
+    client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("quorumcache.frameworks.entries.LINE_CALLERS_MAX", 2)
+    monkeypatch.setattr("quorumcache.frameworks.entries.LINE_LOCK_TIMES_MAX", 0.001)
+    write = SlowWrite(client)
+    await until(lambda: write.grants)
+    calls = [write.entries.change(b"n", lambda value: b"refused", 600) for _ in range(2)]
+    assert [type(each) for each in await asyncio.gather(*calls, return_exceptions=True)] == [
+        DeadlineExceeded,
+        QueueFull,
+    ]
+    write.resume()
+    assert await write.call
+    assert await write.entries.change(b"n", lambda value: value + b"+1", 600)
+    assert await client.get("n") == b"1+1"

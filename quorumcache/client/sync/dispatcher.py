@@ -157,11 +157,7 @@ class Keeper:
             self.driver, driver.is_retired = None, True
             if not driver.is_in_use:
                 driver.close()
-            try:
-                await driver.engine.stop()
-            except asyncio.CancelledError:
-                driver.engine.abandon()  # The loop ends, and has also cancelled the task that closes the sessions.
-                raise
+            await driver.engine.stop()
             if driver.engine.has_begun:
                 main.take_findings(driver.engine.core)
             now_s = time.monotonic()

@@ -131,7 +131,7 @@ class BlockingDriver:
     def run(self, begin: Begin, indexes: Sequence[int], outcomes: list[Any], in_loop: Run) -> None:
         """Do the same as `run_many`, in this thread. Raises LimitReached at `limit_us`."""
         wait = _Wait()
-        many = Many(wait, len(indexes), outcomes)
+        many = Many(self.engine, wait, len(indexes), outcomes)
 
         def start() -> None:
             self.engine.window.enter(len(indexes))

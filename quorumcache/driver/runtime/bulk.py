@@ -26,12 +26,24 @@ class Receiver(Protocol):
 class Many:
     """Collects the outcomes of a bulk call, and gives them to `future` when `count` have arrived."""
 
-    __slots__ = ("future", "left", "outcomes")
+    __slots__ = ("callers", "future", "left", "outcomes")
 
-    def __init__(self, future: Receiver, count: int, outcomes: list[Any]) -> None:
+    def __init__(self, engine: Engine, future: Receiver, count: int, outcomes: list[Any]) -> None:
         self.future = future
         self.left = count
         self.outcomes = outcomes
+        self.callers = engine.callers
+        self.callers[self] = None
+
+    def done(self) -> bool:
+        """Return whether the call has ended, or its caller has stopped waiting."""
+        return self.left <= 0 or self.future.done()
+
+    def set_result(self, outcome: Outcome, /) -> None:
+        """End the call, with `outcome` for each operation that has none."""
+        self.outcomes[:] = [outcome if each is None else each for each in self.outcomes]
+        self.left = 0
+        self.future.set_result(self.outcomes)
 
 
 class Part:
@@ -51,6 +63,7 @@ class Part:
         many.outcomes[self._index] = outcome
         many.left -= 1
         if not many.left:
+            many.callers.pop(many, None)
             many.future.set_result(many.outcomes)
 
 
@@ -66,19 +79,21 @@ async def run_many(engine: Engine, begin: Begin, indexes: Sequence[int], outcome
     """
     window = engine.window
     future: asyncio.Future[list[Outcome]] = engine.loop.create_future()
-    many = Many(future, len(indexes), outcomes)
+    many = Many(engine, future, len(indexes), outcomes)
     for begun, i in enumerate(indexes):
         if not window.take():
             engine.kick()
             try:
                 await window.wait()
             except asyncio.CancelledError:
+                engine.callers.pop(many, None)
                 for unsent in indexes[begun:]:
                     outcomes[unsent] = NOT_BEGUN
                 raise
         try:
             begin(Part(many, i), i)
         except BaseException:
+            engine.callers.pop(many, None)
             window.leave(1)
             engine.kick()
             raise

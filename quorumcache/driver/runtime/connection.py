@@ -150,6 +150,8 @@ class Connection:
         await self._reach_nodes(is_patient)
         if self.engine.core.epoch_watcher.lacks_history:
             await self._learn_history()
+        if self.engine.closed:
+            raise Unavailable("the client stopped while it connected, and its log says why: try again")
         self.engine.is_open = True
 
     async def _find_key(self) -> None:

@@ -2,12 +2,16 @@
 
 The operations of one turn of the loop are sent together: one frame for each node, one batch for each group. An
 operation has no task and no lock. It has a token, whose `set_result` takes the outcome.
+
+An exception in the core may lose tokens. So the engine knows all callers itself, and then gives each an error and
+stops. The next call opens another engine (connection.py).
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 import os
 import time
 from collections import Counter
@@ -17,7 +21,7 @@ from typing import Final, Protocol
 
 from quorumcache.core.client.coordinator import Coordinator
 from quorumcache.core.client.epoch_change import move_to_epoch
-from quorumcache.core.client.outcome import Outcome
+from quorumcache.core.client.outcome import UNKNOWN, Failed, Outcome
 from quorumcache.core.config import Configuration, NodeInfo, SignedConfiguration
 from quorumcache.core.config.succession import valid_configurations
 from quorumcache.core.messages import CONFIRM_PROTOCOL, SILENCE_PROTOCOL, AnyReply
@@ -30,6 +34,7 @@ from quorumcache.driver.runtime.single_flight import SingleFlight
 from quorumcache.driver.runtime.statistics import Statistics
 from quorumcache.driver.runtime.window import Window
 from quorumcache.driver.runtime.witness import Witness
+from quorumcache.errors import OutcomeUnknown
 from quorumcache.net.link import Link
 from quorumcache.net.peers import Http, open_http, send_all
 from quorumcache.net.reachability import PeerLog, quorum_margin
@@ -49,6 +54,8 @@ QUORUM_GRACE_S: Final = 0.5
 #: How long a client that closes waits for the release of its transactions' keys.
 RELEASES_S_MAX: Final = 2.0
 _RELEASES_POLL_S: Final = 0.005
+
+_log = logging.getLogger("quorumcache.client")
 
 
 class Token(Protocol):
@@ -113,6 +120,11 @@ class Engine:
         self.loads: SingleFlight[bytes | None] = SingleFlight()
         #: Each operation takes a place here before it begins.
         self.window = Window()
+        #: A token for each call that waits for the core. A bulk call has one for all its operations.
+        self.callers: dict[Token, None] = {}
+        #: The last exception of the core, and a timer that looks for callers which it may have lost.
+        self._bug: Exception | None = None
+        self._doubt: asyncio.TimerHandle | None = None
         self.statistics = Statistics(now_us)
         self._peer_log = PeerLog("the client")
         #: True from the first time that enough nodes were connected, until the engine is closed.
@@ -272,9 +284,22 @@ class Engine:
         self.closed, self.is_open = True, False
         if not self.has_begun:
             return
+        await asyncio.shield(self._begin_to_stop())
+
+    @property
+    def is_stopped(self) -> bool:
+        """Whether the engine is closed, and no longer needs its event loop."""
+        return self.closed and (self._stopping is None or self._stopping.done())
+
+    def _begin_to_stop(self) -> asyncio.Task[None]:
+        def ended(stopping: asyncio.Task[None]) -> None:
+            if stopping.cancelled():  # The loop is ending.
+                self.abandon()
+
         if self._stopping is None:
             self._stopping = self.loop.create_task(self._stop(), name="closing a client")
-        await asyncio.shield(self._stopping)
+            self._stopping.add_done_callback(ended)
+        return self._stopping
 
     def abandon(self) -> None:
         """Drop all sessions without waiting. Called if the clients were dropped, or their event loop has ended."""
@@ -289,7 +314,7 @@ class Engine:
             self._http.detach()
 
     def _stop_timers(self) -> None:
-        for timer in (self._timer, self._cleaner, self._grace):
+        for timer in (self._timer, self._cleaner, self._grace, self._doubt):
             if timer is not None:
                 timer.cancel()
         for pace in self._paces:
@@ -310,20 +335,63 @@ class Engine:
     async def _finish_releases(self) -> None:
         """Wait until committed transactions have released their keys. Otherwise the next reader has to do that."""
         for _ in range(round(RELEASES_S_MAX / _RELEASES_POLL_S)):
-            if not self.core.transactions.releasing or self.up_count < self.configuration.q:
+            if self._bug or not self.core.transactions.releasing or self.up_count < self.configuration.q:
                 return
             await asyncio.sleep(_RELEASES_POLL_S)
 
     def abandon_operations(self) -> None:
         """Give each open operation its outcome, as if all nodes were silent. No further operation may begin."""
+        if self._bug is not None:  # The core may never become idle.
+            self._fail(self._bug)
+            return
         self.window.close()  # First, or the places of the abandoned operations would let further ones begin.
-        self.core.abandon(now_us())
-        self.collect()
+        self._guarded(self.core.abandon, now_us())
+        self._guarded(self.collect)
 
     def ask_for_next_epoch(self, *, rounds: int | None = None) -> None:
         """Ask the nodes whether there is a later epoch: until all have answered, or `rounds` times."""
         self.core.epoch_watcher.ask_for_next_epoch(now_us(), rounds=rounds)
-        self._after_step()
+        self._guarded(self._after_step)
+
+    # --- bugs ---
+
+    def _guarded(self, step: Callable[..., None], *arguments: object) -> None:
+        """Run a step that no caller awaits. If it raises, end all calls."""
+        if self.closed and self._bug is not None:
+            return
+        try:
+            step(*arguments)
+        except Exception as bug:  # noqa: BLE001 - it is logged, and no caller is left waiting
+            _log.exception("the client ends its open calls because of a bug. Please report it")
+            self._fail(bug)
+
+    def _fail(self, bug: Exception) -> None:
+        """Give each caller an error without the help of the core, and stop."""
+        self._bug, self.closed, self.is_open = bug, True, False
+        detail = (
+            f"the client met a bug ({type(bug).__name__}), and its log has the details. An open write may or may not "
+            "take effect. The next call connects again"
+        )
+        self._stop_timers()
+        self.window.close(OutcomeUnknown, detail)
+        while self.callers:
+            if not (token := self.callers.popitem()[0]).done():
+                token.set_result(Failed(UNKNOWN, detail))
+        self._begin_to_stop()
+
+    def _suspect(self, bug: Exception) -> None:
+        """From now on, fail if a call outlasts its time. A liar whose reply finds a bug must not end all calls."""
+        self._bug = bug
+
+        def look(callers: list[Token]) -> None:
+            self._doubt = None
+            if any(token in self.callers and not token.done() for token in callers):
+                self._fail(bug)
+            else:  # The bug may also have left a key blocked for later calls.
+                self._suspect(bug)
+
+        if self._doubt is None and not self.closed:
+            self._doubt = self.loop.call_later(2 * self.configuration.op_time_us / 1e6, look, list(self.callers))
 
     # --- operations ---
 
@@ -331,23 +399,26 @@ class Engine:
         """Send the queued operations at the end of this turn of the loop."""
         if not self._flushing:
             self._flushing = True
-            self.loop.call_soon(self._flush)
+            self.loop.call_soon(self._guarded, self._flush)
 
     def start(self, begin: Callable[[Token], None]) -> asyncio.Future[Outcome]:
         """Start an operation that has a place in the window. `begin(token)` gives it to `core`."""
         future: asyncio.Future[Outcome] = self.loop.create_future()
         begin(future)
+        self.callers[future] = None
         self.kick()
         return future
 
     async def place(self) -> asyncio.Future[Outcome]:
         """Take a place in the window, and return a future as the token.
 
-        The caller has to give the token to `core` with the operation, and then call `kick`.
+        The caller has to give the token to `core` with the operation, and then call `kick`. Otherwise cancel it.
         """
         if not self.window.take():
             await self.window.wait()
-        return self.loop.create_future()
+        future: asyncio.Future[Outcome] = self.loop.create_future()
+        self.callers[future] = None
+        return future
 
     def flush_at_once(self) -> int:
         """Start the queued operations without pacing, and return the time. The caller sends the outbox."""
@@ -387,7 +458,7 @@ class Engine:
             outbox, core.outbox = core.outbox, []
             send_all(self.links, outbox)
             if self.is_lost:
-                self.loop.call_soon(self._answer_for_silent)
+                self.loop.call_soon(self._guarded, self._answer_for_silent)
         if core.done:
             self.collect()
         if core.has_ready(writes=not self._writes.is_holding, exact=not self._exact.is_holding):
@@ -397,13 +468,15 @@ class Engine:
             if self._timer is not None:
                 self._timer.cancel()
             self._timer_us = deadline_us
-            self._timer = self.loop.call_later(max(0, deadline_us - now_us()) / 1e6, self._wake)
+            self._timer = self.loop.call_later(max(0, deadline_us - now_us()) / 1e6, self._guarded, self._wake)
 
     def collect(self) -> None:
         """Give the core's outcomes to their tokens."""
         done, self.core.done = self.core.done, []
         self.statistics.ended(done)
+        forget = self.callers.pop
         for token, outcome in done:
+            forget(token, None)
             if not token.done():
                 token.set_result(outcome)
         self.window.end(done)
@@ -417,6 +490,9 @@ class Engine:
         self._after_step()
 
     def _clean(self) -> None:
+        for token in list(self.callers):  # A copy, because the thread of a blocking driver may add one.
+            if token.done():
+                del self.callers[token]
         self._leaving = [task for task in self._leaving if not task.done()]
         for link in self.links.values():
             link.forget()
@@ -430,15 +506,20 @@ class Engine:
         if self._witness is not None:
             self._witness.tick(self.core, self.links.values(), now_us())
             self._after_step()
-        self._cleaner = self.loop.call_later(CLEAN_S, self._clean)
+        self._cleaner = self.loop.call_later(CLEAN_S, self._guarded, self._clean)
 
     # --- events from the links ---
 
     def _on_replies(self, node: int, replies: list[AnyReply]) -> None:
         core, at_us = self.core, now_us()
         for reply in replies:
-            core.receive(node, reply, at_us)
-        self._after_step()
+            try:
+                core.receive(node, reply, at_us)
+            except Exception as bug:  # noqa: BLE001 - it is logged, and no caller is left waiting
+                if self._bug is None:
+                    _log.exception("the client ignores a reply of node %d because of a bug. Please report it", node)
+                self._suspect(bug)
+        self._guarded(self._after_step)
 
     def _on_change(self, node: int, up: bool, clock_us: int) -> None:
         if up:
@@ -474,7 +555,7 @@ class Engine:
         elif self._grace is None:
             for index in away:
                 self.links[index].hurry()  # A node that was away for long may be back already.
-            self._grace = self.loop.call_later(QUORUM_GRACE_S, self._on_quorum_lost)
+            self._grace = self.loop.call_later(QUORUM_GRACE_S, self._guarded, self._on_quorum_lost)
 
     def _on_quorum_lost(self) -> None:
         self.is_lost = True

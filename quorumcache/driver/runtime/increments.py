@@ -55,6 +55,7 @@ class Adder:
         engine = self._engine
         slot = field_slot(self._base, self._tally.field)
         engine.core.write(slot, PUT, b"", 0, self, self._tally.details, self._expires_at_us)
+        engine.callers[self] = None
         engine.kick()
 
     def done(self) -> bool:

@@ -16,7 +16,9 @@ from weakref import WeakSet
 class Stoppable(Protocol):
     """Owns tasks or sockets in an event loop."""
 
-    closed: bool
+    @property
+    def is_stopped(self) -> bool:
+        """Whether nothing is left to stop."""
 
     @property
     def is_copied(self) -> bool:
@@ -27,7 +29,7 @@ class Stoppable(Protocol):
 
 
 def stop_before_close(loop: asyncio.AbstractEventLoop, owner: Stoppable) -> None:
-    """Let `loop.close()` first run `owner.stop()`, unless `owner` is closed or dropped by then."""
+    """Let `loop.close()` first run `owner.stop()`, unless `owner` is stopped or dropped by then."""
     close = loop.close
     if not isinstance(close, _Close):
         close = _Close(loop, close)
@@ -48,7 +50,7 @@ class _Close:
             # A thread can run only one loop at a time.
             if not loop.is_closed() and not loop.is_running() and asyncio._get_running_loop() is None:
                 for owner in list(self.owners):
-                    if not owner.closed and not owner.is_copied:
+                    if not owner.is_stopped and not owner.is_copied:
                         loop.run_until_complete(owner.stop())
         finally:
             self._close()

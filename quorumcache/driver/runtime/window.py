@@ -13,7 +13,7 @@ from collections import deque
 from collections.abc import Collection
 from typing import Any, Final, Protocol
 
-from quorumcache.errors import Misuse
+from quorumcache.errors import Misuse, QuorumCacheError
 
 #: The limit of operations in flight.
 COUNT_MAX: Final = 1024
@@ -47,6 +47,8 @@ class Window:
         self._costs: dict[Any, int] = {}  # Token -> cost, for operations above SMALL_BYTES.
         self._waiting: deque[Waiter] = deque()
         self.is_closed = False
+        self._error: type[QuorumCacheError] = Misuse
+        self._detail = ""
         #: The fraction of both limits that applies. It is adjusted after each turn, while operations wait. A turn ends
         #: when as many operations have ended as were in flight at its start.
         self._share = 1.0
@@ -107,7 +109,7 @@ class Window:
                 self.leave(1)  # The place was granted in the same turn of the loop.
             raise
         if self.is_closed:
-            raise Misuse("this client is closed")
+            raise self._error(self._detail)
 
     def line_up(self, waiter: Waiter) -> None:
         """Give `waiter` a place: at once if one is free, and otherwise when it is its turn."""
@@ -156,9 +158,9 @@ class Window:
                 self._resize(min(1.0, 2 * self._share))
         self._turn_left, self._turn_began_s = self._count - ended, now_s
 
-    def close(self) -> None:
-        """End the wait of all operations. `wait` raises Misuse."""
-        self.is_closed = True
+    def close(self, error: type[QuorumCacheError] = Misuse, detail: str = "this client is closed") -> None:
+        """End the wait of all operations. `wait` raises `error` with the text `detail`."""
+        self.is_closed, self._error, self._detail = True, error, detail
         while self._waiting:
             place = self._waiting.popleft()
             if not place.done():
