@@ -57,13 +57,11 @@ class _Expiries:
         await check_pages(self._cluster)
         await self._check(self._gateways, "changes and sweeps")
         await until_done(stage, "backup", self._back_up)
-        if self._draw.random() < 0.5:
-            await until_done(stage, "keep-data", self._keep_data)
-            await self._check(self._gateways, "keep-data")
-        else:
-            target = Cluster(stage, "second")
-            await until_done(stage, "restore", lambda: self._restore(target))
-            await self._check(Gateways(target, ["app"]), "a restore")
+        await until_done(stage, "keep-data", self._keep_data)
+        await self._check(self._gateways, "keep-data")
+        target = Cluster(stage, "second")
+        await until_done(stage, "restore", lambda: self._restore(target))
+        await self._check(Gateways(target, ["app"]), "a restore")
 
     async def _create(self, key: str, ttl_s: int | None) -> None:
         if key.startswith(("map", "set")):
@@ -125,7 +123,8 @@ class _Expiries:
             async with open_source(signed, key, timeout_s=3) as source:
                 old, trust = FastKey("leaked").public, Trust(backup=backup)
                 keeper = Keeper(source, signed, old, trust, key=key, data_keys=None, spare=spare, timeout_s=3)
-                await keeper.run(self._names, lambda text: None)
+                report = await keeper.run(self._names, lambda text: None)
+        self._stage.report.event(f"keep-data is complete: {report}", "runs of keep-data")
 
     async def _restore(self, target: Cluster) -> None:
         with open_backup(self._file) as backup:
