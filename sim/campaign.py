@@ -8,6 +8,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ProcessPoolExecutor
 from typing import NamedTuple
 
+from sim.checkers.base import EXCUSES_SEPARATOR
 from sim.results import run
 from sim.settings import SimConfig
 
@@ -34,11 +35,13 @@ class Verdicts:
 
     def __init__(self) -> None:
         self._counts: defaultdict[str, Counter[str]] = defaultdict(Counter)  # checker -> excuse -> runs
+        self._runs: Counter[str] = Counter()
 
     def add(self, excuses: Mapping[str, str]) -> None:
-        """Count one run."""
+        """Count one run, and each excuse that it used."""
         for checker, excuse in excuses.items():
-            self._counts[checker][excuse] += 1
+            self._counts[checker].update(excuse.split(EXCUSES_SEPARATOR))
+            self._runs[checker] += 1
 
     def lines(self) -> list[str]:
         """Return one line for the checkers that judged every run that they apply to, and one for each other checker."""
@@ -46,7 +49,7 @@ class Verdicts:
         lines = [f"verdicts in every run that they apply to: {', '.join(whole)}"] if whole else []
         for name, counts in self._counts.items():
             if left_out := [f"{count} not: {excuse}" for excuse, count in counts.most_common() if excuse]:
-                lines.append(f"{name}: verdicts in {counts['']} of {counts.total()} runs; {'; '.join(left_out)}")
+                lines.append(f"{name}: verdicts in {counts['']} of {self._runs[name]} runs; {'; '.join(left_out)}")
         return lines
 
 

@@ -144,6 +144,7 @@ SCRIPT_NEEDS: Final = {
     "deleted_while_away": Needs("map", keeps_state=True),
     "recovered_late": Needs("map"),
     "missed_below_the_floor": Needs("map", keeps_state=True),
+    "half_written": Needs("exact"),
 }
 
 

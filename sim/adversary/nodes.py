@@ -52,6 +52,9 @@ class ByzantineNode(Liar):
     half of the senders.
     """
 
+    #: A script may turn off the lies in anti-entropy.
+    lies_to_peers = True
+
     def conspire(self, conspiracy: Conspiracy, lies: tuple[str, ...], percent: int) -> None:
         """Join the adversary, and start to send requests unasked."""
         super().conspire(conspiracy, lies, percent)
@@ -143,7 +146,8 @@ class ByzantineNode(Liar):
         if isinstance(message, m.Scan) and isinstance(reply, m.ScanReply):
             reply = lie_of(self.world.random(f"listing {self.index} {message.id}"), self.configuration, message, reply)
         is_fetch = isinstance(message, m.ReadFull) and source < len(self.configuration.nodes)
-        if not is_scripted and (is_fetch or isinstance(message, m.ShardSums | m.ShardList | m.Fences)):
+        is_repair = is_fetch or isinstance(message, m.ShardSums | m.ShardList | m.Fences)
+        if is_repair and self.lies_to_peers and not is_scripted:
             draw = self.world.random(f"repair {self.index} {message.id}")
             honest = self._twin.handle(message, clock_us) if is_twin else self.answer(source, message, clock_us)
             reply = anti_entropy_lies.lie_of(

@@ -11,11 +11,14 @@ from typing import Protocol
 from quorumcache.core import messages as m
 from quorumcache.core.config import Configuration
 from quorumcache.core.model import header_slot, header_writer
+from sim.world.exact_history import ExactHistory
 from sim.world.field_client import named
 from sim.world.nodes import NodeProcess
 from sim.world.record import Access, Op
 
 Report = Callable[[str, str], None]
+#: Joins the excuses of one checker in one run.
+EXCUSES_SEPARATOR = "; "
 
 
 class View(Protocol):
@@ -40,10 +43,11 @@ class View(Protocol):
     compares: bool
     #: True if no node ever restarts without its stored state.
     keeps_state: bool
-    #: When two correct nodes first lacked their exact state at once, or TIME_US_MAX. No exact entry is lost before.
+    #: When two correct nodes first lacked their exact state at once, or a slot was first forfeited. Else TIME_US_MAX.
     exact_loss_us: int
     #: True once a loss was accepted while a correct node lacked its exact state. Old entries may then come back.
     has_accepted_old: bool
+    exact_history: ExactHistory
     #: True if correct nodes always answer within the grace time, and lose nothing.
     calm: bool
     #: The names of the faults and features that this run uses.
@@ -114,7 +118,7 @@ class Checker:
 
     def __init__(self, view: View) -> None:
         self.view = view
-        self._left_out = ""
+        self._left_out: dict[str, None] = {}
 
     @property
     def applies(self) -> bool:
@@ -124,11 +128,11 @@ class Checker:
     @property
     def excuse(self) -> str:
         """Why the checker applies but does not judge the whole run, or an empty string. Summaries count these."""
-        return self._left_out
+        return EXCUSES_SEPARATOR.join(self._left_out)
 
     def leave_out(self, what: str) -> None:
-        """Note that some keys or times are not judged. A summary names the first `what` of a run."""
-        self._left_out = self._left_out or f"judged except for {what}"
+        """Note that some keys or times are not judged. A summary counts the runs with each `what`."""
+        self._left_out[f"judged except for {what}"] = None
 
     def is_of_revoked_writer(self, slot: bytes) -> bool:
         """Return whether `slot` is left out, because a writer that is revoked has tried to write it."""

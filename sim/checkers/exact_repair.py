@@ -10,12 +10,11 @@ from quorumcache.core.model import (
     header_expires_at,
     header_is_delete,
     header_slot,
-    header_stamp,
     header_writer,
 )
 from quorumcache.core.node.store.held import Held
 from sim.checkers.base import Checker, View
-from sim.checkers.liveness import BLOCKED
+from sim.checkers.blocked import excuse_for_damage
 from sim.world.nodes import NodeProcess
 from sim.world.record import OK, Op
 from sim.world.reformed import can_reform, is_honest
@@ -38,18 +37,16 @@ class LiveEntriesStay(Checker):
     def __init__(self, view: View) -> None:
         super().__init__(view)
         self._told: set[bytes] = set()  # digests
-        self._granted: dict[bytes, bytes] = {}  # slot -> the highest stamp that a correct node has granted
         self._seen: dict[tuple[int, bytes], tuple[int, Held]] = {}  # (node, slot) -> its `lost_count`, and its entry
         self._highest: dict[tuple[int, bytes, int], bytes] = {}  # (node, slot, `lost_count`) -> stamp
         self._slots: dict[bytes, None] = {}
         self._writers: dict[bytes, set[bytes]] = {}  # slot -> the writers of its granted headers
 
     def balloted(self, node: NodeProcess, request: m.Vote | m.Lock, reply: m.BallotReply) -> None:
-        """Note a header that may be decided."""
+        """Note the writer of a header that may be decided."""
         if isinstance(request, m.Lock) and not reply.code:
             slot = header_slot(request.header)
             self._writers.setdefault(slot, set()).add(header_writer(request.header))
-            self._granted[slot] = max(self._granted.get(slot, b""), header_stamp(request.header))
 
     def ended(self, op: Op) -> None:
         """Note the operation's entry, and look at all nodes."""
@@ -84,34 +81,14 @@ class LiveEntriesStay(Checker):
             return
         if not process.serves(slot):
             return  # The node has left the group, and handed the entry over.
-        if _is_live(before.header, self.view) and self._granted.get(slot, b"") <= before.stamp:
+        if slot in self.view.exact_history.forfeited:
+            self.leave_out("exact keys that more than f faulty nodes have lost")
+        elif _is_live(before.header, self.view) and self.view.exact_history.is_latest(slot, before):
             self.fail(f"node {process.number} dropped the live entry of {slot[-8:]!r}")
 
 
-def is_blocked(view: View, slot: bytes) -> bool:
-    """Return whether lies or lost state may keep everybody from writing the exact `slot` (§17).
-
-    That is so unless q honest nodes run and vote there, and either all take the latest entry, or none has one.
-    """
-    members = [view.node_at(index) for index in view.configuration.group_of(slot).members]
-    if view.keeps_state and not any(node.is_byzantine for node in members):
-        return False
-    running = [node.node.slots for node in members if is_honest(node) and not node.down]
-    voting = [slots for slots in running if slots.instances is not None and not slots.instances.is_silent(slot)]
-    latest_us = max((slots.current[slot].time_us for slots in running if slot in slots.current), default=0)
-    able = [
-        slots for slots in voting if not latest_us or slot in slots.current or slots.shard(slot).floor_us < latest_us
-    ]
-    return len(able) < view.configuration.q
-
-
-def leftovers(view: View) -> Iterator[str]:
-    """Yield a text for each exact slot that honest nodes have yet to repair, and BLOCKED for each that they cannot.
-
-    They cannot if a node has lost its state there, or if more than f nodes hold the entry and more than f refuse it. A
-    lying node could cause the same states (§17, "What can block a slot"). A small node may also lack the room
-    for an entry that it has missed, and no node takes an entry beside which a peer has a lock.
-    """
+def leftovers(view: View) -> Iterator[tuple[str, str]]:
+    """Yield a text for each live exact entry that only some nodes have, and its excuse or an empty string."""
     configuration = view.configuration
     slots = {slot for process in view.nodes for slot in process.node.slots.current if configuration.is_exact(slot)}
     for slot in sorted(slots):
@@ -123,12 +100,15 @@ def leftovers(view: View) -> Iterator[str]:
         instances = [store.instances for store in stores if store.instances is not None]
         is_split = len(held) > configuration.f < len(stores) - len(held)
         if is_split or any(each.is_silent(slot) for each in instances):
-            yield BLOCKED
+            yield (
+                f"{len(held)} nodes have an entry of {slot[-8:]!r}, and no others take it",
+                excuse_for_damage(view, slot),
+            )
         elif len(held) == len(live) <= configuration.f:
-            yield f"{len(live)} nodes keep an entry of {slot[-8:]!r} that all others have forgotten"
+            yield f"{len(live)} nodes keep an entry of {slot[-8:]!r} that all others have forgotten", ""
         elif len(live) >= configuration.q:
-            is_repairable = view.compares and not any(each.get(slot).locked for each in instances)
-            yield f"a node lacks the entry of {slot[-8:]!r}, although q others have it" if is_repairable else BLOCKED
+            excuse = "" if view.compares else "missed exact entries of nodes without room"
+            yield f"a node lacks the entry of {slot[-8:]!r}, although q others have it", excuse
 
 
 class NoLeftovers(Checker):
@@ -153,11 +133,11 @@ class NoLeftovers(Checker):
     def healed(self) -> None:
         """Compare the nodes of each group, unless one of them still lies."""
         if self.applies and can_reform(self.view.features) and all(map(is_honest, self.view.nodes)):
-            for text in leftovers(self.view):
-                if text != BLOCKED:
+            for text, excuse in leftovers(self.view):
+                if not excuse:
                     self.fail(text)
                     return
-                self.leave_out(BLOCKED)
+                self.leave_out(excuse)
 
     def reformed(self) -> None:
         """Compare the nodes of each group."""

@@ -214,7 +214,7 @@ class Exactness(Checker):
         if header_is_delete(header) or 0 < header_expires_at(header) <= view.now_us + 2 * view.max_skew_us:
             return
         if view.now_us >= view.exact_loss_us:
-            self.leave_out("misses after two nodes lacked their state at once")
+            self.leave_out("misses after more than f nodes were faulty at once")
         elif header_writer(header) not in view.revoked:
             self.fail(f"{describe(op)}: q nodes vouched for the miss of {self._told(state.line[-1])}")
 

@@ -11,6 +11,7 @@ from quorumcache.core.model import DELETE, header_is_delete, header_slot, header
 from quorumcache.core.node.store.memory import batch_cost
 from quorumcache.core.types.base import base_slot_of
 from sim.checkers.base import Checker, View, describe
+from sim.checkers.blocked import excuse_if_blocked
 from sim.world.nodes import NodeProcess
 from sim.world.record import FAILED, PENDING, UNKNOWN, Op
 
@@ -22,30 +23,6 @@ HALVINGS = 8
 _ROUND_TRIPS_FEW = 10
 #: A failure whose text has one of these is not a violation, because the node may refuse for longer than op_time.
 _EXCUSES = ("denied", "has no room", "is busy")
-#: The reason to leave a key out if an exact key is in a state of §17, "What can block a slot".
-BLOCKED = "exact keys that nodes cannot repair"
-
-
-def is_half_forgotten(view: View, slot: bytes) -> bool:
-    """Return whether no quorum agrees on the slot's entry in a compare-and-set namespace.
-
-    More than f nodes still have an old entry, and more than f have already forgotten its successor. §17
-    allows this (see "What can block a slot" there).
-    """
-    held, absent_us = [], []
-    for number in view.configuration.group_of(slot).members:
-        process = view.node_at(number)
-        if process.is_byzantine or process.node is None:
-            continue
-        entry = process.node.slots.current.get(slot)
-        if entry is None:
-            absent_us.append(process.node.slots.shard(slot).floor_us)
-        else:
-            held.append(entry)
-    if len({entry.digest for entry in held}) != 1:
-        return False
-    gone = sum(floor_us >= held[0].time_us for floor_us in absent_us)
-    return gone > view.configuration.f < len(held)
 
 
 class Liveness(Checker):
@@ -108,8 +85,8 @@ class Liveness(Checker):
             return
         if self._is_crowded(op):
             self.leave_out("keys that nodes have no room for")
-        elif op.type == "exact" and is_half_forgotten(self.view, op.slot):
-            self.leave_out(BLOCKED)
+        elif op.type == "exact" and (excuse := excuse_if_blocked(self.view, op.slot)):
+            self.leave_out(excuse)
         elif not self._is_partly_lost(op):
             self.fail(f"{describe(op)} failed although the network had healed")
 

@@ -1,8 +1,7 @@
 """Checks that anti-entropy brings correct nodes to the same state after the faults (§8).
 
 For each slot, every node must have the highest entry that any correct node has, or a floor that rules this entry out.
-The floor is no excuse for a register that q correct nodes hold, unless a node has a lock in that slot (§17,
-obsolete entries, rule 6).
+The floor is no excuse for a register that q correct nodes hold.
 For a key with fields, all nodes that have its generation must have the same fields.
 
 Runs in which nodes lack room are not checked. Neither are slots whose entry a Byzantine writer signed, because a
@@ -65,9 +64,7 @@ class NodeConvergence(Checker):
             if entry is None and node.slots.floor_of(slot) < stamp_time(highest.stamp):
                 return f"node {node.index} has nothing in"
             if entry is None and not node.slots.evicted_count and self._is_at_quorum(highest, held.values()):
-                if not any(each.slots.instances and each.slots.instances.get(slot).locked for each in nodes):
-                    return f"node {node.index} has missed, below its floor, the entry of"
-                self.leave_out("missed exact entries with a lock beside them")
+                return f"node {node.index} has missed, below its floor, the entry of"
             if entry is not None and entry.stamp < highest.stamp:
                 return f"node {node.index} has something older in"
         return ""

@@ -37,6 +37,7 @@ from sim.world.clients import ClientProcess
 from sim.world.clock import Clock, World
 from sim.world.crypto import Suite
 from sim.world.exact_client import EXACT as EXACT_TYPE
+from sim.world.exact_history import ExactHistory
 from sim.world.network import Network
 from sim.world.nodes import NodeProcess
 from sim.world.primary import NAMESPACE
@@ -76,6 +77,7 @@ class Cluster:
         self.keeps_state = keeps_state(judged)
         self.exact_loss_us = TIME_US_MAX
         self.has_accepted_old = False
+        self.exact_history = ExactHistory()
         self.features = judged.features
         self.phase = "faults"
         draw = self.world.random("world")
@@ -318,6 +320,7 @@ class Cluster:
 
     def ended(self, op: Op) -> None:
         """Tell the checkers that an operation ended."""
+        self.exact_history.ended(op)
         if op.outcome == MISS and self.calm and not op.primary:
             op.proven = self._is_inexcusable(op)
         for hook in self._on_end[about(op)]:
@@ -343,6 +346,7 @@ class Cluster:
 
     def balloted(self, node: NodeProcess, request: m.Vote | m.Lock, reply: m.BallotReply) -> None:
         """Note that a correct node answered a vote or a lock."""
+        self.exact_history.balloted(request, reply)
         for hook in self._on_ballot:
             hook(node, request, reply)
 
@@ -397,11 +401,24 @@ class Cluster:
     def _lacking_count(self) -> int:
         return sum(node.lacks_exact_state and not node.is_byzantine for node in self.nodes)
 
+    def _watch_recovery(self, _first: object, _second: object) -> None:
+        """Note whether a node without its state gives up an entry. With f liars, it is one faulty node too many."""
+        correct = [node for node in self.nodes if not node.is_byzantine]
+        lost = [node for node in correct if node.lacks_exact_state]
+        for node in lost:
+            self.exact_history.note_forfeited(node, [peer for peer in correct if peer is not node])
+        if self.exact_history.forfeited:
+            self.exact_loss_us = min(self.exact_loss_us, self.now_us)
+        if lost:
+            self.world.at(self.now_us + self.op_time_us // 50, self._watch_recovery)
+
     def restarted(self) -> None:
         """Called when a correct node has restarted. It can no longer report the shards that it left."""
         self._losses.count_faults()
         if self._lacking_count() > 1:
             self.exact_loss_us = min(self.exact_loss_us, self.now_us)
+        if self.exact_slots and sum(node.is_byzantine for node in self.nodes) >= self.configuration.f:
+            self._watch_recovery(None, None)
         if self.epochs is not None:
             self.epochs.is_hasty |= any(node.joining and not node.is_byzantine for node in self.nodes)
 

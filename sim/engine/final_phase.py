@@ -7,8 +7,9 @@ once more.
 from __future__ import annotations
 
 from quorumcache.core.node.upkeep.exact_recovery import ExactRecovery
-from sim.checkers.exact_repair import is_blocked, leftovers
-from sim.checkers.liveness import BLOCKED, Liveness
+from sim.checkers.blocked import excuse_if_blocked
+from sim.checkers.exact_repair import leftovers
+from sim.checkers.liveness import Liveness
 from sim.engine.cluster import Cluster
 from sim.engine.listings import list_all
 from sim.world.clients import ClientProcess
@@ -106,7 +107,7 @@ def _reform_liars(cluster: Cluster) -> None:
     for _ in range(_REPAIR_SPAN):
         world.run_until(world.now_us + kept_us)
         is_recovering = any(node.recovers() or node.recovers(ExactRecovery) for node in cluster.nodes)
-        if world.stopped or (not is_recovering and all(text == BLOCKED for text in leftovers(cluster))):
+        if world.stopped or (not is_recovering and all(excuse for _, excuse in leftovers(cluster))):
             break
     for checker in cluster.checkers:
         if not world.stopped:
@@ -139,8 +140,8 @@ def _exact_key(cluster: Cluster, number: int, able: list[ClientProcess], words: 
     if first.outcome != OK:
         # Some nodes reap an expired or deleted entry earlier than others. Wait until all have reaped it.
         cluster.world.run_until(cluster.world.now_us + 4 * cluster.plan.op_time_us + 8 * cluster.plan.max_skew_us)
-    if is_blocked(cluster, slot):
-        cluster.leave_out(Liveness.name, BLOCKED)
+    if excuse := excuse_if_blocked(cluster, slot):
+        cluster.leave_out(Liveness.name, excuse)
         return
     for turn, word in enumerate(words):
         client = able[(number + turn) % len(able)]

@@ -8,8 +8,7 @@ from typing import Final
 from quorumcache.core.client.exact.draft import Change
 from quorumcache.core.client.outcome import UNKNOWN, Committed, Decided, Failed, Found, Missed, Outcome, Versions
 from quorumcache.core.model import DELETE, PUT, SALT_BYTES, slot_of
-from sim.checkers.exact_repair import is_blocked
-from sim.checkers.liveness import is_half_forgotten
+from sim.checkers.blocked import excuse_if_blocked
 from sim.engine.cluster import TRANSACTION_KEYS_MAX, Cluster
 from sim.world.clients import ClientProcess
 from sim.world.exact_client import EXACT
@@ -46,11 +45,13 @@ class TransactionLoad:
             cluster.wait_for(lambda: not cluster.clients[-1].core.transactions)
             if any(each.start_us > began_us and each.end_us for each in cluster.accesses):
                 return
-        is_hindered = plan.entries_max or plan.promises_max or cluster.barred
-        # Only anti-entropy passes on an entry whose writer died.
-        is_split = "repair" not in plan.features and any(is_half_forgotten(cluster, slot) for slot in self._slots)
-        if is_hindered or is_split or any(is_blocked(cluster, slot) for slot in self._slots):
-            cluster.leave_out("transactions", "the last transaction, whose keys were blocked or had no room")
+        writer = cluster.clients[-1].key
+        if excuse := max(excuse_if_blocked(cluster, slot) for slot in self._slots):
+            cluster.leave_out("transactions", excuse)
+        elif plan.entries_max or plan.promises_max:
+            cluster.leave_out("transactions", "the last transaction at nodes without room")
+        elif writer is not None and writer.public in cluster.barred:
+            cluster.leave_out("transactions", "the last transaction of a writer that lost its right")
         else:
             cluster.fail("transactions", "a transaction without rivals keeps failing although the network has healed")
 

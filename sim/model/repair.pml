@@ -24,7 +24,8 @@ byte grants;                /* the set of nodes that granted `last` */
 byte done;                  /* the latest header that a client has reported */
 
 /* Nodes. */
-byte current[3], locked[3], floor[3];
+byte current[3], locked[3], lapsed[3];
+byte floor[3];              /* of entries. Votes have a higher one, which covers only old headers */
 byte compared[3];           /* the time that a comparison with a correct peer covers in this slot */
 bool silent, lost;          /* node 0 */
 
@@ -35,6 +36,7 @@ byte offered[3];            /* its fence of the shard, in this incarnation */
 
 /* The question of rule 6. */
 byte asker = NOBODY, wanted, awaited;
+byte beside;                /* the highest lock that the answers show */
 bool asked_before_loss;
 bool outdated;              /* a successor of `wanted` was decided before the question */
 
@@ -51,8 +53,10 @@ bool helps = true;          /* `helps`: the liar gives the answer that the asker
 #define LATEST(n) MAX(current[n], locked[n])
 #ifdef NO_FENCE_BELOW_LOCK
 #define EMPTY_FENCE(n) floor[n]
-#else
+#elif defined(NO_FENCE_BELOW_LAPSED_LOCK)
 #define EMPTY_FENCE(n) (locked[n] -> MIN(floor[n], locked[n] - 1) : floor[n])
+#else
+#define EMPTY_FENCE(n) (locked[n] -> MIN(floor[n], locked[n] - 1) : (lapsed[n] -> lapsed[n] - 1 : floor[n]))
 #endif
 #ifdef NO_ZERO_FENCE_WHILE_SILENT
 #define MUTE(n) false
@@ -99,6 +103,10 @@ inline question(n) {
 #else
     obsolete = (helps -> MIN(named[NEXT(n)], named[PREVIOUS(n)]) : 0);
 #endif
+#ifdef OWN_FENCE_BESIDE_LIAR  /* A node that lost its state counts its own fence. With the liar, these are two faults. */
+    time = MAX(named[1], named[2]);
+    obsolete = (SILENT(n) -> MAX(obsolete, MIN(time, floor[0])) : obsolete);
+#endif
 #if defined(NO_F_PLUS_1_WITNESSES)
     obsolete = (helps -> old : obsolete)
 #elif !defined(NO_WITNESSES)
@@ -115,7 +123,9 @@ inline check_replaced() {
 }
 
 /* Vote rules 1 and 5. The header is new, so it passes the other rules. */
-#define VOTES(n, d) (!SILENT(n) && current[n] == (d) && !locked[n])
+#define HIDDEN(n) (HAS(tombstones, current[n]) && current[n] <= old)
+#define FOLLOWS(n, d) (current[n] == (d) || !(d) && HIDDEN(n))
+#define VOTES(n, d) (!SILENT(n) && FOLLOWS(n, d) && !locked[n])
 #define CAN_PROPOSE(d) (last < HEADERS && VOTES(0, d) + VOTES(1, d) + VOTES(2, d) >= 2)
 
 inline propose(d, deletes) {
@@ -129,10 +139,13 @@ inline propose(d, deletes) {
     grants = 0
 }
 
-#define CAN_GRANT(n) (last > old && last > floor[n] && !SILENT(n) && current[n] == after[last] && locked[n] != last)
+#define CAN_GRANT(n) (last > old && last > floor[n] && !SILENT(n) && FOLLOWS(n, after[last]) && locked[n] != last)
 
 inline grant(n) {
     locked[n] = last;
+#ifndef NO_LOCK_ENDS_LAPSED_LOCK
+    lapsed[n] = 0;
+#endif
     if
     :: HAS(decided, last)
     :: !HAS(decided, last) && (grants & ~(1 << n)) -> decided = decided | (1 << last); grants = 0
@@ -151,17 +164,18 @@ inline grant(n) {
 #else
 #define OPEN(n, h) (locked[n] && locked[n] <= (h))
 #endif
-#define EVICTED(n, h) (!current[n] && !OPEN(n, h) && (h) <= floor[n])
+#define EVICTED(n, h) (!current[n] && !OPEN(n, h) && !(lapsed[n] && lapsed[n] <= (h)) && (h) <= floor[n])
 #define STORES(n, h) ((h) > current[n] && !EVICTED(n, h) && !OTHER_LINE(locked[n], h))
 
 inline store(n, h) {
     current[n] = h;
+    lapsed[n] = 0;
     locked[n] = (locked[n] > current[n] -> locked[n] : 0)
 }
 
 inline end_question(n) {
     if
-    :: asker == n -> asker = NOBODY; wanted = 0; awaited = 0; asked_before_loss = false; outdated = false
+    :: asker == n -> asker = NOBODY; wanted = 0; awaited = 0; beside = 0; asked_before_loss = false; outdated = false
     :: else
     fi
 }
@@ -199,14 +213,19 @@ inline report(n, h) {
 }
 
 inline forget(n) {
+    called[n] = (HAS(tombstones, current[n]) -> MAX(called[n], current[n]) : called[n]);  /* rule 3 */
 #ifndef NO_LIMIT_AFTER_FORGETTING
     compared[n] = (current[n] -> MIN(compared[n], current[n]) : compared[n]);
 #endif
-    current[n] = 0;
-    locked[n] = 0;
 #ifndef NO_FLOOR_AFTER_FORGETTING
-    floor[n] = MAX(floor[n], old)
+    floor[n] = MAX(floor[n], LATEST(n));
 #endif
+#ifndef NO_LAPSE_ONLY_ABOVE_NAMED_FENCE
+    locked[n] = (current[n] && locked[n] <= offered[n] -> 0 : locked[n]);
+#endif
+    lapsed[n] = (lapsed[n] -> lapsed[n] : locked[n]);
+    current[n] = 0;
+    locked[n] = 0
 }
 
 #define CAN_FORGET(n) (LATEST(n) && LATEST(n) <= old && !LIVE(current[n]))
@@ -231,11 +250,7 @@ inline drop(n) {
 }
 
 /* Rule 6. */
-#ifdef NO_DIGEST_ONLY_WITHOUT_LOCK
-#define DIGEST(p) current[p]
-#else
-#define DIGEST(p) (locked[p] -> 0 : current[p])
-#endif
+#define DIGEST(p) (locked[p] && after[locked[p]] != current[p] -> 0 : current[p])
 #ifdef NO_TAKE
 #define CAN_ASK(n, p) false
 #else
@@ -245,6 +260,7 @@ inline drop(n) {
 inline ask(n, p) {
     asker = n;
     wanted = current[p];
+    beside = locked[p];
     for (j : 1 .. HEADERS) { outdated = outdated || HAS(decided, j) && after[j] == wanted }
 #ifdef NO_Q_DIGESTS
     awaited = NOBODY
@@ -254,7 +270,10 @@ inline ask(n, p) {
 }
 
 inline take() {
-    takes_latest = !outdated;
+#ifndef NO_LOCK_WITH_TAKEN_ENTRY
+    locked[asker] = beside;
+#endif
+    takes_latest = !outdated || locked[asker];
     assert(takes_latest);
     store(asker, wanted);
     end_question(asker)
@@ -264,7 +283,7 @@ inline lose_state() {
     end_question(0);
     asked_before_loss = asker != NOBODY;
     lost = true; silent = true;
-    current[0] = 0; locked[0] = 0; compared[0] = 0;
+    current[0] = 0; locked[0] = 0; lapsed[0] = 0; compared[0] = 0;
     floor[0] = last;
 #ifndef NO_INCARNATION
     offered[0] = 0
@@ -309,7 +328,6 @@ inline recover(z, whole, asks) {
     :: else ->
         current[0] = MAX(current[0], entry);
         locked[0] = lock;
-        floor[0] = MAX(floor[0], old);
 #ifndef NO_END_OF_QUESTION
         named[0] = 0; called[0] = 0;
 #endif
@@ -328,7 +346,7 @@ inline recover(z, whole, asks) {
 #ifdef LOW_FENCE_ANSWERS
 #define COVERS(n, z) true
 #else
-#define COVERS(n, z) (LATEST(n) || floor[n] >= (z))
+#define COVERS(n, z) (LATEST(n) >= (z) || floor[n] >= (z))
 #endif
 
 hidden byte x, y;
@@ -368,7 +386,8 @@ inline heal(z) {
             :: CAN_FORGET(x) -> forget(x)
             :: MAY_DROP(x) -> drop(x)
             :: else
-            fi
+            fi;
+            lapsed[x] = (helps -> 0 : lapsed[x])
         }
         answer_afresh();
         if
@@ -393,6 +412,7 @@ inline heal(z) {
 #define FOR_NODE(n) \
     STEP(CAN_GRANT(n), grant(n)) \
     STEP(CAN_FORGET(n), forget(n)) \
+    STEP(lapsed[n], lapsed[n] = 0) /* at any time, because memory may run out */ \
     STEP(MAY_DROP(n), drop(n)) \
     STEP(floor[n] < old, floor[n] = old) /* the node forgets an entry of another slot */ \
     FOR_PEER(n, NEXT(n)) FOR_PEER(n, PREVIOUS(n)) \
@@ -412,7 +432,8 @@ inline clear() {
     last = 0; old = 0; tombstones = 0; decided = 0; grants = 0; done = 0; silent = false; lost = false; helps = true;
     for (i : 0 .. HEADERS) { after[i] = 0 }
     for (i : 0 .. 2) {
-        current[i] = 0; locked[i] = 0; floor[i] = 0; compared[i] = 0; named[i] = 0; called[i] = 0; offered[i] = 0
+        current[i] = 0; locked[i] = 0; lapsed[i] = 0; floor[i] = 0;
+        compared[i] = 0; named[i] = 0; called[i] = 0; offered[i] = 0
     }
 }
 
@@ -425,7 +446,7 @@ active proctype cluster() {
     FOR_HEADER(0) FOR_HEADER(1) FOR_HEADER(2)
     STEP(old < last, old++; grants = (old == last -> 0 : grants))
     STEP(!lost, lose_state())
-    STEP(asker != NOBODY && awaited != NOBODY && DIGEST(awaited) == wanted, awaited = NOBODY)
+    STEP(asker != NOBODY && awaited != NOBODY && DIGEST(awaited) == wanted, beside = MAX(beside, locked[awaited]); awaited = NOBODY)
     STEP(asker != NOBODY && awaited == NOBODY && !LATEST(asker), take())
     STEP(asker != NOBODY, end_question(asker))
     fi; d_step { answer() } }

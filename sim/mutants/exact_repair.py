@@ -7,7 +7,12 @@ from typing import Any, Final
 from quorumcache.core import messages as m
 from quorumcache.core.node.fences import reached_by
 from quorumcache.core.node.store.comparisons import Comparisons
+from quorumcache.core.node.store.held import Shard
+from quorumcache.core.node.store.instances import NONE, Instances
+from quorumcache.core.node.store.promises import Promises
 from quorumcache.core.node.upkeep.disputes import Disputes
+from quorumcache.core.node.upkeep.entries_beside_locks import EntriesBesideLocks
+from quorumcache.core.node.upkeep.exact_repair import ExactRepair
 from sim.mutants.base import Catalogue, Patches
 
 catalogue = Catalogue()
@@ -62,3 +67,58 @@ def _f_plus_one_holders_suffice(patches: Patches) -> None:
         return next((each for each in digests if digests.count(each) > self._node.configuration.f), b"")
 
     patches.set(Disputes, "_held_by_quorum", mutant)
+
+
+@add("17, obsolete entries, rule 4: a node that lost its state counts its own fence", scenario="half_written")
+def _own_fence_never_counts(patches: Patches) -> None:
+    patches.set(Disputes, "_own_fence", lambda self, slot: [])
+
+
+@add("17, obsolete entries, rule 6: a node takes an entry beside which peers have a lock", scenario="half_written")
+def _locks_keep_entries_missing(patches: Patches) -> None:
+    patches.set(EntriesBesideLocks, "ask", lambda self, slot, now_us: None)
+
+
+@add("17, obsolete entries, rule 7: a node forgets only after it has caught up", scenario="half_written")
+def _forgets_without_agreement(patches: Patches) -> None:
+    patches.set(Instances, "has_caught_up", lambda self, slot, now_us: True)
+
+
+@add("17, obsolete entries, rule 7: a peer that has missed a deletion does not agree", scenario="half_written")
+def _lagging_peers_agree(patches: Patches) -> None:
+    patches.set(ExactRepair, "_compare", lambda self, shard, held, listed_us: None)
+
+
+@add("17, obsolete entries, rule 8: a lapsed lock lets its entry pass the floor", scenario="half_written")
+def _old_locks_are_forgotten(patches: Patches) -> None:
+    patches.set(Instances, "_lapsed_lock", lambda self, slot: NONE)
+
+
+@add("17, obsolete entries, rule 8: a lapsed lock stays until all peers have answered", scenario="half_written")
+def _lapsed_locks_ignore_absent_peers(patches: Patches) -> None:
+    def mutant(self: Instances, slot: bytes, lapsed_us: int) -> bool:
+        return self.agreement.peers_count(self._slots.shard(slot).number, lapsed_us) >= self._slots.configuration.q - 1
+
+    patches.set(Instances, "_is_at_no_peer", mutant)
+
+
+@add("17, a node's state: other namespaces do not raise the floor of exact entries", scenario="half_written")
+def _plain_keys_raise_the_exact_floor(patches: Patches) -> None:
+    def make(raise_floor: Any) -> Any:
+        def mutant(self: Promises, shard: Shard, *args: Any, **options: Any) -> None:
+            raise_floor(self, shard, *args, **options)
+            shard.exact_floor_us = shard.floor_us
+
+        return mutant
+
+    patches.wrap(Promises, "raise_floor", make)
+
+
+@add("17, what a node forgets: clients no longer see an ended entry that waits for peers", scenario="half_written")
+def _waiting_tombstones_are_shown(patches: Patches) -> None:
+    patches.set(Instances, "hidden_until_us", lambda self, slot, now_us: 0)
+
+
+@add("17, obsolete entries, rule 3: a node remembers the deletions that a peer may lack", scenario="half_written")
+def _forgotten_ends_not_noted(patches: Patches) -> None:
+    patches.set(Instances, "forgotten_end_us", lambda self, slot: 0)

@@ -375,12 +375,12 @@ def _value_unchecked(patches: Patches) -> None:
 @add("3, read: expired entries are reported like any other", features_add=("expire",))
 def _expired_hidden(patches: Patches) -> None:
     def make(read: Any) -> Any:
-        def mutant(node: Node, request: m.Request, now_us: int) -> m.Reply:
+        def mutant(node: Node, request: m.Request, now_us: int, *client: bytes | None) -> m.Reply:
             current = node.slots.current
             hidden = {s: h for s, h in current.items() if 0 < header_expires_at(h.header) <= now_us}
             for slot in hidden:
                 del current[slot]
-            reply: m.Reply = read(node, request, now_us)
+            reply: m.Reply = read(node, request, now_us, *client)
             current.update(hidden)
             return reply
 

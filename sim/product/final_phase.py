@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections import Counter
 from collections.abc import Collection
 from functools import partial
 from typing import Final
@@ -36,10 +35,6 @@ async def check_writable(stage: Stage, more: Collection[bytes]) -> None:
             await asyncio.sleep(_STEP_S)
             if _is_repaired(cluster):
                 break
-        if stranded := _behind_locks(cluster):
-            stage.report.leave_out("writable", "missed entries behind a lock", f"a write repairs {sorted(stranded)}")
-            failed = await stage.run_in(stage.process("writer"), partial(_unwritable, cluster, sorted(stranded)))
-            stage.report.verdict("writable", f"with all nodes, these keys fail: {failed[:3]}" if failed else "")
         slots = {*more, *(base_slot_of(slot) for node in cluster.nodes for slot in node.node.slots.current)}
         down = stage.world.random("final phase").choice(cluster.nodes).process
         down.kill()
@@ -55,28 +50,9 @@ def _is_repaired(cluster: Cluster) -> bool:
     def is_live(header: bytes) -> bool:
         return not (header_is_delete(header) or 0 < header_expires_at(header) < now_us)
 
-    stranded = _behind_locks(cluster)
-    held = {
-        frozenset(header for slot, header in node.exact_entries.items() if is_live(header) and slot not in stranded)
-        for node in cluster.nodes
-    }
+    held = {frozenset(header for header in node.exact_entries.values() if is_live(header)) for node in cluster.nodes}
     latest = cluster.signed.configuration
     return len(held) == 1 and all(node.is_recovered and node.node.configuration == latest for node in cluster.nodes)
-
-
-def _behind_locks(cluster: Cluster) -> set[bytes]:
-    """Return the exact slots whose entry only one node lacks, while another has a lock beside it.
-
-    Nodes cannot repair these by themselves (§17, obsolete entries, rule 6).
-    """
-    counts = Counter(entry for node in cluster.nodes for entry in node.exact_entries.items())
-    return {
-        slot
-        for (slot, _), count in counts.items()
-        if count == len(cluster.nodes) - 1
-        and any(slot not in node.node.slots.current for node in cluster.nodes)
-        and any(slot in node.node.slots.current and node.has_lock(slot) for node in cluster.nodes)
-    }
 
 
 async def _unwritable(cluster: Cluster, slots: list[bytes]) -> list[tuple[bytes, str]]:

@@ -57,8 +57,8 @@ class Machine:
         self.record = SealMemory(lambda before: None, lambda before, step: None)
         self.is_unused = True
         self.was_wiped = False
-        #: When the node first stored each header of the exact namespace, by its clock.
-        self.stored_us: dict[bytes, int] = {}
+        #: Whether the node was ever so full that it forgot exact entries without catching up.
+        self.was_full = False
         #: The node's present lie, or None.
         self.behaviour: Behaviour | None = None
 
@@ -160,10 +160,8 @@ class NodeProgram:
     def _store(self) -> None:
         lifecycle = self.lifecycle
         node = lifecycle.membership.node
-        slots = node.slots
-        for slot in slots.journal.entries if slots.journal is not None else ():
-            if (held := slots.current.get(slot)) is not None and node.configuration.is_exact(slot):
-                self.machine.stored_us.setdefault(held.header, self._clock_us())
+        if node.slots.instances is not None:
+            self.machine.was_full |= node.slots.instances.is_short_of_room(self._clock_us())
         write_changes(self.machine.state, node)
         if lifecycle.events:
             events, lifecycle.events = lifecycle.events, []

@@ -1,9 +1,7 @@
 """The administrator of a run, who follows docs/operate/lost-memory.md if exact keys stay blocked.
 
-That is allowed for two causes only:
-
-- A node missed the key's write or deletion while another node had lost its disk.
-- A write reached only one node, and a second one fetched it when the others forgot their locks.
+That is allowed for one cause only, which is outside the promise: a node has been short of room, and a node missed the
+key's write or deletion while another had lost its disk.
 
 The checker `blocked-keys` fails for any other cause, and if the manual's steps do not work.
 """
@@ -14,7 +12,7 @@ import asyncio
 from typing import Final
 
 from quorumcache.core.config.amend import accept_loss
-from quorumcache.core.model import header_time, slot_of
+from quorumcache.core.model import slot_of
 from quorumcache.ops.blocked_keys import disputed_keys
 from quorumcache.ops.divergence import diverging
 from sim.product.cluster import Cluster
@@ -59,11 +57,15 @@ class Operator:
             return ""
         held = {slot: _headers_in(cluster, slot) for slot in sorted(slots)}
         for slot, headers in held.items():
-            if not (cluster.missed_during_loss.intersection(headers) or _has_spread_late(cluster, headers)):
+            if not any(node.machine.was_full for node in cluster.nodes):
+                return f"{slot!r} is blocked, although all nodes had room"
+            if not cluster.missed_during_loss.intersection(headers):
                 return f"{slot!r} is blocked, although no node missed its write while another had lost its disk"
             if slot not in named:
                 return f"{slot!r} is blocked, and `status --deep` does not name it"
-        report.leave_out("progress", "keys that needed accept-loss", f"the operator accepts the loss of {list(held)}")
+        report.leave_out(
+            "progress", "keys of full nodes that needed accept-loss", f"the operator accepts the loss of {list(held)}"
+        )
         report.result.counts["accepted losses"] += 1
         self.unblocked |= slots
         await cluster.change(accept_loss)
@@ -87,14 +89,6 @@ def _split(cluster: Cluster) -> set[bytes]:
         if len(_headers_in(cluster, slot)) == 2
         and not any(peer.has_lock(slot) for peer in cluster.nodes if slot not in peer.node.slots.current)
     }
-
-
-def _has_spread_late(cluster: Cluster, headers: list[bytes]) -> bool:
-    """Return whether only two nodes have ever stored the entry, the second of them `gap` after it was written."""
-    times_us = [at_us for node in cluster.nodes if (at_us := node.machine.stored_us.get(headers[0]))]
-    instances = cluster.nodes[0].node.slots.instances
-    assert instances is not None
-    return len(times_us) == 2 and max(times_us) > header_time(headers[0]) + instances.gap_us
 
 
 def _doubtful(cluster: Cluster) -> set[bytes]:

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from hashlib import blake2b
 from typing import NamedTuple
 
+from sim.checkers.base import EXCUSES_SEPARATOR
 from sim.world.clock import START_US, World
 
 
@@ -33,7 +34,7 @@ class Result:
     #: The checkers that could not decide a part of the run.
     undecided: set[str] = field(default_factory=set)
     #: Checker -> the keys for which it allowed a limit of the protocol.
-    left_out: dict[str, str] = field(default_factory=dict)
+    left_out: dict[str, set[str]] = field(default_factory=dict)
     #: How often things happened, such as "kills" or "calls".
     counts: Counter[str] = field(default_factory=Counter)
     #: A hash of all events with their times. Equal seeds have equal digests.
@@ -44,7 +45,7 @@ class Result:
         """For each checker of the run: why it did not judge everything, or an empty string."""
         return (
             dict.fromkeys(sorted(self.verdicts), "")
-            | {name: f"judged except for {what}" for name, what in self.left_out.items()}
+            | {name: EXCUSES_SEPARATOR.join(sorted(texts)) for name, texts in self.left_out.items()}
             | dict.fromkeys(sorted(self.undecided), "a part was too long to decide")
         )
 
@@ -82,7 +83,7 @@ class Report:
     def leave_out(self, checker: str, what: str, text: str) -> None:
         """Note the event `text`, in which a checker makes an exception. Summaries name `what` it did not judge."""
         self.event(text)
-        self.result.left_out.setdefault(checker, what)
+        self.result.left_out.setdefault(checker, set()).add(f"judged except for {what}")
 
     def bug(self, text: str, error: BaseException | None) -> None:
         """Note an exception that nobody caught."""

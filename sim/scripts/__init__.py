@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from sim.scripts import clocks, epochs, exact, exact_epochs, fields, joining, lasting, losses, recovery
+from sim.scripts import abandoned, clocks, epochs, exact, exact_epochs, fields, joining, lasting, losses, recovery
 
 #: Each script is a generator that takes a `Director`. Each `yield` is a wait in microseconds.
 SCRIPTS: Final = {
@@ -66,5 +66,6 @@ SCRIPTS: Final = {
         lasting.deleted_while_away,
         lasting.recovered_late,
         lasting.missed_below_the_floor,
+        abandoned.half_written,
     )
 }

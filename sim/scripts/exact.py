@@ -39,6 +39,25 @@ def write_first_entry(director: Director) -> Iterator[int]:
     yield director.between(20_000, 60_000)
 
 
+def pass_over_key(director: Director) -> None:
+    """Let the correct nodes raise their exact floors without catching up, as nodes without room do."""
+    cluster = director.cluster
+    cluster.exact_history.crowded.add(director.exact_slot)
+    for node in (director.forgetful, *director.keepers, *director.behind):
+        slots = node.node.slots
+        if slots.instances is not None and not (node.down or slots.frozen):
+            slots.instances.note_nearly_full(cluster.now_us)
+            slots.raise_exact_floor(slots.shard(director.exact_slot), cluster.now_us - 3 * director.skew_us)
+
+
+def reboot(nodes: list[NodeProcess]) -> None:
+    """Restart running nodes with their stored state. They lose what they knew about their peers."""
+    for node in nodes:
+        if not node.down:
+            node.crash()
+            node.restart(wipe=False)
+
+
 def _votes_again(director: Director) -> Iterator[int]:
     """Wait until the forgetful node may vote again."""
     yield 3 * director.op_time_us
@@ -122,7 +141,7 @@ def lost_and_back(director: Director) -> Iterator[int]:
 def read_then_forgotten(director: Director) -> Iterator[int]:
     """Only the keepers store a decided header, and one more node has locked it.
 
-    The others forget its expired predecessor, so their floors refuse the header. A client reads, but its write-back
+    The others forget its expired predecessor, and their floors refuse the header. A client reads, but its write-back
     does not reach the node with the lock. When that node has forgotten the slot too, the Byzantine writer starts over.
     """
     for liar in director.liars:
@@ -134,17 +153,18 @@ def read_then_forgotten(director: Director) -> Iterator[int]:
         return
     yield op_time_us
     granters = [node.index for node in (director.forgetful, *director.keepers)]
-    yield from _decide(director, first.fields[0][0], granters, [*director.keepers, *director.liars])
+    yield from decide(director, first.fields[0][0], granters, [*director.keepers, *director.liars])
     yield kept_us - op_time_us // 2
+    pass_over_key(director)
     director.hold(m.Commit, [director.reader], [director.forgetful])
     yield from director.ended(director.start_exact(director.reader, "read"))
     yield kept_us
     everybody = [director.forgetful, *director.keepers, *director.behind, *director.liars]
-    yield from _decide(director, b"", [node.index for node in everybody], everybody)
+    yield from decide(director, b"", [node.index for node in everybody], everybody)
 
 
 def missed_for_good(director: Director) -> Iterator[int]:
-    """Some nodes miss a write, and then forget its expired predecessor. So their floors refuse the live entry.
+    """Some nodes miss a write, and then forget its expired predecessor. Their floors refuse the live entry.
 
     The liars call that entry obsolete.
     """
@@ -165,12 +185,14 @@ def _let_behind_miss(director: Director, word: str, *held: type[m.Reply], first_
     director.cut([director.writer, director.reader], director.behind)
     director.hold(m.ReadFullReply, director.cluster.nodes, director.behind, *held)
     yield from director.ended(director.start_exact(director.writer, word))
-    for _ in range(16):
+    for turn in range(16):
         yield director.op_time_us
+        if first_ttl_us and turn == 2:
+            pass_over_key(director)
         yield from director.ended(director.start_exact(director.reader, "read"))
 
 
-def _decide(director: Director, header: bytes, granters: list[int], holders: list[NodeProcess]) -> Iterator[int]:
+def decide(director: Director, header: bytes, granters: list[int], holders: list[NodeProcess]) -> Iterator[int]:
     """Let the Byzantine writer lock a successor of `header` at `granters`, and commit it at `holders`."""
     attacker = director.attacker
     proposal = ExactProposal(attacker, director.exact_slot, successor_of(header), director.cluster.now_us)

@@ -9,12 +9,14 @@ from quorumcache.core import messages as m
 from quorumcache.core.config import amend
 from quorumcache.core.node.upkeep.exact_recovery import ExactRecovery
 from sim.adversary.scripted_answers import Role
-from sim.scripts.director import LANE, Director
-from sim.scripts.exact import write_first_entry
+from sim.checkers.base import describe
+from sim.scripts.director import Director
+from sim.scripts.exact import pass_over_key, reboot, write_first_entry
 from sim.world.nodes import REPAIR_INTERVAL_US, REPAIR_PATIENCE_US
+from sim.world.record import OK
 
 #: The time for two rounds of anti-entropy with each of three peers.
-_ROUNDS_US: Final = 6 * (REPAIR_INTERVAL_US + REPAIR_PATIENCE_US)
+ROUNDS_US: Final = 6 * (REPAIR_INTERVAL_US + REPAIR_PATIENCE_US)
 
 
 def _accept_loss(director: Director) -> Iterator[int]:
@@ -55,21 +57,27 @@ def split_accepted(director: Director) -> Iterator[int]:
         liar.role, liar.lies, liar.percent = None, ("votes_for_all",), 100
     yield from director.ended(director.start_exact(director.writer, "set"))
     yield director.between(20_000, 60_000)
-    director.cut([director.writer], director.behind)
-    director.hold(m.ReadFullReply, cluster.nodes, director.behind)
+    director.cut([director.writer, *cluster.nodes], director.behind)
     yield from director.ended(director.start_exact(director.writer, "drop"))
+    yield director.op_time_us
+    pass_over_key(director)
+    yield _recovery_us(director)
+    director.mend()
     director.cut(director.liars, [*cluster.nodes, director.reader])
-    yield _recovery_us(director) + _ROUNDS_US
+    reboot([director.forgetful, *director.keepers])
+    yield ROUNDS_US
     yield from _accept_loss(director)
-    yield _ROUNDS_US
+    yield ROUNDS_US
     yield from _write_again(director)
 
 
 def _write_again(director: Director) -> Iterator[int]:
     """Write the key after an accepted loss. That has to succeed, unless other faults disturb it."""
     yield from director.ended(director.start_exact(director.reader, "read"))  # The client learns the epoch.
-    phase = "final" if set(director.cluster.features) <= {"epochs", "repair"} else "faults"
-    yield from director.ended(director.reader.start_exact("set", director.exact_slot, phase=phase, lane=LANE))
+    write = director.start_exact(director.reader, "set")
+    yield from director.ended(write)
+    if set(director.cluster.features) <= {"epochs", "repair"} and write.outcome != OK:
+        director.cluster.fail("liveness", f"{describe(write)} failed although the loss was accepted")
 
 
 def read_while_silent(director: Director) -> Iterator[int]:

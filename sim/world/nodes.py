@@ -342,6 +342,8 @@ class NodeProcess:
         client = self.client_keys.get(source)
         if isinstance(request, (m.Report, m.ExactReport)):
             client = self.network.key_of(source) or b""  # Nodes give reports only to other nodes.
+        elif client is None and isinstance(request, m.ReadFull) and self.node.rights.reading_is_open:
+            client = self.network.key_of(source) or b""  # Only nodes see hidden entries.
         reply = lifecycle.handle(request, now_us, client)
         if lifecycle.events:
             self._follow(lifecycle)

@@ -17,7 +17,6 @@ from quorumcache.core.model import (
     Grant,
     Header,
     Malformed,
-    header_stamp,
     parse_header,
     slot_parts,
     stamp_parts,
@@ -26,7 +25,7 @@ from quorumcache.core.model import (
 from quorumcache.core.node import admission, exact_room
 from quorumcache.core.node.state import NodeState
 from quorumcache.core.node.store.held import Held, Instance
-from quorumcache.core.node.store.instances import Instances
+from quorumcache.core.node.store.instances import Instances, ended_at_us
 from quorumcache.core.proofs.certificate import check_value, exact_grant_string, intent_string, vote_string
 from quorumcache.core.proofs.lineage import FIRST, check_lineage, is_ballot, passes_over, successor_of
 
@@ -92,7 +91,7 @@ def take_vote(
         )
     if not (unlocks or instance.voted == header.digest) and (over := _over_limits(node, request, header, now_us)):
         return over
-    instances.put(slot, Instance(ballot, header.digest, locked))
+    instances.put(slot, Instance(ballot, header.digest, locked, instance.lapsed_us))
     if takes_turns:
         turns.voted(slot, ballot, now_us)
     return None
@@ -141,8 +140,7 @@ def take_lock(
     if ballot < instance.promised:
         return m.BallotReply(request.id, now_us, m.BUSY, ballot=instance.promised)
     locked = m.Locked(header.raw, request.salted, request.signature, ballot, request.votes)
-    if not instances.has_room(header.slot, locked):
-        instances.table_is_full(now_us)
+    if not instances.make_room(header.slot, now_us, locked):
         node.refused_counts[m.FULL] += 1
         return m.BallotReply(request.id, now_us, m.FULL, detail="the node has no room for a lock")
     voted = instance.voted if ballot == instance.promised else b""
@@ -246,6 +244,10 @@ def _refused(
             detail = "nodes lost this key with their memory; if this lasts, see quorumcache status"
         return m.BallotReply(request.id, now_us, m.SILENT, detail=detail)
     held = slots.current.get(slot)
+    if held is not None and header.metadata == FIRST and (hidden_us := instances.hidden_until_us(slot, now_us)):
+        if header.time_us <= hidden_us:
+            return m.BallotReply(request.id, now_us, m.BELOW_FLOOR, time_us=max(shard.floor_us, hidden_us))
+        held = None
     lineage = FIRST if held is None else successor_of(held.header, held.digest)
     if (held is not None and held.digest == header.digest) or header.metadata != lineage:
         return m.BallotReply(request.id, now_us, m.STALE, time_us=shard.floor_us)
@@ -259,8 +261,7 @@ def _refused(
         return m.BallotReply(request.id, now_us, m.BELOW_FLOOR, time_us=least_us, ballot=request.ballot)
     if ballot_us > now_us + node.configuration.max_skew_us:
         return m.BallotReply(request.id, now_us, m.AHEAD)
-    if not instances.has_room(slot):
-        instances.table_is_full(now_us)
+    if not instances.make_room(slot, now_us):
         return m.BallotReply(request.id, now_us, m.BUSY, detail="the node's table of ballots is full")
     if not exact_room.may_vote(slots, header, now_us):
         instances.isolation.lacks_room(now_us)
@@ -294,22 +295,30 @@ def store(node: NodeState, header: Header, held: Held, now_us: int) -> int:
         return m.EVICTED if passes_over(before.header, header) else m.OK
     if before is None:
         instances.untouched.discard(slot)
+        instances.untouched_beside_locks.discard(slot)
         if _keeps_out(node, instances, header, held, now_us):
             return _refuse_entry(node, instances, header, now_us)
+    elif _is_passed_over(instances, header, held) and ended_at_us(before) <= now_us:
+        return m.EVICTED  # The node has voted as if the slot was empty.
     if put_entry(node, instances, header, held, now_us):
         return m.OK
-    instances.await_room(header, held.ballot, now_us)
+    instances.found_no_room(header, held.ballot, now_us)
     return m.COMMIT_FULL
 
 
 def _keeps_out(node: NodeState, instances: Instances, header: Header, held: Held, now_us: int) -> bool:
     """Return whether an empty slot refuses the entry of `header`."""
-    locked = instances.get(header.slot).locked
-    if locked is not None and header_stamp(locked.header) <= header.stamp:
+    if 0 < instances.get(header.slot).open_from_us <= header.time_us:
         return False  # The node has forgotten nothing in the slot that is later than its lock.
-    if locked is not None and locked.ballot > held.ballot and passes_over(locked.header, header):
+    if _is_passed_over(instances, header, held):
         return True
-    return header.time_us <= node.slots.shard(header.slot).floor_us and not is_open(instances, header, now_us)
+    return header.time_us <= node.slots.shard(header.slot).exact_floor_us and not is_open(instances, header, now_us)
+
+
+def _is_passed_over(instances: Instances, header: Header, held: Held) -> bool:
+    """Return whether the node has locked a later header that starts a new line without `header`."""
+    locked = instances.get(header.slot).locked
+    return locked is not None and locked.ballot > held.ballot and passes_over(locked.header, header)
 
 
 def _refuse_entry(node: NodeState, instances: Instances, header: Header, now_us: int) -> int:
@@ -321,7 +330,7 @@ def _refuse_entry(node: NodeState, instances: Instances, header: Header, now_us:
         # The vote may be for an older header, which it would let pass the floor.
         if node.slots.frozen:
             return m.COMMIT_FULL
-        instances.put(header.slot, Instance(instance.promised, b"", instance.locked))
+        instances.put(header.slot, Instance(instance.promised, b"", instance.locked, instance.lapsed_us))
     return m.EVICTED
 
 
@@ -331,6 +340,8 @@ def put_entry(node: NodeState, instances: Instances, header: Header, held: Held,
     if not exact_room.may_store(slots, header, now_us) or not slots.store(header.slot, held, now_us):
         return False
     instances.stored(header.slot, header.stamp, held.ballot)
+    if header.time_us < now_us - instances.life_us:
+        instances.agreement.stored_late(slots.shard(header.slot).number, header.time_us)
     return True
 
 
@@ -365,7 +376,7 @@ def report(node: NodeState, request: m.ExactReport, now_us: int) -> m.Reply:
         if held is not None:
             slots.value_of(held)  # Load the value only if the entry is on this page.
         items.append(m.ExactHeld(entry, locked))
-    return m.ExactReportReply(request.id, now_us, shard.floor_us, items, len(items) < len(names))
+    return m.ExactReportReply(request.id, now_us, shard.exact_floor_us, items, len(items) < len(names))
 
 
 def signed_bytes(signed: tuple[Grant, ...]) -> int:

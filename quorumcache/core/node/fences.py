@@ -9,13 +9,14 @@ from collections.abc import Iterable
 from typing import Final
 
 from quorumcache.core import messages as m
-from quorumcache.core.model import Malformed, header_time, slot_parts
+from quorumcache.core.model import Malformed, slot_parts
 from quorumcache.core.node.exact import instances_of
 from quorumcache.core.node.state import NodeState
 from quorumcache.core.node.store.held import Shard
 from quorumcache.core.node.store.instances import Instances
+from quorumcache.core.node.store.slots import needs_reaping
 
-_UNKNOWN: Final = m.SlotFence(b"", 0, 0)
+UNKNOWN: Final = m.SlotFence(b"", 0, 0)
 
 
 def answer(node: NodeState, request: m.Fences, now_us: int) -> m.Reply:
@@ -33,17 +34,19 @@ def reached_by(count: int, times_us: Iterable[int]) -> int:
 
 
 def of_shards(node: NodeState, instances: Instances, numbers: list[int], now_us: int) -> list[int]:
-    """Return the fence of each shard: the lowest fence of its empty slots."""
+    """Return the fence of each shard: the lowest of its slots that are or will be empty. Only a silent one has 0."""
     configuration, current = node.configuration, node.slots.current
     limits_us = dict.fromkeys(instances.unsure, 0)
     for slot, instance in instances.items():
-        if instance.locked is not None and slot not in current:
-            number, below_us = configuration.shard_of(slot), header_time(instance.locked.header) - 1
+        if instance.open_from_us and (slot not in current or needs_reaping(current[slot].header)):
+            number, below_us = configuration.shard_of(slot), instance.open_from_us - 1
             limits_us[number] = min(below_us, limits_us.get(number, below_us))
-    return [
-        min(_fence_us(node, instances, node.shard_numbered(number), now_us), limits_us.get(number, now_us))
-        for number in numbers
-    ]
+    fences_us = []
+    for number in numbers:
+        fence_us = min(_fence_us(node, instances, node.shard_numbered(number), now_us), limits_us.get(number, now_us))
+        fences_us.append(0 if number in instances.silent else max(1, fence_us))
+        instances.named_fences_us[number] = max(fence_us, instances.named_fences_us.get(number, 0))
+    return fences_us
 
 
 def _of_slot(node: NodeState, instances: Instances, slot: bytes, now_us: int) -> m.SlotFence:
@@ -52,15 +55,13 @@ def _of_slot(node: NodeState, instances: Instances, slot: bytes, now_us: int) ->
     if not instances.of(slot):
         raise Malformed("only the slots of exact namespaces have fences")
     if instances.is_silent(slot):
-        return _UNKNOWN
+        return UNKNOWN
     held, locked, shard = node.slots.current.get(slot), instances.get(slot).locked, node.slots.shard(slot)
     if held is not None:
-        return m.SlotFence(held.digest, 0, 0) if locked is None else _UNKNOWN
-    fence_us = _fence_us(node, instances, shard, now_us)
-    if locked is not None:
-        fence_us = min(fence_us, header_time(locked.header) - 1)
+        return m.SlotFence(held.digest, 0, 0) if locked is None else UNKNOWN
+    fence_us = min(_fence_us(node, instances, shard, now_us), instances.floor_in(slot))
     peers_us = reached_by(node.configuration.q - 1, instances.comparisons.fences_in(shard.number, slot))
-    return m.SlotFence(b"", fence_us, min(fence_us, peers_us))
+    return m.SlotFence(b"", fence_us, min(fence_us, max(peers_us, instances.forgotten_end_us(slot))))
 
 
 def _fence_us(node: NodeState, instances: Instances, shard: Shard, now_us: int) -> int:
@@ -70,4 +71,4 @@ def _fence_us(node: NodeState, instances: Instances, shard: Shard, now_us: int) 
     """
     if node.index not in node.configuration.shard_groups[shard.number].members:
         return 0
-    return max(0, min(shard.floor_us, now_us - instances.gap_us - instances.life_us))
+    return max(0, min(shard.exact_floor_us, now_us - instances.gap_us - instances.life_us))

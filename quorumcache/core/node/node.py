@@ -94,7 +94,6 @@ ANSWERS: Final[dict[type[m.Request], Callable[..., m.Reply]]] = {
     m.Read: read.read,
     m.Prepare: prepare.prepare,
     m.Commit: commit.commit,
-    m.ReadFull: read.read_full,
     m.Report: reports.report,
     m.Outline: fields.outline,
     m.Fields: fields.fields,
@@ -113,6 +112,7 @@ ANSWERS: Final[dict[type[m.Request], Callable[..., m.Reply]]] = {
 }
 #: The same for requests whose answer depends on the peer. The last argument is its proven key, as in `Node.handle`.
 ANSWERS_BY_CLIENT: Final[dict[type[m.Request], Callable[..., m.Reply]]] = {
+    m.ReadFull: read.read_full,
     m.Confirm: read.confirm,
     m.Evidence: misbehaviour.evidence,
     m.Put: primary.put,

@@ -91,17 +91,22 @@ def confirm(node: NodeState, request: m.Confirm, now_us: int, client: bytes | No
     return m.ConfirmReply(request.id, now_us, feed.id, feed.slots_head, changed, False, digests)
 
 
-def read_full(node: NodeState, request: m.ReadFull, now_us: int) -> m.Reply:
+def read_full(node: NodeState, request: m.ReadFull, now_us: int, client: bytes | None) -> m.Reply:
     """Answer a `ReadFull` with the entries, their certificates, and their shards' floors. Raises Malformed."""
     unknown = unknown_slots(node, request.slots)
     if unknown and (refusal := refusal_while_joining(node, request, unknown, now_us)) is not None:
         return refusal
-    answers = []
+    answers, instances = [], node.slots.instances
+    is_client = client is not None and node.configuration.node_by_key(client) is None
     for slot in request.slots:
         slot_parts(slot)  # Raises Malformed. Only a well-formed slot has a shard.
         held = node.slots.current.get(slot)
         floor_us = node.shown_floor_us(slot, now_us)
         if slot in unknown:
             floor_us = max(floor_us, node.configuration.first_floor_us(now_us))
+        elif is_client and instances is not None and instances.of(slot) and not instances.is_silent(slot):
+            hidden_us = instances.hidden_until_us(slot, now_us)
+            if held is not None and hidden_us:
+                floor_us, held = max(floor_us, held.time_us), None
         answers.append(m.FullAnswer(None if held is None else node.slots.entry_of(held), floor_us))
     return m.ReadFullReply(request.id, now_us, answers)

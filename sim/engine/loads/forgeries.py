@@ -10,7 +10,7 @@ from sim.adversary.forgery import Forger
 from sim.adversary.headers import prepare_damaged
 from sim.adversary.marks import write_false_mark
 from sim.adversary.nodes import ByzantineNode
-from sim.checkers.exact_repair import is_blocked
+from sim.checkers.blocked import excuse_if_blocked
 from sim.engine.loads.base import Load, Program, call, read
 from sim.engine.transactions import account_slots, change_for
 from sim.world.clients import ClientProcess
@@ -72,7 +72,9 @@ class ForgeryLoad(Load):
         """Check that false marks block no key for ever."""
         cluster = self.cluster
         slots = [*_CONTESTED, *account_slots(2)]
-        if self._has_marks and not cluster.barred and not any(is_blocked(cluster, slot) for slot in slots):
+        if excuse := max(excuse_if_blocked(cluster, slot) for slot in slots):
+            cluster.leave_out("transactions", excuse)
+        elif self._has_marks and not cluster.barred:
             self.complete(self._insist())
 
     def _insist(self) -> Program[None]:

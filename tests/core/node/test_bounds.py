@@ -121,7 +121,7 @@ def test_prepare_rule_7_a_flood_of_promises_keeps_no_other_writer_out(is_exact: 
     assert instances is not None
     for number in range(2000):
         if is_exact:
-            if not instances.has_room(lock_slot(f"{number}")):
+            if not instances.make_room(lock_slot(f"{number}"), 0):
                 break
             instances.put(lock_slot(f"{number}"), Instance(bytes(48), bytes(32)))
         elif not alone.grants(alone.draft().put(f"{number}")):

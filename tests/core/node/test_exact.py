@@ -263,7 +263,7 @@ def test_a_commit_below_the_floor_is_stored_by_the_node_that_has_locked_its_head
     assert code_of(cluster, hand.lock(), 1) == "OK"
     for node in (0, 1):
         slots = cluster.nodes[node].slots
-        slots.raise_floor(slots.shards[0], START_US + 10)
+        slots.raise_exact_floor(slots.shards[0], START_US + 10)
     assert code_of(cluster, hand.commit(), 0) == "EVICTED"
     assert code_of(cluster, hand.commit(), 1) == "OK"
 
@@ -391,7 +391,7 @@ def test_a_slot_is_doubtful_if_a_reporter_may_have_forgotten_it() -> None:
     for node in (1, 2, 3):
         assert code_of(cluster, clear.commit(), node) == "OK"
     slots = cluster.nodes[3].slots
-    slots.raise_floor(slots.shards[0], START_US + S)
+    slots.raise_exact_floor(slots.shards[0], START_US + S)
     recovery = restart(cluster, 0)
     cluster.now_us += GAP_US + LIFE_US + 3 * S
     assert not recover(cluster, recovery)
@@ -412,7 +412,7 @@ def test_a_recovered_node_stays_silent_if_a_reporter_may_have_forgotten_a_lock()
     hand = Hand(cluster.configuration, START_US)
     assert code_of(cluster, hand.lock(), 1) == "OK"
     slots = cluster.nodes[3].slots
-    slots.raise_floor(slots.shards[0], START_US + S)
+    slots.raise_exact_floor(slots.shards[0], START_US + S)
     recovery = restart(cluster, 0)
     cluster.now_us += GAP_US + LIFE_US + 3 * S
     assert not recover(cluster, recovery)

@@ -1,10 +1,11 @@
-"""A key that one node missed before another lost its disk stays blocked, until the operator accepts the loss."""
+"""A key that a full node missed before another lost its disk stays blocked, until the operator accepts the loss."""
 
 import asyncio
 from collections.abc import Callable
 
 import pytest
 
+from quorumcache.core.model import slot_of
 from sim.product import operator
 from sim.product.cluster import Cluster
 from sim.product.nodes import Machine
@@ -14,7 +15,12 @@ from sim.product.stage import Stage
 from sim.product.workloads import WORKLOADS
 
 
-def run(monkeypatch: pytest.MonkeyPatch, after_loss: Callable[[Cluster], None] = lambda cluster: None) -> Result:
+def run(
+    monkeypatch: pytest.MonkeyPatch,
+    after_loss: Callable[[Cluster], None] = lambda cluster: None,
+    *,
+    is_full: bool = True,
+) -> Result:
     async def miss_and_wipe(stage: Stage) -> None:
         cluster = Cluster(stage)
         exact = cluster.client(namespace="exact")
@@ -24,6 +30,11 @@ def run(monkeypatch: pytest.MonkeyPatch, after_loss: Callable[[Cluster], None] =
             await asyncio.sleep(0.05)
         await stage.run_in(writer := stage.process("writer"), lambda: cluster.client("app", "exact").set("key", b"new"))
         writer.kill()
+        if is_full:
+            slots = cluster.nodes[2].node.slots
+            slots.instances.note_nearly_full(stage.world.now_us)
+            slot = slot_of(b"exact", b"key")
+            slots.raise_exact_floor(slots.shard(slot), cluster.nodes[0].node.slots.current[slot].time_us)
         await cluster.stop([1], 1000, Machine.wipe)
         after_loss(cluster)
         await asyncio.sleep(20)
@@ -32,6 +43,11 @@ def run(monkeypatch: pytest.MonkeyPatch, after_loss: Callable[[Cluster], None] =
 
     monkeypatch.setitem(WORKLOADS, "script", miss_and_wipe)
     return run_seed(1, "script")
+
+
+def test_nodes_with_room_need_no_operator(monkeypatch: pytest.MonkeyPatch) -> None:
+    result = run(monkeypatch, is_full=False)
+    assert (result.violations, result.counts["accepted losses"]) == ([], 0)
 
 
 def test_the_key_keeps_its_value_and_can_be_written_after_accept_loss(monkeypatch: pytest.MonkeyPatch) -> None:

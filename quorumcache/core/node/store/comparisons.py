@@ -42,14 +42,13 @@ class Comparison:
 class Comparisons:
     """A node's comparison of each shard with each peer, in one epoch. Storage does not keep them."""
 
-    __slots__ = ("_confirmed", "_confirmed_us", "_exceptions_max", "_open")
+    __slots__ = ("_confirmed", "_exceptions_max", "_open")
 
     def __init__(self, shards: int) -> None:
         self._exceptions_max = max(_SHARD_EXCEPTIONS_MIN, EXCEPTIONS_MAX // shards)
         # Each of these maps a shard, and then a peer.
         self._open: dict[int, dict[int, Comparison]] = {}
         self._confirmed: dict[int, dict[int, Comparison]] = {}
-        self._confirmed_us: dict[int, dict[int, int]] = {}
 
     def begin(self, shard: int, peer: int, fence_us: int) -> None:
         """Begin to compare `shard` with `peer`. The peer has to name `fence_us` before it shows any key."""
@@ -59,13 +58,12 @@ class Comparisons:
         """Note that `peer` has an entry in `slot`, and this node has none."""
         self._open[shard][peer].limit(slot, 0)
 
-    def confirm(self, shard: int, peer: int, now_us: int) -> None:
+    def confirm(self, shard: int, peer: int) -> None:
         """Let a finished comparison count, unless the previous one with `peer` reaches further.
 
         The caller makes sure that the peer has not restarted since it named its fence.
         """
         comparison, known = self._open[shard].pop(peer), self._confirmed.setdefault(shard, {})
-        self._confirmed_us.setdefault(shard, {})[peer] = now_us
         if peer not in known or comparison.fence_us >= known[peer].fence_us:
             known[peer] = comparison
 
@@ -78,7 +76,3 @@ class Comparisons:
     def fences_in(self, shard: int, slot: bytes) -> list[int]:
         """Return the peers' fences in `slot`, which has to be empty at this node."""
         return [comparison.fence_in(slot) for comparison in self._confirmed.get(shard, {}).values()]
-
-    def count_since(self, shard: int, time_us: int) -> int:
-        """Return with how many peers the node has compared `shard` since `time_us`."""
-        return sum(confirmed_us >= time_us for confirmed_us in self._confirmed_us.get(shard, {}).values())

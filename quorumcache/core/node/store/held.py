@@ -18,6 +18,7 @@ from quorumcache.core.model import (
     Grant,
     Header,
     header_salted_bytes,
+    header_time,
     header_writer,
 )
 from quorumcache.core.proofs.ballots import SIGNATURE_BYTES
@@ -167,9 +168,11 @@ class Promise(msgspec.Struct, eq=False, gc=False):
 class Shard:
     """A shard's floor (microseconds, never decreasing), whether it is recovering, and which slots it has."""
 
-    __slots__ = ("caught_up_us", "floor_us", "gone", "lag_us", "number", "recovering", "slots", "sum")
+    __slots__ = ("caught_up_us", "exact_floor_us", "floor_us", "gone", "lag_us", "number", "recovering", "slots", "sum")
 
     def __init__(self, number: int, floor_us: int, recovering: bool) -> None:
+        #: Empty exact slots store no entry up to this time (§17). It is never above `floor_us`, which applies to votes.
+        self.exact_floor_us = floor_us
         self.number = number
         self.floor_us = floor_us
         #: How far `plain_floor_us` is below `floor_us`.
@@ -201,6 +204,13 @@ class Instance(msgspec.Struct, frozen=True, gc=False):
     promised: bytes = b""
     voted: bytes = b""
     locked: Locked | None = None
+    #: The time of the header whose lock has lapsed in this empty slot. UNSET is false, and is left out of stored rows.
+    lapsed_us: int | msgspec.UnsetType = msgspec.UNSET
+
+    @property
+    def open_from_us(self) -> int:
+        """Return the time from which entries pass the floor, because of a lock or a lapsed lock. Otherwise 0."""
+        return (self.lapsed_us or 0) if self.locked is None else header_time(self.locked.header)
 
     @property
     def lock_ballot(self) -> bytes:

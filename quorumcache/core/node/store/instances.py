@@ -1,6 +1,6 @@
 """Holds a node's votes and locks of compare-and-set, and forgets old ones (§17).
 
-Each slot with a recent vote or a lock has one `Instance`. The rules are in node/exact.py.
+Each slot with a recent vote, a lock or a lapsed lock has one `Instance`. The rules are in node/exact.py.
 """
 
 from __future__ import annotations
@@ -10,13 +10,26 @@ from collections.abc import Container, Iterable
 from typing import Final
 
 from quorumcache.core.messages import Locked
-from quorumcache.core.model import DELETE, Header, header_stamp, stamp_time
+from quorumcache.core.model import (
+    DELETE,
+    TIME_US_MAX,
+    Header,
+    digest_of,
+    header_expires_at,
+    header_is_delete,
+    header_metadata,
+    header_stamp,
+    header_time,
+    stamp_time,
+)
+from quorumcache.core.node.store.agreement import Agreement
 from quorumcache.core.node.store.comparisons import Comparisons
-from quorumcache.core.node.store.held import Instance, Shard
+from quorumcache.core.node.store.held import Held, Instance, Shard
 from quorumcache.core.node.store.isolation import Isolation
 from quorumcache.core.node.store.memory import BALLOTS
 from quorumcache.core.node.store.promises import Promises
 from quorumcache.core.proofs.ballots import PROOF_BYTES_MAX
+from quorumcache.core.proofs.lineage import FIRST
 from quorumcache.core.turns import Turns
 
 #: The memory cost of an instance without its lock, of a lock, and of each vote in a lock. Each signature counts as the
@@ -26,6 +39,11 @@ _LOCK_BYTES: Final = 540 + PROOF_BYTES_MAX
 _VOTE_BYTES: Final = 180 + PROOF_BYTES_MAX
 #: The most split slots that a node remembers, and so the most that one accepted loss drops there.
 SPLIT_SLOTS_MAX: Final = 4096
+#: The most forgotten ends that a node remembers for peers that may have missed them. Each takes about 200 bytes.
+ENDS_MAX: Final = 16_384
+#: Storage keeps these two notes among the `gone` slots of a shard. No slot begins with a zero.
+EXACT_FLOOR_NOTE: Final = b"\0floor"
+LOST_NOTE: Final = b"\0lost"
 
 
 NONE: Final = Instance()
@@ -39,6 +57,7 @@ class Instances:
     - `silent`: shards that it joined, or in which it started without stored state.
     - `joining`: the silent shards that it joined and has not recovered yet.
     - `doubtful`: single slots that stayed unclear when their shard recovered.
+    - `lost`: the shards that are silent, or have doubtful slots, because the node lost its state.
     - `loss_accepted`: shards whose next recovery may take old entries, because administrators accepted a loss.
 
     After a start with stored state, a shard that had doubtful slots is silent as a whole.
@@ -52,6 +71,7 @@ class Instances:
         self.life_us = configuration.op_time_us
         self.gap_us = 2 * configuration.op_time_us + 4 * configuration.max_skew_us
         self.silent: set[int] = set(range(configuration.shards)) if silent else set()
+        self.lost = self.silent.copy()
         self.joining: set[int] = set()
         self.doubtful: set[bytes] = set()
         self.loss_accepted: set[int] = set()
@@ -64,13 +84,21 @@ class Instances:
         self.given_up: dict[bytes, bytes] = {}
         #: Empty slots that the node is asking its peers about. Any commit removes its slot (upkeep/disputes.py).
         self.untouched: set[bytes] = set()
+        #: The same for upkeep/entries_beside_locks.py.
+        self.untouched_beside_locks: set[bytes] = set()
         self.comparisons = Comparisons(configuration.shards)
+        #: Shard -> the highest fence that the node has named for it since its start.
+        self.named_fences_us: dict[int, int] = {}
+        self.agreement = Agreement()
         self.isolation = Isolation(configuration.op_time_us, self.gap_us + self.life_us)
         # In the order of their last change, the oldest first.
         self._table: OrderedDict[bytes, Instance] = OrderedDict()
-        #: Slots whose locked entry has arrived and found no room -> until when the node waits for it to come again.
-        self._awaited_until_us: dict[bytes, int] = {}
-        #: Such slots whose entry is a tombstone or expires -> the header's time, and when the node could forget it.
+        self._nearly_full_until_us = 0
+        #: The digest of a slot -> the time of its forgotten tombstone or expired entry. The oldest come first.
+        self._ends_us: OrderedDict[bytes, int] = OrderedDict()
+        #: The slots with a lapsed lock, the oldest first.
+        self._lapsed: OrderedDict[bytes, None] = OrderedDict()
+        #: Slots whose locked tombstone or expiring entry found no room -> its time, and when the node could forget it.
         self._endings_us: dict[bytes, tuple[int, int]] = {}
         self.forgotten_count = 0
         self.turns = Turns(configuration.op_time_us, configuration.max_skew_us)
@@ -85,6 +113,18 @@ class Instances:
     def get(self, slot: bytes) -> Instance:
         """Return the instance of `slot`, or `NONE`."""
         return self._table.get(slot, NONE)
+
+    def floor_in(self, slot: bytes) -> int:
+        """Return the time up to which the empty `slot` takes no entry from a peer."""
+        open_from_us = self.get(slot).open_from_us
+        return open_from_us - 1 if open_from_us else self._slots.shard(slot).exact_floor_us
+
+    def notes_of(self, shard: Shard) -> dict[bytes, int]:
+        """Return what storage has to keep about the exact slots of `shard`, beside its floor and state."""
+        notes = {LOST_NOTE: 1} if shard.number in self.lost else {}
+        if shard.exact_floor_us < shard.floor_us:
+            notes[EXACT_FLOOR_NOTE] = shard.exact_floor_us
+        return notes
 
     def is_silent(self, slot: bytes) -> bool:
         """Return whether the node may have forgotten a vote or lock in `slot`."""
@@ -104,6 +144,7 @@ class Instances:
         """Mark these shards as joined. The node does not know their votes and locks yet."""
         self.joining.update(numbers)
         self.silent.update(self.joining)
+        self.lost -= self.joining
 
     def note_split(self, slot: bytes, digest: bytes) -> None:
         """Note that more than f peers refuse the entry of `slot`. The oldest note makes room if necessary."""
@@ -125,29 +166,40 @@ class Instances:
         self.silent.discard(shard.number)
         self.joining.discard(shard.number)
         self.loss_accepted.discard(shard.number)
+        if not doubtful:
+            self.lost.discard(shard.number)
         if self._slots.journal is not None:
             self._slots.journal.shards[shard.number] = shard
 
-    def has_room(self, slot: bytes, lock: Locked | None = None) -> bool:
-        """Return whether the slot's instance, with `lock`, fits into the memory for promises."""
+    def make_room(self, slot: bytes, now_us: int, lock: Locked | None = None) -> bool:
+        """Return whether the slot's instance, with `lock`, fits into memory. Drop lapsed locks if necessary."""
         before = self._table.get(slot)
         cost = _INSTANCE_BYTES + 2 * len(slot) if before is None else 0
         if lock is not None:
             cost += _lock_cost(lock) - (0 if before is None or before.locked is None else _lock_cost(before.locked))
-        return cost <= 0 or self._slots.memory.fits_promise(BALLOTS, cost)
+        while cost > 0 and not self._slots.memory.fits_promise(BALLOTS, cost):
+            oldest = next((each for each in self._lapsed if each != slot), None)
+            if oldest is None or self._slots.frozen:
+                self.isolation.lacks_room(now_us)
+                return False
+            self._end_lapsed(oldest, now_us)
+        return True
 
-    def await_room(self, header: Header, ballot: bytes, now_us: int) -> None:
-        """Note that the entry of `header` found no room. If it is locked, keep the lock, so that it can come again.
+    def _end_lapsed(self, slot: bytes, now_us: int) -> None:
+        instance = self._table[slot]
+        self.put(slot, Instance(instance.promised, instance.voted) if self._has_live_vote(instance, now_us) else NONE)
 
-        Peers may have stored the entry. Without the lock the floor would keep it out, and the slot could stay blocked.
-        """
-        locked, kept_us = self.get(header.slot).locked, self.gap_us + self.life_us
+    def _has_live_vote(self, instance: Instance, now_us: int) -> bool:
+        return bool(instance.promised) and stamp_time(instance.promised) + self.life_us >= now_us
+
+    def found_no_room(self, header: Header, ballot: bytes, now_us: int) -> None:
+        """Note that the entry of `header` found no room. If it is locked and ends, `ended_us` tells of that end."""
+        self.note_nearly_full(now_us)
+        locked = self.get(header.slot).locked
         if locked is None or locked.header != header.raw:
             return
-        self._awaited_until_us[header.slot] = now_us + kept_us
         if end_us := header.time_us if header.kind == DELETE else header.expires_at_us:
-            due_us = max(stamp_time(ballot) + kept_us, end_us + 2 * self._slots.configuration.max_skew_us)
-            self._endings_us[header.slot] = header.time_us, due_us
+            self._endings_us[header.slot] = header.time_us, self._end_due_us(ballot, end_us)
 
     def ended_us(self, slot: bytes, now_us: int) -> int:
         """Return the time up to which headers of `slot` are over, because of an entry that found no room. Else 0.
@@ -157,10 +209,13 @@ class Instances:
         time_us, due_us = self._endings_us.get(slot, (0, now_us))
         return time_us - 1 if due_us < now_us else 0
 
-    def table_is_full(self, now_us: int) -> None:
-        """Note that a vote or lock found no memory. Old locks then go, because deletions need that memory too."""
-        self.isolation.lacks_room_for_locks(now_us)
-        self._awaited_until_us.clear()
+    def note_nearly_full(self, now_us: int) -> None:
+        """Let the node forget without waiting for comparisons, so that tombstones do not take its last room."""
+        self._nearly_full_until_us = now_us + self.gap_us + self.life_us
+
+    def is_short_of_room(self, now_us: int) -> bool:
+        """Return whether the node has lately been full, or nearly so."""
+        return now_us < self._nearly_full_until_us or self.isolation.is_full(now_us)
 
     def put(self, slot: bytes, instance: Instance) -> None:
         """Set the slot's instance, and note that in the journal. `NONE` removes it."""
@@ -186,8 +241,13 @@ class Instances:
     def take_over(self, other: Instances) -> None:
         """Take the state of `other`, which is given up. The caller makes sure that its memory is counted."""
         self._table, self.silent, self.doubtful = other._table, other.silent, other.doubtful
-        self.joining, self.ruled_out, self._awaited_until_us = other.joining, other.ruled_out, other._awaited_until_us
-        self._endings_us, self.split = other._endings_us, other.split
+        self.joining, self.ruled_out, self.lost, self._lapsed = (
+            other.joining,
+            other.ruled_out,
+            other.lost,
+            other._lapsed,
+        )
+        self._endings_us, self._ends_us, self.split = other._endings_us, other._ends_us, other.split
         self.isolation.take_over(other.isolation)
         self.forgotten_count = other.forgotten_count
 
@@ -196,12 +256,15 @@ class Instances:
         before = self._table.pop(slot, None)
         if change := _cost(slot, instance) - _cost(slot, before):
             self._slots.memory.charge_promises(BALLOTS, change)
-        if (self._awaited_until_us or self._endings_us) and (instance is None or instance.locked is None):
-            self._awaited_until_us.pop(slot, None)
+        if instance is not None and instance.lapsed_us:
+            self._lapsed[slot] = None
+        elif self._lapsed:
+            self._lapsed.pop(slot, None)
+        if self._endings_us and (instance is None or instance.locked is None):
             self._endings_us.pop(slot, None)
         if instance is not None:
             self._table[slot] = instance
-        elif self._slots.allowances is not None:
+        if self._slots.allowances is not None and (instance is None or not instance.promised):
             self._slots.allowances.vote_ended(slot)
 
     def stored(self, slot: bytes, stamp: bytes, ballot: bytes) -> None:
@@ -229,15 +292,49 @@ class Instances:
 
         That is `gap_us + life_us` after the ballot of its lock or entry, and `life_us` after its last vote.
         """
-        instance, held = self.get(slot), self._slots.current.get(slot)
-        firm = max(instance.lock_ballot, b"" if held is None else held.ballot)
-        due_us = stamp_time(firm) + self.gap_us + self.life_us if firm else 0
-        return max(due_us, stamp_time(instance.promised) + self.life_us if instance.promised else 0)
+        promised, latest_us = self.get(slot).promised, self._latest_ballot_us(slot)
+        due_us = latest_us + self.gap_us + self.life_us if latest_us else 0
+        return max(due_us, stamp_time(promised) + self.life_us if promised else 0)
+
+    def _latest_ballot_us(self, slot: bytes) -> int:
+        held = self._slots.current.get(slot)
+        ballot = max(self.get(slot).lock_ballot, b"" if held is None else held.ballot)
+        return stamp_time(ballot) if ballot else 0
 
     def may_forget(self, slot: bytes, now_us: int) -> bool:
-        """Return whether the slot's latest ballot is old enough to forget the slot, and the node is not catching up."""
-        due_us = max(self.due_us(slot), self._awaited_until_us.get(slot, 0))
-        return due_us < now_us and not self.isolation.keeps_all(now_us, is_locked=self.get(slot).locked is not None)
+        """Return whether the slot's latest ballot is old enough to forget the slot, and the node has caught up."""
+        return self.due_us(slot) < now_us and not self.isolation.keeps_all(now_us) and self.has_caught_up(slot, now_us)
+
+    def hidden_until_us(self, slot: bytes, now_us: int) -> int:
+        """Return the floor that clients see in place of the slot's entry, or 0 if they see the entry.
+
+        A node keeps an ended entry for its peers until it has caught up. But clients need q equal answers, so all nodes
+        stop showing the entry at the same time.
+        """
+        held = self._slots.current.get(slot)
+        if held is None or (end_us := ended_at_us(held)) > now_us:
+            return 0
+        locked = self.get(slot).locked
+        if locked is not None and header_metadata(locked.header) != FIRST:
+            return 0
+        due_us = self._end_due_us(held.ballot, end_us)
+        return due_us - self.life_us if due_us < now_us else 0
+
+    def _end_due_us(self, ballot: bytes, end_us: int) -> int:
+        """Return when an entry of `ballot`, which is deleted or expires at `end_us`, is old enough to be forgotten."""
+        return max(stamp_time(ballot) + self.gap_us + self.life_us, end_us + 2 * self._slots.configuration.max_skew_us)
+
+    def has_caught_up(self, slot: bytes, now_us: int) -> bool:
+        """Return whether the node agrees with 2f peers up to the slot's latest ballot, or cannot wait for that."""
+        if self.is_short_of_room(now_us) or not self.isolation.has_peers:
+            return True
+        peers_count = self.agreement.peers_count(self._slots.shard(slot).number, self._latest_ballot_us(slot))
+        if peers_count >= self._slots.configuration.q - 1:
+            return True
+        pool = self._slots.memory.pool_of(slot)
+        if 4 * pool.exact_bytes > 3 * self._slots.memory.exact_bytes_max(pool):
+            self.note_nearly_full(now_us)
+        return self.is_short_of_room(now_us)
 
     def retry_us(self, slot: bytes, now_us: int) -> int:
         """Return when to call `may_forget` again, after it returned False."""
@@ -245,13 +342,44 @@ class Instances:
         return due_us + 1 if due_us >= now_us else now_us + self.life_us
 
     def forget(self, slot: bytes, now_us: int) -> None:
-        """Remove the slot's instance, and raise the shard's floor above its ballots. Drop the entry afterwards."""
+        """Forget the slot's votes, let its lock lapse, and raise the floors over both. Drop the entry afterwards."""
         shard, held = self._slots.shard(slot), self._slots.current.get(slot)
         if held is not None:
             self.comparisons.forgotten(shard.number, slot, held.time_us)
-        self.put(slot, NONE)
+            self._note_end(slot, held, now_us)
+        self._slots.raise_exact_floor(shard, self._latest_ballot_us(slot))
+        self.put(slot, self._lapsed_lock(slot))
         self.forgotten_count += 1
         self._slots.raise_floor(shard, now_us - self.life_us, plain=False)
+
+    def _note_end(self, slot: bytes, held: Held, now_us: int) -> None:
+        is_over = ended_at_us(held) + 2 * self._slots.configuration.max_skew_us < now_us
+        if is_over and self.isolation.has_peers and not self._all_peers_agree(slot, held.time_us):
+            self._ends_us[digest_of(slot)] = held.time_us
+            if len(self._ends_us) > ENDS_MAX:
+                self._ends_us.popitem(last=False)
+
+    def forgotten_end_us(self, slot: bytes) -> int:
+        """Return the time of a tombstone or expired entry that the node has forgotten in `slot`, or 0 if unknown."""
+        return self._ends_us.get(digest_of(slot), 0)
+
+    def _lapsed_lock(self, slot: bytes) -> Instance:
+        """Return what remains of the slot's lock. A peer may have its entry, so the slot has to stay open for it."""
+        locked, held = self.get(slot).locked, self._slots.current.get(slot)
+        if locked is None or not self.isolation.has_peers:
+            return NONE
+        time_us, named_us = header_time(locked.header), self.named_fences_us.get(self._slots.shard(slot).number, 0)
+        if held is not None and time_us <= max(held.time_us, named_us):
+            return NONE  # A peer that finds the slot empty relies on that fence.
+        return Instance(lapsed_us=time_us)
+
+    def _is_at_no_peer(self, slot: bytes, lapsed_us: int) -> bool:
+        """Return whether all peers have shown, long after the lock's time, that they lack its entry."""
+        return self._all_peers_agree(slot, lapsed_us + 2 * (self.gap_us + self.life_us))
+
+    def _all_peers_agree(self, slot: bytes, time_us: int) -> bool:
+        peers_count = self.agreement.peers_count(self._slots.shard(slot).number, time_us)
+        return peers_count >= len(self._slots.configuration.group_of(slot).members) - 1
 
     def tick(self, now_us: int, count_max: int) -> None:
         """Forget old instances, the oldest first. Examine at most `count_max`."""
@@ -260,9 +388,13 @@ class Instances:
             return
         for _ in range(min(count_max, len(table))):
             slot, instance = next(iter(table.items()))
-            if stamp_time(instance.promised) + self.life_us >= now_us:
+            if self._has_live_vote(instance, now_us):
                 break  # The remaining instances changed later, so their ballots are probably too young as well.
-            if instance.locked is None:
+            if instance.lapsed_us and slot not in current and not self._is_at_no_peer(slot, instance.lapsed_us):
+                if instance.promised:
+                    self.put(slot, Instance(lapsed_us=instance.lapsed_us))
+                table.move_to_end(slot)
+            elif instance.locked is None:
                 self.put(slot, NONE)  # Ballots up to this one are too old to be voted for.
             elif slot not in current and self.may_forget(slot, now_us):
                 self.forget(slot, now_us)
@@ -277,6 +409,12 @@ class Instances:
     def items(self) -> list[tuple[bytes, Instance]]:
         """Return all instances with their slots."""
         return list(self._table.items())
+
+
+def ended_at_us(held: Held) -> int:
+    """Return when an entry was deleted or expires, or TIME_US_MAX if it never ends."""
+    header = held.header
+    return held.time_us if header_is_delete(header) else header_expires_at(header) or TIME_US_MAX
 
 
 def _lock_cost(locked: Locked) -> int:

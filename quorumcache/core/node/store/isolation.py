@@ -1,7 +1,7 @@
 """Decides when a node that was cut off from its group may forget exact entries and locks again (§17).
 
-Forgetting raises the floor, which keeps out the entries that the node missed meanwhile. So the node first gives
-anti-entropy time to fetch them. This rule only avoids blocked slots: no invariant depends on it.
+The node first gives anti-entropy time to pass on the writes that the cut interrupted. This rule only avoids blocked
+slots: no invariant depends on it.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from __future__ import annotations
 class Isolation:
     """A node's contact with its groups. After a lapse of more than 2 `op_time_us`, it keeps all for `keep_us`."""
 
-    __slots__ = ("_contact_us", "_full_until_us", "_keep_us", "_locks_full_until_us", "_op_time_us", "returned_us")
+    __slots__ = ("_contact_us", "_full_until_us", "_keep_us", "_op_time_us", "returned_us")
 
     def __init__(self, op_time_us: int, keep_us: int) -> None:
         self._op_time_us = op_time_us
@@ -18,7 +18,7 @@ class Isolation:
         self._contact_us = 0  # 0 until anti-entropy runs.
         #: When the node was last back after it was down or cut off, or 0.
         self.returned_us = 0
-        self._full_until_us = self._locks_full_until_us = 0
+        self._full_until_us = 0
 
     def take_over(self, other: Isolation) -> None:
         """Continue with the times of the previous epoch."""
@@ -34,14 +34,18 @@ class Isolation:
         """Note that the node refused a write for lack of room. It then forgets old entries, isolated or not."""
         self._full_until_us = now_us + self._keep_us
 
-    def lacks_room_for_locks(self, now_us: int) -> None:
-        """Note that a vote or lock found no memory. The node then forgets old locks too."""
-        self._full_until_us = self._locks_full_until_us = now_us + self._keep_us
+    @property
+    def has_peers(self) -> bool:
+        """Whether anti-entropy has begun. It never does in a group of one node."""
+        return self._contact_us > 0
 
-    def keeps_all(self, now_us: int, *, is_locked: bool = False) -> bool:
-        """Return whether the node should forget nothing at present. `is_locked` asks about slots with a lock."""
-        full_until_us = self._locks_full_until_us if is_locked else self._full_until_us
-        return (now_us < self.returned_us + self._keep_us or self._has_lapsed(now_us)) and now_us >= full_until_us
+    def is_full(self, now_us: int) -> bool:
+        """Return whether the node has lately refused a write for lack of room."""
+        return now_us < self._full_until_us
+
+    def keeps_all(self, now_us: int) -> bool:
+        """Return whether the node should forget nothing at present."""
+        return (now_us < self.returned_us + self._keep_us or self._has_lapsed(now_us)) and not self.is_full(now_us)
 
     def _has_lapsed(self, now_us: int) -> bool:
         return 0 < self._contact_us < now_us - 2 * self._op_time_us

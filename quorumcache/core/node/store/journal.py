@@ -26,7 +26,7 @@ class Journal:
         self.promises: dict[bytes, tuple[Promise, ...]] = {}
         self.instances: dict[bytes, Instance | None] = {}
         self.shards: dict[int, Shard] = {}
-        self.floors: dict[int, tuple[int, int]] = {}  # by shard: `floor_us` and `lag_us`
+        self.floors: dict[int, tuple[int, int, int]] = {}  # by shard: `floor_us`, `lag_us` and `exact_floor_us`
         self.released: list[Batch] = []
         self.left: dict[int, list[Held]] = {}
 

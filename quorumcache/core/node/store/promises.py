@@ -78,22 +78,27 @@ class Promises:
         """Return the slot under which shards and memory list the key: its base if it has fields, otherwise `slot`."""
         return slot if self.type_of(slot) is None else base_slot_of(slot)
 
-    def floor_of(self, slot: bytes) -> int:
-        """Return the time up to which the node may have forgotten an entry of `slot`."""
-        shard = self.shard(slot)
-        return shard.floor_us if self.configuration.is_exact(slot) else shard.plain_floor_us
+    def _note_floors(self, shard: Shard) -> None:
+        if self.journal is not None:
+            self.journal.shards[shard.number] = shard
+            self.journal.floors.setdefault(shard.number, (shard.floor_us, shard.lag_us, shard.exact_floor_us))
 
     def raise_floor(self, shard: Shard, time_us: int, *, plain: bool = True) -> None:
         """Raise a shard's floor to `time_us`, and with `plain` its plain floor too. Neither ever goes down."""
         plain_us = shard.plain_floor_us
         if time_us > (plain_us if plain else shard.floor_us):
-            if self.journal is not None:
-                self.journal.shards[shard.number] = shard
-                self.journal.floors.setdefault(shard.number, (shard.floor_us, shard.lag_us))
+            self._note_floors(shard)
             shard.floor_us = max(shard.floor_us, time_us)
             shard.lag_us = shard.floor_us - (time_us if plain else plain_us)
             if time_us > self.floor_max_us:
                 self.floor_max_us = time_us
+
+    def raise_exact_floor(self, shard: Shard, time_us: int) -> None:
+        """Let the shard's empty exact slots refuse entries and votes up to `time_us`."""
+        if time_us > shard.exact_floor_us:
+            self._note_floors(shard)
+            shard.exact_floor_us = time_us
+            self.raise_floor(shard, time_us, plain=False)
 
     def activate(self, shard: Shard) -> None:
         """End a shard's recovery."""

@@ -30,7 +30,7 @@ from quorumcache.core.node.store.feed import Feed
 from quorumcache.core.node.store.field_keys import Key, digest_of_range
 from quorumcache.core.node.store.graveyard import Graveyard
 from quorumcache.core.node.store.held import PACKED, Held, Shard
-from quorumcache.core.node.store.instances import Instances
+from quorumcache.core.node.store.instances import EXACT_FLOOR_NOTE, LOST_NOTE, Instances
 from quorumcache.core.node.store.journal import Journal
 from quorumcache.core.node.store.memory import (
     ENTRY_OVERHEAD_BYTES,
@@ -289,8 +289,16 @@ class Slots(Promises):
         A key with fields goes as a whole: `slot` is its base, and the floor rises to its highest stamp.
         """
         time_us = self.newest_us(slot)
+        if self.instances is not None and self.instances.of(slot):
+            self.raise_exact_floor(self.shard(slot), time_us)
         self.leave(slot, evicted=evicted)
         self.raise_floor(self.shard(slot), time_us, plain=not self.configuration.is_exact(slot))
+
+    def floor_of(self, slot: bytes) -> int:
+        """Return the time up to which the node may have forgotten an entry of `slot`."""
+        if self.instances is not None and self.instances.of(slot):
+            return min(self.shard(slot).exact_floor_us, self.instances.floor_in(slot))
+        return self.shard(slot).plain_floor_us
 
     def give_up(self, slot: bytes) -> None:
         """Treat a leftover like an expired key: plan to reap it, and let a new generation begin meanwhile."""
@@ -379,11 +387,12 @@ class Slots(Promises):
         for slot, instance in journal.instances.items():
             if self.instances is not None:
                 self.instances.put_back(slot, instance)
-        for number, (floor_us, lag_us) in journal.floors.items():
+        for number, floors in journal.floors.items():
             # A key that was put back has lost its barrier. The raised floor covers that barrier, but is about to go
             # back down. So keep its time in `key_barrier_us`, which applies to all keys with fields.
             self.key_barrier_us = max(self.key_barrier_us, self.shards[number].floor_us if self.types else 0)
-            self.shards[number].floor_us, self.shards[number].lag_us = floor_us, lag_us
+            shard = self.shards[number]
+            shard.floor_us, shard.lag_us, shard.exact_floor_us = floors
         journal.clear_undone()
 
     def put_back(self, slot: bytes, held: Held | None) -> None:
@@ -447,7 +456,10 @@ class Slots(Promises):
         """Return all that storage keeps of a shard beside its entries. `put_back_shard` takes it again."""
         state = self.state_of(shard)
         # State 0 means that the shard has recovered. Nothing reads `gone` then.
-        return shard.floor_us, state | shard.lag_us << _FLAG_BITS, shard.gone.copy() if state else {}
+        gone = shard.gone.copy() if state else {}
+        if self.instances is not None:
+            gone.update(self.instances.notes_of(shard))
+        return shard.floor_us, state | shard.lag_us << _FLAG_BITS, gone
 
     def is_behind(self, number: int) -> bool:
         """Return whether the node still has to recover a shard's entries, or the earlier votes of a joined shard."""
@@ -513,6 +525,9 @@ class Slots(Promises):
         shard = self.shards[number]
         shard.gone.update(gone or {})
         plain_us = max(shard.plain_floor_us, floor_us - (state >> _FLAG_BITS))
+        shard.exact_floor_us = max(shard.exact_floor_us, shard.gone.pop(EXACT_FLOOR_NOTE, floor_us))
+        if shard.gone.pop(LOST_NOTE, 0) and self.instances is not None:
+            self.instances.lost.add(number)
         shard.floor_us = max(shard.floor_us, floor_us)
         shard.lag_us = shard.floor_us - plain_us
         shard.recovering = bool(state & 1)

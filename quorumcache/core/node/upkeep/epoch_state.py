@@ -276,7 +276,7 @@ def _drop(slots: Slots, slot: bytes, *, evicted: bool = False) -> None:
     if held is not None and held.ballot:
         # In an exact namespace, the floor also has to cover every ballot up to the entry's own.
         time_us = stamp_time(held.ballot)
-        slots.raise_floor(shard, time_us, plain=False)
+        slots.raise_exact_floor(shard, time_us)
     if slots.is_behind(shard.number):
         shard.gone[slot] = time_us
         if slots.journal is not None:
@@ -292,7 +292,7 @@ def _drop_locks(instances: Instances, old: Slots, after: Configuration) -> None:
         if not after.is_exact(slot):
             instances.put(slot, NONE)
         elif locked is not None and after.is_revoked(header_writer(locked.header)):
-            old.raise_floor(old.shard(slot), max(header_time(locked.header), stamp_time(locked.ballot)), plain=False)
+            old.raise_exact_floor(old.shard(slot), max(header_time(locked.header), stamp_time(locked.ballot)))
             instances.put(slot, Instance(instance.promised, instance.voted))
 
 

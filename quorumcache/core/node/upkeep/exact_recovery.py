@@ -292,7 +292,7 @@ class ExactRecovery(ReportCollector[_PeerReport, m.ExactReportReply]):
                 return False
             self.recovered_count += 1
         if lock is not None:
-            if not instances.has_room(slot, lock[1]):
+            if not instances.make_room(slot, now_us, lock[1]):
                 return False
             instances.put(slot, Instance(lock[1].ballot, b"", lock[1]))
         return True

@@ -9,10 +9,11 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from quorumcache.core import messages as m
-from quorumcache.core.model import TIME_US_MAX
 from quorumcache.core.node.fences import of_shards, reached_by
 from quorumcache.core.node.node import Node
+from quorumcache.core.node.store.held import Held
 from quorumcache.core.node.store.instances import Instances
+from quorumcache.core.node.store.slots import needs_reaping
 from quorumcache.core.node.upkeep.disputes import Disputes
 
 
@@ -40,10 +41,12 @@ class ExactRepair:
         self._heard_us: dict[int, int] = {}  # by peer
         self._asked: dict[int, dict[int, list[int]]] = {peer: {} for peer in shards}  # peer -> request id -> shards
         self._fences_us: dict[int, dict[int, int]] = {peer: {} for peer in shards}  # peer -> shard -> fence
+        self._named_us: dict[int, int] = {}  # by peer: when it last named its fences
         self._incarnations: dict[int, bytes] = {}  # by peer: the start of it that named the fences
         #: For each peer, the shards that its last round has compared. They count once it answers in that incarnation.
         self._compared: dict[int, list[int]] = {}
         self._peer = -1
+        self._round_us = 0
         #: For the present round, by shard: the lower of the peer's fence and this node's own.
         self._round_fences_us: dict[int, int] = {}
         #: For each shard that is being listed, the exact slots in which both nodes have an entry.
@@ -80,6 +83,8 @@ class ExactRepair:
             needed, heard_us = self._node.configuration.q - 1, self._heard_us
             times_us = [reached_by(needed, (heard_us.get(each, 0) for each in group)) for group in self._groups]
             self._instances.isolation.contact(min(times_us))
+        elif isinstance(reply, m.ExactReportReply):
+            self.disputes.settled_count += self.disputes.beside_locks.receive(peer, reply, now_us)
         elif isinstance(reply, m.FencesReply) and (numbers := self._asked.get(peer, {}).pop(reply.id, None)):
             self._take_fences(peer, numbers, reply, now_us)
         return 0
@@ -90,7 +95,9 @@ class ExactRepair:
             # The peer may have shown its keys after it lost them. Its fences did not cover those slots.
             self._fences_us[peer], compared = {}, ()
         for number in compared:
-            self._instances.comparisons.confirm(number, peer, now_us)
+            self._instances.comparisons.confirm(number, peer)
+            self._instances.agreement.confirm(number, peer)
+        self._named_us[peer] = now_us
         self._incarnations[peer] = reply.incarnation
         self._fences_us[peer].update(zip(numbers, reply.shards, strict=False))
 
@@ -98,7 +105,7 @@ class ExactRepair:
 
     def begin_round(self, peer: int, now_us: int) -> None:
         """Begin to compare with `peer`, and ask the group again about doubtful slots."""
-        self._peer, self._compared[peer] = peer, []
+        self._peer, self._compared[peer], self._round_us = peer, [], now_us
         self._asked[peer].clear()  # Fences count only if they arrive before the round, or are asked for after it.
         self._shared.clear()
         named_us = self._fences_us[peer]
@@ -117,35 +124,52 @@ class ExactRepair:
         for peer in dict.fromkeys((self._peer, next_peer)):
             self._ask_for_fences(peer)
 
+    def _begin_shard(self, shard: int) -> None:
+        instances, peer = self._instances, self._peer
+        instances.comparisons.begin(shard, peer, self._round_fences_us.get(shard, 0))
+        until_us = 0  # A silent peer may have lost the entries that this node has missed.
+        if self._fences_us[peer].get(shard):
+            # Later writes may still have been on their way.
+            until_us = self._named_us[peer] - instances.life_us - 2 * self._node.configuration.max_skew_us
+        instances.agreement.begin(shard, peer, until_us)
+
     def equal(self, shard: int) -> None:
         """Note that the peer has the same checksum for `shard`."""
-        self._instances.comparisons.begin(shard, self._peer, self._round_fences_us.get(shard, 0))
+        self._begin_shard(shard)
         self._compared[self._peer].append(shard)
 
     def listed(self, request: m.ShardList, reply: m.ShardListReply) -> None:
         """Take a well-formed page of the peer's keys."""
         instances, current, number = self._instances, self._node.slots.current, request.shard
-        shard, fence_us = self._node.slots.shards[number], self._fences_us[self._peer].get(number, 0)
         if not request.after:
-            instances.comparisons.begin(number, self._peer, self._round_fences_us.get(number, 0))
+            self._begin_shard(number)
             self._shared[number] = set()
         shared = self._shared[number]
         for item in reply.items:
             if not instances.of(item.slot):
                 continue
-            if item.slot in current:
+            if (held := current.get(item.slot)) is not None:
                 shared.add(item.slot)
+                if not held.time_us < item.time_us < instances.get(item.slot).open_from_us:  # The lock may keep it out.
+                    self._compare(number, held, item.time_us)
+                if held.time_us <= instances.ended_us(item.slot, self._round_us):
+                    self.disputes.add(item.slot, self._peer)
                 continue
             instances.comparisons.only_at_peer(number, self._peer, item.slot)
-            if item.time_us <= shard.floor_us and not instances.is_silent(item.slot):
+            if item.time_us > instances.floor_in(item.slot):
+                instances.agreement.differ(number, self._peer, item.time_us)
+            elif not instances.is_silent(item.slot):
                 self.disputes.add(item.slot, self._peer)
         if reply.more and reply.items:
             return
         del self._shared[number]
         self._compared[self._peer].append(number)
-        if self._fences_us[self._peer].get(number) == 0:
-            # One doubtful slot leaves the peer without a fence for the shard. Its other slots may still have one.
-            fence_us = TIME_US_MAX
-        for slot in shard.slots if fence_us else ():
-            if slot not in shared and instances.of(slot) and current[slot].time_us <= fence_us:
+        old_us = self._round_us - instances.gap_us - instances.life_us
+        for slot in self._node.slots.shards[number].slots if self._fences_us[self._peer].get(number) else ():
+            if slot not in shared and instances.of(slot) and current[slot].time_us <= old_us:
                 self.disputes.add(slot, self._peer)
+
+    def _compare(self, shard: int, held: Held, listed_us: int) -> None:
+        """End the agreement before the peer's later entry, or before a deletion or expiry that the peer has missed."""
+        if listed_us > held.time_us or (listed_us < held.time_us and needs_reaping(held.header)):
+            self._instances.agreement.differ(shard, self._peer, max(listed_us, held.time_us))

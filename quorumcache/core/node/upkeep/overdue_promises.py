@@ -82,8 +82,8 @@ class OverduePromises:
             return
         for slot, instance in instances.items():
             locked = instance.locked
-            # A lock beside a live entry may stay for ever. The floor does not keep its header out.
-            if locked is not None and stamp_time(locked.ballot) <= before_us and not instances.may_forget(slot, now_us):
+            # A lock may stay for ever, so later the rounds of anti-entropy have to bring its entry.
+            if locked is not None and stamp_time(locked.ballot) <= before_us and now_us <= instances.due_us(slot):
                 yield parse_header(locked.header)
 
     @property

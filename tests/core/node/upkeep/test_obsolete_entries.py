@@ -97,7 +97,9 @@ class Group(Cluster):
         return reply.slots[0]
 
     def raise_floors(self) -> None:
-        """Let all running nodes forget a deleted key."""
+        """Let all running nodes forget a deleted key without catching up, as full nodes do."""
+        for index in self.nodes:
+            self.instances(index).note_nearly_full(self.now_us + 10 * S)
         assert self.change(put(b"v"), "other")
         assert self.change(delete(), "other")
         self.live(45)
@@ -165,6 +167,7 @@ def test_q_fences_suffice_if_the_peers_have_lost_their_comparisons() -> None:
     group = missed_deletion({A})
     for index in (B, C, Z):
         group.instances(index).comparisons._confirmed.clear()
+        group.instances(index)._ends_us.clear()
         group.machines[index].wake = lambda now_us: None  # type: ignore[method-assign]
     assert not group.fence(B).obsolete_us
     group.reboot(A)
@@ -215,7 +218,9 @@ def test_an_accepted_loss_does_not_bring_back_an_entry_that_intact_nodes_refuse(
     group = missed_deletion({A})
     for index in (B, C):
         group.instances(index).comparisons._confirmed.clear()
+        group.instances(index)._ends_us.clear()
     group.wipe(Z)
+    group.instances(Z).lost.clear()  # As at a node that has joined.
     group.reboot(A)
     group.live(60)
     assert group.instances(Z).doubtful == {lock_slot()}, "nobody can prove that the entry is obsolete"
@@ -233,12 +238,13 @@ def test_a_liar_and_a_node_that_missed_a_live_entry_cannot_remove_it() -> None:
 
 
 @pytest.mark.parametrize("wait_s", range(7))
-def test_they_cannot_remove_it_while_a_holder_recovers_either(wait_s: int) -> None:
+def test_a_comparison_with_a_recovering_holder_does_not_help_them(wait_s: int) -> None:
     """The holder loses its state at any point of a cycle of rounds, also between its fence and its list of keys."""
     group = missed_write()
     group.lies[Z], group.starved = calls_all_obsolete, set()
     group.live(12 + wait_s)
     group.wipe(A)
+    group.instances(A).lost.clear()  # Only the comparisons are tested. Its own fence assumes that no peer lies.
     group.live(90)
     assert B in group.holders()
     assert group.instances(A).doubtful == {lock_slot()}
@@ -253,6 +259,7 @@ def test_a_comparison_does_not_cover_the_successor_of_an_entry_that_expires_afte
     assert group.change(put(b"live"))
     group.down = set()
     group.raise_floors()
+    group.live(20)
     group.machines[C].wake = lambda now_us: None  # type: ignore[method-assign]
     group.instances(C).isolation.lacks_room(group.now_us + 60 * S)
     group.live(60)
@@ -269,7 +276,7 @@ def test_a_fence_stays_below_a_header_that_the_node_would_still_store() -> None:
     group.answer(A, locked.lock(locked.ballot(group.now_us)))
     group.answer(A, voted.vote(voted.ballot(group.now_us)))
     slots = group.nodes[A].slots
-    slots.raise_floor(slots.shards[0], group.now_us - 5 * S)
+    slots.raise_exact_floor(slots.shards[0], group.now_us - 5 * S)
     below_us = group.now_us - 30 * S - 1
     assert group.fence(A).fence_us == below_us < group.fence(A, "voted").fence_us
     assert group.answer(A, m.Fences(1, group.configuration.digest, [0], [])).shards == [below_us]
@@ -284,15 +291,6 @@ def test_a_node_takes_a_live_entry_below_its_floor_if_q_peers_hold_it() -> None:
     assert group.holders() == {A, B, C, Z}
     group.down = {A}
     assert group.change(put(b"next"))
-
-
-def test_a_holder_with_a_lock_does_not_count_because_a_successor_may_be_decided() -> None:
-    group = missed_write()
-    successor = Hand(group.configuration, group.now_us, after=group.nodes[A].slots.current[lock_slot()].header)
-    assert group.answer(A, successor.lock()).code == m.OK
-    group.starved = set()
-    group.live(15)
-    assert C not in group.holders()
 
 
 def test_a_node_that_confirms_a_deletion_while_it_asks_does_not_take_the_deleted_entry() -> None:
@@ -377,7 +375,7 @@ def stored_by_two(monkeypatch: pytest.MonkeyPatch, full: set[int]) -> Group:
     for index in (A, B, C):
         assert group.answer(index, write.lock()).code == m.OK
     assert [group.answer(index, write.commit()).codes[0] for index in (A, B, C)] == [m.OK, m.OK, m.COMMIT_FULL]
-    group.nodes[Z].slots.raise_floor(group.nodes[Z].slots.shards[0], group.now_us)
+    group.nodes[Z].slots.raise_exact_floor(group.nodes[Z].slots.shards[0], group.now_us)
     group.live(45)
     return group
 
@@ -410,13 +408,6 @@ def test_an_entry_goes_if_two_nodes_had_no_room_for_its_end(monkeypatch: pytest.
     assert group.holders() == set()
 
 
-def test_a_lock_that_waits_for_room_goes_when_the_table_of_locks_is_full(monkeypatch: pytest.MonkeyPatch) -> None:
-    group = stored_by_two(monkeypatch, {C, Z})
-    group.instances(C).table_is_full(group.now_us)
-    group.live(1)
-    assert group.instances(C).get(lock_slot()).locked is None
-
-
 def test_an_isolated_node_forgets_all_the_same_when_it_needs_room() -> None:
     group = Group()
     assert group.change(put(b"v"))
@@ -443,7 +434,7 @@ def test_a_node_that_confirmed_a_deletion_does_not_store_the_deleted_entry(step:
     deletion = Hand(group.configuration, group.now_us + 1, after=old.header, value=b"", kind=DELETE)
     assert group.answer(C, getattr(old, step)()).code == m.OK
     slots = group.nodes[C].slots
-    slots.raise_floor(slots.shards[0], group.now_us + S)
+    slots.raise_exact_floor(slots.shards[0], group.now_us + S)
     assert group.answer(C, deletion.commit()).codes[0] in (m.OK, m.EVICTED)
     group.answer(C, old.commit())
     assert slots.digest_at(lock_slot()) != old.digest
@@ -463,12 +454,12 @@ def test_a_comparison_covers_nothing_above_the_nodes_own_fence_at_that_time() ->
     group = Group()
     for index in (A, B, Z):
         slots = group.nodes[index].slots
-        slots.raise_floor(slots.shards[0], group.now_us)
+        slots.raise_exact_floor(slots.shards[0], group.now_us)
     group.live(40)
     slots = group.nodes[C].slots
-    slots.raise_floor(slots.shards[0], group.now_us - 30 * S)
+    slots.raise_exact_floor(slots.shards[0], group.now_us - 30 * S)
     assert group.fence(C).fence_us
-    assert not group.fence(C).obsolete_us
+    assert group.fence(C).obsolete_us <= 1
 
 
 def test_a_full_node_keeps_its_lock_while_it_is_cut_off() -> None:

@@ -1,0 +1,42 @@
+"""Decides whether a run has done something that excuses a blocked exact key (§17, "What can block a slot")."""
+
+from __future__ import annotations
+
+from sim.checkers.base import View
+from sim.world.nodes import NodeProcess
+from sim.world.reformed import is_honest
+
+
+def excuse_if_blocked(view: View, slot: bytes) -> str:
+    """Return why nobody has to be able to write `slot`. The text is empty if it is not blocked, or has no excuse."""
+    return excuse_for_damage(view, slot) if _is_blocked(view, slot) else ""
+
+
+def excuse_for_damage(view: View, slot: bytes) -> str:
+    """Return why the nodes need not agree on `slot`, or an empty string."""
+    members = _members(view, slot)
+    liars_count = sum(node.is_byzantine for node in members)
+    has_lost = any(node.lost_count and not node.is_byzantine for node in members)
+    if view.now_us >= view.exact_loss_us or liars_count + has_lost > view.configuration.f:
+        return "exact keys that more than f faulty nodes have blocked"
+    if "repair" not in view.features:
+        return "blocked exact keys of nodes without anti-entropy"
+    if not view.compares or slot in view.exact_history.crowded:
+        return "blocked exact keys of nodes without room"
+    entries = [held for node in members if is_honest(node) and (held := node.node.slots.current.get(slot))]
+    if liars_count and not any(view.exact_history.is_settled(slot, held) for held in entries):
+        return "deleted or unfinished exact entries whose repair a liar prevents"
+    return ""
+
+
+def _members(view: View, slot: bytes) -> list[NodeProcess]:
+    return [view.node_at(index) for index in view.configuration.group_of(slot).members]
+
+
+def _is_blocked(view: View, slot: bytes) -> bool:
+    """Return False if q honest nodes run and vote in `slot`, and either all take the latest entry, or none has one."""
+    running = [node.node.slots for node in _members(view, slot) if is_honest(node) and not node.down]
+    voting = [slots for slots in running if slots.instances is not None and not slots.instances.is_silent(slot)]
+    latest_us = max((slots.current[slot].time_us for slots in running if slot in slots.current), default=0)
+    able = [slots for slots in voting if not latest_us or slot in slots.current or slots.floor_of(slot) < latest_us]
+    return len(able) < view.configuration.q

@@ -1,0 +1,139 @@
+"""Scripts in which a write of an exact key reaches only some nodes. The key must not stay blocked (§17)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from quorumcache.core import messages as m
+from quorumcache.core.model import slot_of, slot_parts
+from quorumcache.core.node.upkeep.exact_recovery import ExactRecovery
+from sim.checkers.base import describe
+from sim.scripts.director import LANE, Director
+from sim.scripts.exact import decide, pass_over_key, proposed, reboot
+from sim.scripts.losses import ROUNDS_US
+from sim.world.record import OK
+
+
+def half_written(director: Director) -> Iterator[int]:
+    """Play one of the cases below. Then the liars fall silent, and a client has to be able to write the key."""
+    cluster = director.cluster
+    if "repair" not in cluster.features:
+        return
+    for liar in director.liars:
+        liar.role, liar.lies, liar.percent = None, (), 0
+    cases = (
+        _stored_by_absent_nodes,
+        _missed_by_busy_nodes,
+        _half_deleted,
+        _missed_beside_lock,
+        _deleted_and_lost,
+        _deleted_while_away,
+        _forgotten_late,
+    )
+    yield from cases[cluster.seed % len(cases)](director)
+    director.mend()
+    director.cut(director.liars, [*cluster.nodes, director.reader])
+    yield director.op_time_us  # Nobody waits for the liars, or for the oldest held answers, any longer.
+    director.release(cluster.nodes, cluster.nodes)
+    yield ROUNDS_US // 2
+    yield from _must_write(director)
+
+
+def _must_write(director: Director) -> Iterator[int]:
+    cluster = director.cluster
+    write = director.start_exact(director.reader, "set")
+    yield from director.ended(write)
+    if cluster.features == ("repair",) and not cluster.plan.faults and write.outcome != OK:
+        cluster.fail("liveness", f"{describe(write)} failed because an earlier write has blocked the key")
+
+
+def _kept_us(director: Director) -> int:
+    return 3 * director.op_time_us + 4 * director.skew_us
+
+
+def _stored_by_absent_nodes(director: Director) -> Iterator[int]:
+    """Only the keepers get the commit, and they are away for long."""
+    director.cut(director.keepers, director.cluster.nodes)
+    yield from decide(director, b"", [node.index for node in (director.forgetful, *director.keepers)], director.keepers)
+    yield 3 * _kept_us(director)
+
+
+def _missed_by_busy_nodes(director: Director) -> Iterator[int]:
+    """Some nodes miss the write, and cannot fetch it. A later key expires, and a later promise is never kept."""
+    yield from _miss_write(director)
+    other = slot_of(slot_parts(director.exact_slot)[0], b"brief")
+    director.reader.start_exact("set", other, phase="faults", lane=LANE, ttl_us=director.op_time_us)
+    yield from director.promised(director.behind)
+    yield 2 * _kept_us(director)
+
+
+def _half_deleted(director: Director) -> Iterator[int]:
+    """Only f+1 nodes get a tombstone, and the others cannot fetch it for long."""
+    yield from director.ended(director.start_exact(director.writer, "set"))
+    yield director.op_time_us
+    others = [*director.behind, *director.liars]
+    director.hold(m.Commit, [director.writer], others, m.CommitAll)
+    director.hold(m.ReadFullReply, director.cluster.nodes, others, m.FencesReply)
+    director.cut(director.liars, director.cluster.nodes)  # They could claim to have the tombstone.
+    director.start_exact(director.writer, "drop")
+    yield 2 * _kept_us(director)
+    reboot(director.keepers)
+
+
+def _missed_beside_lock(director: Director) -> Iterator[int]:
+    """Some nodes miss the write, and their floors pass it. The keepers lock a successor, which nobody finishes."""
+    yield from _miss_write(director)
+    if (held := director.keepers[0].node.slots.current.get(director.exact_slot)) is None:
+        return
+    pass_over_key(director)
+    proposal, ballot = proposed(director, held.header)
+    yield director.between(4_000, 10_000)
+    proposal.lock(ballot, [node.index for node in director.keepers])
+    yield ROUNDS_US
+
+
+def _deleted_and_lost(director: Director) -> Iterator[int]:
+    """Some nodes miss a deletion. Before they return, another node loses its state, and the rest reboot."""
+    for liar in director.liars:
+        liar.lies_to_peers = False  # The node without its state is the faulty one.
+    yield from director.ended(director.start_exact(director.writer, "set"))
+    yield director.op_time_us
+    director.cut(director.behind, [*director.cluster.nodes, director.writer])
+    director.start_exact(director.writer, "drop")
+    yield _kept_us(director) + 2 * director.op_time_us
+    yield from director.wipe()
+    reboot(director.keepers)
+    director.mend()
+    for _ in range(8):
+        yield director.op_time_us
+        if not director.forgetful.recovers(ExactRecovery):
+            break
+    yield ROUNDS_US // 2
+
+
+def _deleted_while_away(director: Director) -> Iterator[int]:
+    """Some nodes miss a deletion. The liars fall silent just before the others forget it."""
+    yield from director.ended(director.start_exact(director.writer, "set"))
+    yield director.op_time_us
+    director.cut(director.behind, [*director.cluster.nodes, director.writer])
+    director.start_exact(director.writer, "drop")
+    yield _kept_us(director) - director.skew_us
+    director.cut(director.liars, director.cluster.nodes)
+    yield director.op_time_us
+
+
+def _forgotten_late(director: Director) -> Iterator[int]:
+    """All nodes get a tombstone. Some cannot compare their shards, so they still keep it when a client writes."""
+    director.hold(m.ShardSumsReply, director.cluster.nodes, director.behind)
+    for word in ("set", "drop"):
+        yield from director.ended(director.start_exact(director.writer, word))
+    yield 2 * _kept_us(director)
+    director.cut(director.liars, [director.reader])
+    yield from _must_write(director)
+
+
+def _miss_write(director: Director) -> Iterator[int]:
+    director.cut([director.writer], director.behind)
+    director.hold(m.ReadFullReply, director.cluster.nodes, director.behind)
+    yield from director.ended(director.start_exact(director.writer, "set"))
+    yield 5 * director.skew_us

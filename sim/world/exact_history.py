@@ -1,0 +1,49 @@
+"""Notes what a run has done to each exact key, so that checkers can excuse single keys (sim/checkers/blocked.py)."""
+
+from __future__ import annotations
+
+from quorumcache.core import messages as m
+from quorumcache.core.model import header_slot, header_stamp
+from quorumcache.core.node.store.held import Held
+from sim.world.nodes import NodeProcess
+from sim.world.record import OK, Op
+
+
+class ExactHistory:
+    """The latest granted and the latest reported header of each slot."""
+
+    def __init__(self) -> None:
+        #: Slots over which a script has raised floors, as a node without room would.
+        self.crowded: set[bytes] = set()
+        #: Slots whose entry a node has given up after a loss of state, beside f liars and a node that refuses it.
+        self.forfeited: set[bytes] = set()
+        self._granted: dict[bytes, bytes] = {}
+        self._reported: dict[bytes, bytes] = {}
+
+    def balloted(self, request: m.Vote | m.Lock, reply: m.BallotReply) -> None:
+        """Note the answer of a correct node."""
+        if isinstance(request, m.Lock) and not reply.code:
+            slot = header_slot(request.header)
+            self._granted[slot] = max(self._granted.get(slot, b""), header_stamp(request.header))
+
+    def ended(self, op: Op) -> None:
+        """Note the result of an operation."""
+        if op.type == "exact" and op.outcome == OK:
+            self._reported[op.slot] = max(self._reported.get(op.slot, b""), op.stamp)
+
+    def is_latest(self, slot: bytes, held: Held) -> bool:
+        """Return whether no correct node has granted a later header."""
+        return self._granted.get(slot, b"") <= held.stamp
+
+    def is_settled(self, slot: bytes, held: Held) -> bool:
+        """Return whether the entry is the latest one, and a client has written or read it."""
+        return self._reported.get(slot) == held.stamp and self.is_latest(slot, held)
+
+    def note_forfeited(self, lost: NodeProcess, correct_peers: list[NodeProcess]) -> None:
+        """Add the slots whose latest entry `lost` is about to ignore, while a correct peer refuses that entry."""
+        instances, stores = lost.node.slots.instances, [peer.node.slots for peer in correct_peers]
+        for slot, (obsolete_us, _) in instances.ruled_out.items() if instances is not None else ():
+            floor_us = max((store.floor_of(slot) for store in stores if slot not in store.current), default=0)
+            entries = [store.current[slot] for store in stores if slot in store.current]
+            if any(held.time_us <= min(obsolete_us, floor_us) and self.is_latest(slot, held) for held in entries):
+                self.forfeited.add(slot)
