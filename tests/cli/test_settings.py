@@ -33,6 +33,9 @@ def test_a_namespace_is_added_limited_and_removed(cluster: Path) -> None:
     assert after.namespaces[-1] == NamespaceInfo("carts", "map", writers=("default",), ttl_s_max=60, value_bytes_max=9)
     after = _change(cluster, "remove-namespace b --empty-the-cache")
     assert ([x.name for x in after.namespaces], after.rights, after.oldest_epoch) == (["a", "carts"], (), 4)
+    assert after.protocol_min < 5
+    after = _change(cluster, "remove-namespace carts")
+    assert (len(after.namespaces), after.oldest_epoch, after.removal_epoch, after.protocol_min) == (1, 4, 5, 5)
 
 
 def test_settings_of_a_node_and_of_the_cluster_change(cluster: Path) -> None:
@@ -49,7 +52,6 @@ def test_settings_of_a_node_and_of_the_cluster_change(cluster: Path) -> None:
         ("add-namespace c --type list", "register"),
         ("set-namespace a", "at least one setting"),
         ("set-namespace a --ttl-s-max 0", "already"),
-        ("remove-namespace b", "ALL namespaces"),
         ("set-node n1 --address nonsense", "host:port"),
         ("set-cluster --f 2", "needs 7 nodes"),
         ("set-cluster --f 1", "already"),

@@ -10,7 +10,6 @@ from quorumcache.cli.admin.drafts import OutOption, draft_change, given
 from quorumcache.cli.admin.plan import current
 from quorumcache.cli.options import ClusterOption
 from quorumcache.core.config.rules import TYPES
-from quorumcache.errors import Misuse
 
 NamespaceArgument: TypeAlias = Annotated[str, typer.Argument(metavar="NAMESPACE", help="The namespace's name.")]
 ValueBytesOption: TypeAlias = Annotated[int | None, typer.Option(min=0, help="The largest value; 0 for 1 MiB.")]
@@ -104,25 +103,19 @@ def set_quota(
 def remove_namespace(
     namespace: NamespaceArgument,
     empty_the_cache: Annotated[
-        bool, typer.Option("--empty-the-cache", help="Confirm that the entries of ALL namespaces are dropped.")
+        bool,
+        typer.Option("--empty-the-cache", help="Drop the entries of ALL namespaces. Works with older versions too."),
     ] = False,
     out: OutOption = None,
     cluster: ClusterOption = None,
 ) -> None:
-    """Draft that a namespace is removed. This drops the entries of ALL namespaces, including locks that are held.
+    """Draft that a namespace is removed, with its entries. The other namespaces keep theirs.
 
-    The change makes all existing certificates invalid. Otherwise old entries could come back in a later namespace of
-    the same name.
+    A later namespace of the same name begins empty. All nodes and clients have to speak protocol 5.
 
-    Example: [bold]quorumcache admin remove-namespace carts --empty-the-cache[/bold]
+    Example: [bold]quorumcache admin remove-namespace carts[/bold]
     """
     from quorumcache.core.config import amend
 
     file, config = current(cluster)
-    after = amend.remove_namespace(config, namespace)
-    if not empty_the_cache:
-        raise Misuse(
-            "removing a namespace drops the entries of ALL namespaces. Confirm that with --empty-the-cache. To keep "
-            f"the other entries, only close the namespace: quorumcache admin set-writers {namespace}="
-        )
-    draft_change(file, config, after, out)
+    draft_change(file, config, amend.remove_namespace(config, namespace, empty_the_cache=empty_the_cache), out)

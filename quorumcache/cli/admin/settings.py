@@ -85,6 +85,7 @@ def draft(
     Example: [bold]cp my-cluster/cluster.toml edited.toml[/bold], edit the copy, then [bold]quorumcache admin draft
     edited.toml --cluster my-cluster[/bold]
     """
+    from quorumcache.core.config.succession import removal_epoch_for
     from quorumcache.files.signing import read_draft
 
     file, config = current(cluster)
@@ -95,4 +96,5 @@ def draft(
         )
     if wanted == config:
         raise Misuse(f"{edited} changes nothing: it has the same settings as {file}")
-    draft_change(file, config, replace(wanted, epoch=config.epoch + 1, previous=config.digest), out)
+    successor = replace(wanted, epoch=config.epoch + 1, previous=config.digest)
+    draft_change(file, config, replace(successor, removal_epoch=removal_epoch_for(successor, config)), out)

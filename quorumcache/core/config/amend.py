@@ -106,10 +106,10 @@ def add_namespace(config: Configuration, space: NamespaceInfo) -> Configuration:
     return successor_of(config, namespaces=(*config.namespaces, space))
 
 
-def remove_namespace(config: Configuration, name: str) -> Configuration:
-    """Remove a namespace and the rights in it. This empties the whole cache.
+def remove_namespace(config: Configuration, name: str, *, empty_the_cache: bool = False) -> Configuration:
+    """Remove a namespace, with its entries and the rights in it. Nodes and clients need protocol 5 for that.
 
-    A namespace can only be removed together with all certificates of earlier epochs (succession.py, rule 5).
+    With `empty_the_cache`, the entries of all namespaces are dropped, and any protocol is enough.
     """
     gone = _namespace(config, name)
     if len(config.namespaces) == 1:
@@ -118,7 +118,7 @@ def remove_namespace(config: Configuration, name: str) -> Configuration:
         config,
         namespaces=tuple(space for space in config.namespaces if space is not gone),
         rights=tuple(right for right in config.rights if right.namespace != name),
-        oldest_epoch=config.epoch + 1,
+        **{"oldest_epoch" if empty_the_cache else "removal_epoch": config.epoch + 1},
     )
 
 

@@ -63,6 +63,7 @@ def from_document(document: dict[str, object]) -> Configuration:
         valid_until_us=top.integer("valid_until_us", 0),
         oldest_epoch=top.integer("oldest_epoch", 1),
         loss_accepted_epoch=top.integer("loss_accepted_epoch", 0),
+        removal_epoch=top.integer("removal_epoch", 0),
         tls=top.boolean("tls", True),
         rights=tuple(_right(table) for table in top.tables("rights", RIGHTS_MAX, [])),
         admins=tuple(_hex(key, at) for key, at in top.texts("admins", ADMINS_MAX)),
@@ -117,6 +118,7 @@ _COMMENTS = {
     "valid_until_us": "since 1970; 0 = no end",
     "oldest_epoch": "certificates of earlier epochs no longer count",
     "loss_accepted_epoch": "the last epoch that quorumcache admin accept-loss drafted",
+    "removal_epoch": "the last epoch that removed a namespace and kept the entries of the others",
     "tls": "false: nothing is encrypted; for closed networks and benchmarks only",
     "admins_needed": "signatures needed: more than half of the administrators",
 }

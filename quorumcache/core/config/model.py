@@ -61,6 +61,8 @@ class Configuration:
     rights: tuple[RightInfo, ...] = ()
     #: The last epoch with which administrators accepted a loss of exact keys, or 0 (docs/operate/lost-memory.md).
     loss_accepted_epoch: int = 0
+    #: The last epoch that removed a namespace and kept the entries of the others, or 0.
+    removal_epoch: int = 0
 
     def __post_init__(self) -> None:
         rules.check_name("cluster_id", self.cluster_id)
@@ -71,6 +73,7 @@ class Configuration:
             rules.check_bytes("previous", self.previous, DIGEST_BYTES)
         rules.check_range("oldest_epoch", self.oldest_epoch, 1, self.epoch)
         rules.check_range("loss_accepted_epoch", self.loss_accepted_epoch, 0, self.epoch)
+        rules.check_range("removal_epoch", self.removal_epoch, 0, self.epoch)
         rules.check_range("f", self.f, 0, rules.F_MAX)
         rules.check_range("shards", self.shards, 1, rules.SHARDS_MAX)
         rules.check_range("max_skew_us", self.max_skew_us, 1, 3600 * US)
@@ -103,6 +106,8 @@ class Configuration:
     @property
     def protocol_min(self) -> int:
         """Return the earliest version of the protocol that can read this configuration."""
+        if self.removal_epoch:
+            return 5
         return 2 if self.loss_accepted_epoch or self.has_teams else 1
 
     @cached_property
@@ -295,6 +300,8 @@ def to_document(config: Configuration) -> dict[str, object]:
     later: dict[str, object] = {} if config.tls else {"tls": False}
     if config.loss_accepted_epoch:
         later["loss_accepted_epoch"] = config.loss_accepted_epoch
+    if config.removal_epoch:
+        later["removal_epoch"] = config.removal_epoch
     if config.rights:
         later["rights"] = [
             {"writers": list(x.writers), "namespace": x.namespace, "may": list(x.may), "prefix": x.prefix}

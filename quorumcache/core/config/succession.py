@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
+from itertools import pairwise
 
 from quorumcache.core.config.model import Configuration, SignedConfiguration
 from quorumcache.core.config.parts import Limits, NamespaceInfo, WriterInfo
@@ -52,7 +53,8 @@ def check_successor(successor: Configuration, after: Configuration) -> None:
     3. `oldest_epoch` does not fall. `loss_accepted_epoch` stays, or names the successor.
     4. A revoked key stays listed as revoked while certificates of earlier epochs count. If the key were removed from
        the list, its entries would be valid again.
-    5. A namespace keeps its type, mode and encryption, and is not removed, while certificates of earlier epochs count.
+    5. A namespace keeps its type, mode and encryption while certificates of earlier epochs count. If one is removed
+       meanwhile, `removal_epoch` names the successor. Otherwise that field stays.
     """
     if successor.epoch != after.epoch + 1:
         raise fault(
@@ -73,6 +75,9 @@ def check_successor(successor: Configuration, after: Configuration) -> None:
         )
     if successor.loss_accepted_epoch not in (after.loss_accepted_epoch, successor.epoch):
         raise fault("loss_accepted_epoch", f"it has to stay {after.loss_accepted_epoch}, or become {successor.epoch}")
+    if successor.removal_epoch != (expected := removal_epoch_for(successor, after)):
+        gone = min(removed_namespaces(successor, after), default=b"no namespace").decode()
+        raise fault("removal_epoch", f"{gone} is gone, and it has to be {expected}")
     if successor.oldest_epoch == successor.epoch:
         # Earlier certificates no longer count, so rules 4 and 5 have no entry left to protect.
         return
@@ -84,14 +89,34 @@ def check_successor(successor: Configuration, after: Configuration) -> None:
             )
     kept = {namespace.name: namespace for namespace in successor.namespaces}
     for before in after.namespaces:
-        now = kept.get(before.name)
-        if now is None:
-            raise fault("namespaces", f"{before.name} is gone, and may be removed only if oldest_epoch = epoch")
+        now = kept.get(before.name, before)
         for name in _FIXED_FOR_NAMESPACE:
             if getattr(now, name) != getattr(before, name):
                 raise fault(
                     f"namespaces, {before.name}, {name}", "cannot change, because existing entries depend on it"
                 )
+
+
+def removed_namespaces(successor: Configuration, after: Configuration) -> frozenset[bytes]:
+    """Return the names of the namespaces that `after` has and `successor` lacks."""
+    names = (space.name.encode("ascii") for space in after.namespaces)
+    return frozenset(name for name in names if not successor.is_known_namespace(name))
+
+
+def removal_epoch_for(successor: Configuration, after: Configuration) -> int:
+    """Return the `removal_epoch` that `successor` must have."""
+    keeps_others = successor.oldest_epoch < successor.epoch
+    return successor.epoch if keeps_others and removed_namespaces(successor, after) else after.removal_epoch
+
+
+def removals_in(chain: Iterable[Configuration]) -> dict[bytes, int]:
+    """Return the last epoch of `chain` that removed a namespace, by the namespace's name."""
+    return {
+        name: successor.epoch
+        for after, successor in pairwise(sorted(chain, key=lambda each: each.epoch))
+        if successor.removal_epoch > after.epoch
+        for name in sorted(removed_namespaces(successor, after))
+    }
 
 
 def check_distinct(draft: Configuration, after: Configuration | None = None) -> None:
@@ -313,7 +338,7 @@ def _namespaces(now: Iterable[NamespaceInfo], before: Iterable[NamespaceInfo]) -
             lines.append(f"namespace {space.name} is new: type {space.type}{what}")
         else:
             lines += [f"namespace {space.name}: {x} {getattr(was, x)} -> {getattr(space, x)}" for x in names]
-    return [f"namespace {name} leaves" for name in old] + lines
+    return [f"namespace {name} leaves: its entries are dropped" for name in old] + lines
 
 
 def _node_text(node: object) -> str:

@@ -13,7 +13,7 @@ import msgspec
 from quorumcache.core import merkle
 from quorumcache.core.config import Configuration, Group
 from quorumcache.core.config.model import PRIMARY
-from quorumcache.core.config.succession import all_nodes_rejoin
+from quorumcache.core.config.succession import all_nodes_rejoin, removals_in
 from quorumcache.core.model import (
     BATCH_COUNT_MAX,
     SALT_BYTES,
@@ -99,6 +99,8 @@ class Verifier:
         self._remembered: dict[bytes, None] = {}
         self._remembered_max = remembered_max
         self.chain: dict[bytes, Configuration] = {c.digest: c for c in chain}
+        #: The name of each namespace that an epoch of the chain removed -> the last such epoch.
+        self.removals = removals_in(chain)
         #: Digest of a configuration, or b"" for the latest -> the cached configurations for `epochs_for_votes`.
         self._standing: dict[bytes, list[Configuration]] = {}
         self.verified_count = 0
@@ -111,6 +113,11 @@ class Verifier:
         """Accept the certificates of these configurations too."""
         self.chain.update((each.digest, each) for each in chain)
         self._standing.clear()
+        self.removals = removals_in(self.chain.values())
+
+    def is_removed(self, slot: bytes, since: Configuration) -> bool:
+        """Return whether the namespace of `slot` was removed after the epoch `since`, even if it was added again."""
+        return self.removals.get(slot[1 : 1 + slot[0]], 0) > since.epoch
 
     def remember(self, signer: bytes, message: bytes, signature: bytes) -> None:
         """Remember a signature that was just made or checked as good."""
@@ -224,6 +231,8 @@ class Verifier:
         nodes = [vote.node for vote in votes]
         fits = False
         for each, group in self.epochs_for_votes(slot):
+            if self.removals and self.is_removed(slot, each):
+                break
             if nodes != sorted(set(nodes)) or len(nodes) < each.q or not set(nodes) <= set(group.members):
                 continue
             fits = True
@@ -305,6 +314,8 @@ class Verifier:
             raise Malformed("the header's writer is not the intent's signer")
         if configuration.group_of(header.slot) is not group:
             raise Malformed("the header's slot does not belong to the certificate's group")
+        if self.removals and self.is_removed(header.slot, configuration):
+            raise Malformed("the header's namespace was removed after the certificate's epoch")
         if configuration.is_exact(header.slot) != bool(certificate.ballot):
             raise Malformed("certificates have ballots in exact namespaces, and only there")
         if certificate.ballot:

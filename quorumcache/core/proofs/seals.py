@@ -222,7 +222,8 @@ class EpochSealer:
 def drops_entries(successor: Configuration, before: Configuration) -> bool:
     """Return whether some entries of the epoch of `before` may not count in the next."""
     revokes = any(each.status == "revoked" and not before.is_revoked(each.key) for each in successor.writers)
-    return revokes or successor.oldest_epoch != before.oldest_epoch or all_nodes_rejoin(successor, before)
+    removes = (successor.oldest_epoch, successor.removal_epoch) != (before.oldest_epoch, before.removal_epoch)
+    return revokes or removes or all_nodes_rejoin(successor, before)
 
 
 def check_movable(successor: Configuration, before: Configuration) -> None:

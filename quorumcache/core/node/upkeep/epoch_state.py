@@ -14,7 +14,7 @@ from typing import Final, Protocol
 import msgspec
 
 from quorumcache.core.config.model import Configuration
-from quorumcache.core.config.succession import all_nodes_rejoin
+from quorumcache.core.config.succession import all_nodes_rejoin, removed_namespaces
 from quorumcache.core.model import header_time, header_writer, stamp_time
 from quorumcache.core.node.store.departure import Departure
 from quorumcache.core.node.store.held import Instance, Promise, Shard
@@ -177,6 +177,7 @@ def carry(old: Slots, new: Slots, key: bytes, now_us: int, counting: Container[b
     4. Promises of revoked writers are dropped, and the floor rises to their stamps. The other promises stay if the
        node keeps their shard, because their certificates count in the next epoch. Their intents go, because no proof of
        misbehaviour spans two epochs.
+    5. Entries and promises of a removed namespace are dropped. No floor rises, because the verifier refuses them.
     """
     before, after = old.configuration, new.configuration
     own = after.node_by_key(key)
@@ -191,6 +192,8 @@ def carry(old: Slots, new: Slots, key: bytes, now_us: int, counting: Container[b
     left = _Left(old, stays)
     if drops_entries(after, before):
         old.hand_over()  # Joining nodes also have to hear of entries that no longer count.
+        if removed := removed_namespaces(after, before):
+            _drop_namespaces(old, removed)
         for slot in _uncounted(old, after, counting):
             _drop(old, slot)
     _renew_promises(old, after, stays)
@@ -267,6 +270,26 @@ def _uncounted(old: Slots, after: Configuration, counting: Container[bytes]) -> 
     if revoked:
         found += [slot for slot, held in current.items() if header_writer(held.header) in revoked]
     return dict.fromkeys(map(old.place_of, found))
+
+
+def _drop_namespaces(old: Slots, names: Container[bytes]) -> None:
+    """Drop the entries and promises of the namespaces with these `names`, and all doubts about their exact keys."""
+
+    def inside(slots: Iterable[bytes]) -> list[bytes]:
+        return [slot for slot in slots if slot[1 : 1 + slot[0]] in names]
+
+    for slot in inside(old.open):
+        if old.journal is not None:
+            old.journal.promises.setdefault(slot, tuple(old.open[slot]))
+        old.put_back_promises(slot, [])
+    for shard in old.shards:
+        for slot in inside(shard.slots):
+            old.leave(slot)
+    if (instances := old.instances) is not None:
+        for slot in inside([*instances.doubtful, *instances.split]):
+            instances.doubtful.discard(slot)
+            instances.ruled_out.pop(slot, None)
+            instances.split.pop(slot, None)
 
 
 def _drop(slots: Slots, slot: bytes, *, evicted: bool = False) -> None:

@@ -15,6 +15,7 @@ from quorumcache.core.model import Malformed
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.store.held import Shard
 from quorumcache.core.node.upkeep.peer_requests import PeerRequests
+from quorumcache.core.node.upkeep.removed_entries import before_removed
 
 #: After storing this many entries, a step leaves further rounds to the next step, so that clients are served between.
 STEP_ENTRIES: Final = 256
@@ -32,6 +33,12 @@ class PeerReport:
         self.floor_us = 0
         self.complete = False
         self.has_more = False
+
+    def skip_to(self, slot: bytes) -> None:
+        """Let the next page begin after `slot`. Raises Malformed if the report has passed that slot."""
+        if slot <= self.after:
+            raise Malformed("a page out of order")
+        self.after, self.complete, self.has_more = slot, False, True
 
 
 R = TypeVar("R", bound=PeerReport)
@@ -119,7 +126,10 @@ class ReportCollector(ABC, Generic[R, P]):
         report.floor_us = max(report.floor_us, reply.floor_us)
         report.complete, report.has_more = not reply.more, reply.more
         try:
-            self._take(active, report, reply)
+            page, end = before_removed(reply, self.node.verifier, self._asked)
+            self._take(active, report, page)
+            if end:
+                report.skip_to(end)
         except Malformed:
             del active.peers[peer]  # No part of a lying peer's report counts.
         for other, each in active.peers.items():
