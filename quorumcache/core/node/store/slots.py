@@ -731,6 +731,16 @@ class Slots(Promises):
             heapq.heappush(self._reap, late)
         return reaped
 
+    def reap_for_room(self, now_us: int, count_max: int) -> int:
+        """Do the same as `reap` for a node whose disk is full. It cannot catch up, so it does not wait for that."""
+        if self.instances is not None:
+            self.instances.isolation.lacks_room(now_us)
+        reaped = self.reap(now_us, count_max)
+        for pool in self.memory.pools:
+            while reaped < count_max and self._reap_early(pool, now_us, b""):
+                reaped += 1
+        return reaped
+
     def __iter__(self) -> Iterator[tuple[bytes, Held]]:
         return iter(self.current.items())
 
