@@ -168,7 +168,7 @@ def is_sort_of_an_empty_item(real: Connection, words: list[bytes], reply: Reply)
     """Return whether Redis refused to sort an empty item as a number. The gateway takes 0."""
     if not words[0].startswith(b"SORT") or reply.mark != "-" or b"converted into double" not in reply.content:
         return False
-    return Reply("$", b"") in real.ask(b"SORT", words[1], b"BY", b"nosort").content
+    return any(item.content[:1] in (b"", b"\0") for item in real.ask(b"SORT", words[1], b"BY", b"nosort").content)
 
 
 def compare(ours: Callable[..., Reply], real: Connection, drawn: list[list[bytes]]) -> None:
@@ -178,7 +178,7 @@ def compare(ours: Callable[..., Reply], real: Connection, drawn: list[list[bytes
             assert comparable(words, ours(*words)) == comparable(words, expected), (number, words)
 
 
-@pytest.mark.parametrize("seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(2, 20))])
+@pytest.mark.parametrize("seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.thorough) for seed in range(2, 20))])
 @pytest.mark.parametrize("group", [*TEMPLATES, "all"])
 def test_commands_in_memory_reply_like_redis(real: Connection, group: str, seed: int) -> None:
     protocol = 2 + seed % 2

@@ -109,7 +109,8 @@ def sort(call: Call, keys: Keys) -> object:
         weight = _look_up(keys, options.by, item)
         if options.is_text:
             return weight is not None, weight or b""
-        return double(weight or b"0", "ERR One or more scores can't be converted into double"), item
+        number = (weight or b"").partition(b"\0")[0]  # Redis reads it as a C string.
+        return double(number or b"0", "ERR One or more scores can't be converted into double"), item
 
     items = _items(keys, call.arguments[1])
     if options.is_sorted:
