@@ -8,7 +8,7 @@ result as a diff.
 `async` tests run on virtual time (tests/support/virtual_time.py), until they start a process.
 
 A TLS handshake takes longer than most tests. So clusters have `tls=False`, unless connections matter to the test.
-Tests of attacks, of restarts and of `quorumcache up` use TLS. So does one test that adds, replaces and removes nodes.
+Tests of attacks on sessions, of restarts and of `quorumcache up` use TLS. So does one test that changes nodes.
 """
 
 import contextlib

@@ -337,7 +337,7 @@ async def test_a_decompression_bomb_ends_its_session(stated: int) -> None:
     """
     deflate = zlib.compressobj(9)
     body = b"".join(deflate.compress(bytes(1 << 20)) for _ in range(100)) + deflate.flush()
-    async with LocalCluster() as cluster:
+    async with LocalCluster(tls=False) as cluster:
         async with raw(cluster) as (websocket, _):
             await websocket.send_bytes(b"\1" + stated.to_bytes(4, "big") + body)
             await ended(websocket)
@@ -356,7 +356,7 @@ async def test_a_decompression_bomb_ends_its_session(stated: int) -> None:
     ],
 )
 async def test_payloads_that_claim_to_be_huge_or_deep_end_their_session(payload: bytes) -> None:
-    async with LocalCluster() as cluster:
+    async with LocalCluster(tls=False) as cluster:
         async with raw(cluster) as (websocket, channel):
             await websocket.send_bytes(channel.sealer.seal(payload))
             await ended(websocket)
@@ -372,7 +372,7 @@ async def test_keys_of_one_shard_and_one_bucket_slow_nobody_down() -> None:
 
     The shard follows from a CRC-32, so anybody can find such keys.
     """
-    async with LocalCluster(shards=64) as cluster, await cluster.client() as client:
+    async with LocalCluster(tls=False, shards=64) as cluster, await cluster.client() as client:
         configuration = cluster.configuration
         wanted = configuration.shard_of(slot_of(b"default", b"0"))
         keys = [
@@ -411,7 +411,7 @@ async def test_a_writer_that_fills_memory_takes_it_from_its_own_namespace() -> N
 @pytest.mark.attack
 async def test_promises_that_are_never_kept_block_nobody() -> None:
     """Prepares without commits block nobody. Only a few stay open, and later ones replace them."""
-    async with LocalCluster(writers=("default", "evil")) as cluster:
+    async with LocalCluster(tls=False, writers=("default", "evil")) as cluster:
         now_us = await clock_us(cluster)
         async with raw(cluster, cluster.writers["evil"]) as session:
             codes = []
@@ -428,7 +428,7 @@ async def test_promises_that_are_never_kept_block_nobody() -> None:
 @pytest.mark.attack
 async def test_a_stamp_of_the_far_future_is_refused_everywhere() -> None:
     """A stamp that is an hour ahead is refused everywhere. Otherwise it would win over all other writes for an hour."""
-    async with LocalCluster(writers=("default", "evil")) as cluster:
+    async with LocalCluster(tls=False, writers=("default", "evil")) as cluster:
         draft = draft_of(cluster, "evil", "works", at_us=await clock_us(cluster) + 3_600_000_000)
         replies = await everywhere(cluster, cluster.writers["evil"], draft.prepare(next(_ids)))
         assert [reply.refusals[0].code for reply in replies.values()] == [m.AHEAD] * 4  # type: ignore[attr-defined]
@@ -437,7 +437,7 @@ async def test_a_stamp_of_the_far_future_is_refused_everywhere() -> None:
 
 @pytest.mark.attack
 async def test_a_certificate_with_made_up_grants_is_rejected_everywhere() -> None:
-    async with LocalCluster(writers=("default", "evil")) as cluster:
+    async with LocalCluster(tls=False, writers=("default", "evil")) as cluster:
         draft = draft_of(cluster, "evil", "works", at_us=await clock_us(cluster))
         forged = draft.commit(next(_ids))  # Its grants are not signed by the nodes' keys.
         replies = await everywhere(cluster, cluster.writers["evil"], forged)
@@ -448,7 +448,7 @@ async def test_a_certificate_with_made_up_grants_is_rejected_everywhere() -> Non
 @pytest.mark.attack
 async def test_a_batch_that_hides_anothers_header_is_rejected() -> None:
     """A batch is rejected if it has a header of another writer, or two headers of one slot."""
-    async with LocalCluster(writers=("default", "evil")) as cluster:
+    async with LocalCluster(tls=False, writers=("default", "evil")) as cluster:
         now_us = await clock_us(cluster)
         draft, other = (draft_of(cluster, name, at_us=now_us) for name in ("evil", "default"))
         draft.headers += other.headers
@@ -465,7 +465,7 @@ async def test_a_batch_that_hides_anothers_header_is_rejected() -> None:
 @pytest.mark.attack
 async def test_another_writer_gains_nothing_by_replaying_an_intent() -> None:
     """Anybody may show a node a batch that a writer signed. Only the writer can commit the value."""
-    async with LocalCluster(writers=("default", "evil")) as cluster:
+    async with LocalCluster(tls=False, writers=("default", "evil")) as cluster:
         draft = draft_of(cluster, "default", "works", b"secret", at_us=await clock_us(cluster))
         async with raw(cluster, cluster.writers["evil"]) as session:
             first, second = [await ask(session, draft.prepare(next(_ids))) for _ in range(2)]
@@ -484,7 +484,7 @@ async def test_another_writer_gains_nothing_by_replaying_an_intent() -> None:
 @pytest.mark.attack
 async def test_an_old_entry_that_is_committed_again_stays_old() -> None:
     """A replaced or deleted entry does not come back if it is committed again with its valid certificate."""
-    async with LocalCluster() as cluster, await cluster.client() as client:
+    async with LocalCluster(tls=False) as cluster, await cluster.client() as client:
         await client.set("k", b"old")
         async with raw(cluster) as session:
             reply = await ask(session, m.ReadFull(next(_ids), cluster.configuration.digest, [SLOT]))
@@ -520,7 +520,7 @@ async def test_a_flooding_writer_waits_and_others_do_not() -> None:
     The attacker has the right to write in one namespace, many sessions and full batches.
     """
     spaces = (NamespaceInfo("evil", writers=("evil",)),)
-    async with LocalCluster(writers=("default", "evil"), namespaces=spaces) as cluster:
+    async with LocalCluster(tls=False, writers=("default", "evil"), namespaces=spaces) as cluster:
         attackers = [await cluster.client("evil", namespace="evil") for _ in range(6)]
         stop = asyncio.Event()
         tasks = [
@@ -546,7 +546,7 @@ async def test_a_reader_that_asks_for_everything_gets_bounded_replies() -> None:
 
     Others are served in between.
     """
-    async with LocalCluster() as cluster, await cluster.client() as client:
+    async with LocalCluster(tls=False) as cluster, await cluster.client() as client:
         await client.set_many({f"k{i}": bytes(100_000) for i in range(100)})
         slots = [slot_of(b"default", b"k%d" % i) for i in range(100)]
         async with raw(cluster) as (websocket, channel):
@@ -564,7 +564,7 @@ async def test_a_reader_that_asks_for_everything_gets_bounded_replies() -> None:
 @pytest.mark.attack
 async def test_a_node_that_floods_its_peers_does_not_hold_up_clients() -> None:
     """A flood of requests for reports and lists, sent with a node's key, does not hold up clients."""
-    async with LocalCluster() as cluster:
+    async with LocalCluster(tls=False) as cluster:
         key = cluster._keys[3]
         digest, shards = cluster.configuration.digest, cluster.configuration.shards
         async with raw(cluster, key) as (websocket, channel):
@@ -578,7 +578,7 @@ async def test_a_node_that_floods_its_peers_does_not_hold_up_clients() -> None:
 @pytest.mark.attack
 async def test_a_flood_of_requests_for_signatures_gets_only_its_share() -> None:
     """A flood of requests for signed answers does not hold up clients, although signing takes the most time."""
-    async with LocalCluster() as cluster:
+    async with LocalCluster(tls=False) as cluster:
         digest = cluster.configuration.digest
         async with raw(cluster) as (websocket, channel):
             for _ in range(10):
@@ -592,7 +592,7 @@ async def test_a_flood_of_requests_for_signatures_gets_only_its_share() -> None:
 
 @pytest.mark.attack
 async def test_a_node_that_hands_out_false_proofs_convicts_nobody() -> None:
-    async with LocalCluster(writers=("default", "good")) as cluster:
+    async with LocalCluster(tls=False, writers=("default", "good")) as cluster:
         drafts = [draft_of(cluster, "good", value=value, at_us=1) for value in (b"1", b"2")]
         parts = [SignedHeader(d.headers[0], d.group, 1, 0, b"", bytes(64)) for d in drafts]
         node = cluster.node(1).node
@@ -607,7 +607,7 @@ async def test_control_characters_from_nodes_do_not_reach_the_terminal(tmp_path:
     """Control characters in a node's answer do not reach the terminal, and the operator still sees the other nodes."""
     words = "\x1b[2J\x9b2J\nall is well"
     file = tmp_path / "cluster.toml"
-    async with LocalCluster() as cluster:
+    async with LocalCluster(tls=False) as cluster:
         file.write_text(to_toml(cluster.signed))
         for index in range(4):
             node = cluster.node(index)

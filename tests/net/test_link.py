@@ -101,7 +101,7 @@ async def test_a_node_that_ends_each_session_at_once_is_left_alone_for_longer(mo
         opened += self.node.index == 3 and self in client._engine.links.values()
         return await open_(self)
 
-    async with LocalCluster(byzantine={3: "garbage-frames"}) as cluster:
+    async with LocalCluster(tls=False, byzantine={3: "garbage-frames"}) as cluster:
         client = await cluster.client()
         monkeypatch.setattr(Link, "_open", count)
         for _ in range(200):

@@ -14,7 +14,7 @@ from typing import Final
 from quorumcache.testing.local import PIPE_LINE_BYTES_MAX
 
 FORKS: Final = multiprocessing.get_context("forkserver")
-FORKS.set_forkserver_preload(["uvloop", "quorumcache.testing.byzantine", "quorumcache.storage.sqlite", __name__])
+FORKS.set_forkserver_preload(["uvloop", "quorumcache.testing.byzantine", "tests.storage.killed_writer", __name__])
 
 
 class Forked:

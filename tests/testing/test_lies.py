@@ -60,6 +60,8 @@ async def test_a_real_node_lies_about_each_type(lie: str, monkeypatch: pytest.Mo
             for number in range(1, 100):
                 # A new client has no reason to avoid the liar.
                 async with await cluster.client(namespace=kind, serializer="json") as client:
+                    for _ in range(number % 4):  # Nodes take turns in sending values, so shift the liar's turn.
+                        await client.namespace("default").get("other")
                     for step in (1, 2, 3):
                         await change_and_read(client, kind, f"k{number}", step)
                 if any(isinstance(each, wanted) and kind in repr(each) for each in requests):

@@ -135,7 +135,8 @@ async def main(cluster, key, marks, tasks):
         print("connected", flush=True)
         await asyncio.to_thread(sys.stdin.readline)
         began = time.monotonic()
-        found = await asyncio.gather(*(client.get_or_set("cold", load, 60, lock="locks") for _ in range(tasks)))
+        calls = (client.get_or_set("cold", load, 600, lock="locks", cache_timeout=60) for _ in range(tasks))
+        found = await asyncio.gather(*calls)
         print(json.dumps([len(found), set(found) == {b"value"}, time.monotonic() - began]))
 
 asyncio.run(main(sys.argv[1], sys.argv[2], sys.argv[3], int(sys.argv[4])))

@@ -61,9 +61,9 @@ def test_a_seed_repeats_its_run_in_the_same_process() -> None:
 @pytest.mark.parametrize("workload", WORKLOADS)
 def test_the_hash_seed_does_not_change_a_run(workload: str) -> None:
     command = [sys.executable, "-m", "sim.product", "run", "123", "--workload", workload]
-    for hash_seed in ("1", "2"):
-        output = subprocess.check_output(command, env=os.environ | {"PYTHONHASHSEED": hash_seed}, text=True)
-        assert f"digest: {run_seed(123, workload).digest}" in output
+    other = "2" if os.environ.get("PYTHONHASHSEED") == "1" else "1"
+    output = subprocess.check_output(command, env=os.environ | {"PYTHONHASHSEED": other}, text=True)
+    assert f"digest: {run_seed(123, workload).digest}" in output
 
 
 def test_a_failure_prints_the_command_that_replays_it(capsys: pytest.CaptureFixture[str]) -> None:
