@@ -39,7 +39,7 @@ from quorumcache.testing.byzantine import CHANGE_S, LIES, NAMES, LyingNode
 from quorumcache.testing.calls import Workload, calls_of
 from quorumcache.testing.playback import Playback, Played
 from quorumcache.testing.relay import Relays
-from quorumcache.testing.timeline import GRACE_S, OP_TIME_S, Span, node_of, parse_timeline
+from quorumcache.testing.timeline import LOCAL_GRACE_S, OP_TIME_S, Span, node_of, parse_timeline
 from quorumcache.wire.keys import SigningKey
 
 START_S_MAX: Final = 30.0
@@ -89,7 +89,7 @@ class LocalCluster:
         byzantine: Mapping[int, str] | None = None,
         max_skew: float = 0.1,
         op_time: float = OP_TIME_S,
-        grace: float = GRACE_S,
+        grace: float = LOCAL_GRACE_S,
         shards: int = 64,
         value_bytes_max: int = 1 << 20,
         bytes_max: int = 256 << 20,

@@ -16,7 +16,7 @@ from quorumcache.testing.calls import STORY_S_MAX
 TIMELINE_CHARS_MAX: Final = 100_000
 #: The default time limits of `LocalCluster`, and of a simulated run with a timeline.
 OP_TIME_S: Final = 5.0
-GRACE_S: Final = 0.2
+LOCAL_GRACE_S: Final = 0.2
 #: Without the event "end", a timeline ends this long after its last event.
 _AFTERMATH_US: Final = 2_000_000
 #: The lie of "corrupt", and of "let ... lie" without a name.

@@ -8,7 +8,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from quorumcache.testing.calls import Call, calls_of
-from quorumcache.testing.timeline import GRACE_S, OP_TIME_S
+from quorumcache.testing.timeline import LOCAL_GRACE_S, OP_TIME_S
 from sim.engine.plan import Plan, plan_of
 from sim.settings import BadSetting, SimConfig
 
@@ -35,7 +35,7 @@ def plan_for(config: SimConfig, seed: int) -> Plan:
             op_time_ms=config.op_time_ms or round(1000 * OP_TIME_S),
         )
         if config.grace_ms is None and config.op_time_ms is None and drawn.topology == "rack":
-            drawn = drawn.but(grace_ms=round(1000 * GRACE_S))
+            drawn = drawn.but(grace_ms=round(1000 * LOCAL_GRACE_S))
     plan = plan_of(drawn, seed)
     if story is not None and (liars := story.nodes_with("lie")):
         told = [(event.lie, event.nodes) for event in story.events if event.lie]

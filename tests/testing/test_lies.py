@@ -13,6 +13,7 @@ from quorumcache.core import messages as m
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.testing import LocalCluster
 from quorumcache.testing.behaviours import BEHAVIOURS, Behaviour
+from quorumcache.testing.pytest_plugin import NoLieWarning
 
 KINDS = ("register", "exact", "counter", "set", "map", "siblings")
 #: The other lies treat all requests alike.
@@ -112,6 +113,12 @@ async def test_a_registered_subclass_lies(monkeypatch: pytest.MonkeyPatch) -> No
     async with LocalCluster(byzantine={1: "deaf"}, tls=False) as cluster:
         await (await cluster.client()).set("k", b"v")
     assert await cluster.lies_told() > 0
+
+
+async def test_our_tests_fail_if_their_liar_told_no_lie() -> None:
+    with pytest.raises(NoLieWarning, match="node 1 had the behaviour 'stale'"):
+        async with LocalCluster(byzantine={1: "stale", 2: "honest"}, tls=False):
+            pass
 
 
 @pytest.mark.thorough
