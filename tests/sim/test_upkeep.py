@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from quorumcache.core.model import slot_of
 from sim import scenarios
 from sim.checkers.node_convergence import NodeConvergence
 from sim.checkers.rolling_restart import Lasting, LastingKeys
@@ -75,10 +76,10 @@ def test_a_key_that_changes_its_generation_is_a_violation() -> None:
     engine.run()
     assert not engine.record.violations
     checker = LastingKeys(engine)
-    op = next(op for op in engine.ops if op.type and op.outcome == "ok" and op.generation)
-    op.base = b"a key that nobody deletes"
+    op = next(op for op in engine.ops if (op.kind, op.outcome) == ("write", "ok") and op.generation)
+    op.base = slot_of(op.type.encode(), b"a key that nobody deletes")
     checker.ended(op)
     assert not engine.record.violations
-    op.generation = bytes(48)
+    op.generation = b"\x7f" * 48
     checker.ended(op)
     assert [violation.checker for violation in engine.record.violations] == ["lasting keys"]

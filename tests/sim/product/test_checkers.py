@@ -86,13 +86,8 @@ def test_a_group_gets_each_entry_of_a_stream_once() -> None:
     assert unexplained([*history, call(read, 3, reply)])
 
 
-@pytest.mark.parametrize(
-    ("gap_s", "found", "is_right"),
-    [(None, None, False), ((0, 1), None, False), ((4, 5), None, True), ((4, 5), b"new", True), ((4, 5), b"old", False)],
-)
-def test_a_plain_key_may_be_lost_only_while_a_node_lacks_it(
-    gap_s: tuple[int, int] | None, found: bytes | None, is_right: bool
-) -> None:
+@pytest.mark.parametrize("found", [None, b"old", b"new"])
+def test_a_plain_key_may_be_neither_lost_nor_outdated(found: bytes | None) -> None:
     world, result = World(0), Result(0, "")
     registers = Registers(Stage(world, plan_of(0), Report(world, result, None), Patches()), "key")
     for at_s, value in ((2, b"old"), (3, b"new")):
@@ -101,7 +96,4 @@ def test_a_plain_key_may_be_lost_only_while_a_node_lacks_it(
             world.now_us += 1
     world.now_us = START_US + 6 * S
     registers.note_read(["name"], {"name": found}, world.now_us, "reader")
-    registers.may_lose("plain-keys", ["name"], gap_s and (START_US + gap_s[0] * S, START_US + gap_s[1] * S))
-    assert (registers.problem() == "") == is_right
-    if is_right:
-        assert ("judged except for" in result.excuses.get("plain-keys", "")) == (found is None)
+    assert (registers.problem() == "") == (found == b"new")

@@ -35,6 +35,7 @@ CHECKERS = {
     "commands": {"linearizable", "listings"},
     "journal": {"journal", "pages-whole", "pages-freed"},
     "plain": {"plain-keys"},
+    "lasting": {"lasting-data"},
     "strings": {"linearizable", "pages-whole", "pages-freed"},
 }
 LIKELY_SEEDS = tomllib.loads(Path(__file__).with_name("likely_seeds.toml").read_text())

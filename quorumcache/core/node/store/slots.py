@@ -8,7 +8,8 @@ Promises and floors are in promises.py. The rules are in node/prepare.py and nod
 from __future__ import annotations
 
 import heapq
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from itertools import islice
 from typing import Final, cast
 
 from quorumcache.core.config import Configuration
@@ -100,6 +101,8 @@ class Slots(Promises):
         self.departure: Departure | None = None
         #: The shards that were recovering when an epoch accepted a loss. Their recovery may end without q reports.
         self.loss_accepted = frozenset[int]()
+        #: Set while a recovery gets too few reports. It ends the recovery of a shard, and returns whether it could.
+        self.end_recovery: Callable[[Shard], bool] | None = None
         self.evicted_count = 0
         self.reaped_count = 0
         #: Keys with fields get no promise at or below this time. Storage does not keep the barrier of each key, so a
@@ -635,6 +638,11 @@ class Slots(Promises):
                 return True
             if looks == _EVICT_LOOKS_MAX:
                 break
+        if self.end_recovery is not None:
+            # Recovering shards have filled the node, so it has no room for their lost entries anyway.
+            shards = map(self.shard, islice(pool.policy.victims(), _EVICT_LOOKS_MAX))
+            if any(map(self.end_recovery, shards)):
+                return True  # The caller tries again.
         # The search found nothing. Without a pause, each header of a batch would repeat it.
         pool.look_again_us = now_us + _EVICT_PAUSE_US
         return False

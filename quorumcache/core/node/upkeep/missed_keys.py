@@ -21,7 +21,7 @@ from quorumcache.core.types.base import rank_of
 #: slots are found again in a later round.
 NOTED_BYTES_MAX: Final = 8 << 20
 #: The memory for one slot beside its own bytes.
-_SLOT_COST: Final = 512
+_NOTE_BYTES: Final = 512
 
 
 class _Note(NamedTuple):
@@ -60,7 +60,7 @@ class MissedKeys(Recovery):
         note = notes.get(slot)
         if note is None:
             if self._noted_bytes[peer] < self._share_bytes:
-                self._noted_bytes[peer] += len(slot) + _SLOT_COST
+                self._noted_bytes[peer] += len(slot) + _NOTE_BYTES
                 notes[slot] = _Note(peer, now_us + settling_us(configuration), set())
                 self.node.missed[slot] = b""
         elif now_us >= note.settled_us:
@@ -75,7 +75,7 @@ class MissedKeys(Recovery):
 
     def _forget(self, number: int, slots: list[bytes]) -> None:
         for slot in slots:
-            self._noted_bytes[self._notes[number].pop(slot).source] -= len(slot) + _SLOT_COST
+            self._noted_bytes[self._notes[number].pop(slot).source] -= len(slot) + _NOTE_BYTES
             self.node.missed.pop(slot, None)
 
     def _advance(self, now_us: int) -> None:

@@ -99,6 +99,7 @@ class Recovery(ReportCollector[EntryReport, m.ReportReply]):
                 self._waiting.append(shard)
             else:
                 node.slots.activate(shard)
+        self._joined = joined
         self._certificates = SharedCertificates(node)
         self._entries_in_one = 0  # The number of entries in the last shard.
         #: By this time all writes below the node's first floor have ended.
@@ -113,7 +114,7 @@ class Recovery(ReportCollector[EntryReport, m.ReportReply]):
         self.deadline_us = self._begin_us
         #: How many rounds have ended with too few reports.
         self.abandoned_count = 0
-        #: How many shards became active without their entries, because a loss was accepted.
+        #: How many shards became active without their entries, because the node was full or a loss was accepted.
         self.given_up_count = 0
         self._loss_accepted = node.slots.loss_accepted if before is None else frozenset[int]()
 
@@ -234,6 +235,7 @@ class Recovery(ReportCollector[EntryReport, m.ReportReply]):
         if len(reports) >= self._q:
             slots = dict.fromkeys(slot for report in reports for slot in report.entries)
             self._entries_in_one = len(slots)
+            self.node.slots.end_recovery = None
             if not self._may_take_exact(active.shard):  # exact_recovery.py takes those entries with their locks.
                 slots = {slot: None for slot in slots if not self.node.configuration.is_exact(slot)}
             self._recover_all(slots, reports, now_us)
@@ -246,10 +248,20 @@ class Recovery(ReportCollector[EntryReport, m.ReportReply]):
         else:
             self.abandoned_count += 1
             self._extensions_max = max(self._extensions_max, 2 * active.extended_count)  # Reports may be that slow.
+            if self._before is None:
+                self.node.slots.end_recovery = self._give_up
             # Try the shard again last, so that slow nodes delay only the shards that need them.
             self._waiting.insert(0, active.shard)
             return
         self.node.slots.activate(active.shard)
+
+    def _give_up(self, shard: Shard) -> bool:
+        """Make a lost shard active without its entries. Return False if it is no such shard."""
+        if not shard.recovering or shard.number in self._joined:
+            return False
+        self.given_up_count += 1
+        self.node.slots.activate(shard)
+        return True
 
     def _recover_all(self, slots: Iterable[bytes], reports: list[EntryReport], now_us: int) -> None:
         keys: dict[bytes, list[bytes]] = {}

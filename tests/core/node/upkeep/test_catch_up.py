@@ -11,6 +11,7 @@ from quorumcache.core.node.store.journal import Journal
 from quorumcache.core.node.upkeep.anti_entropy import AntiEntropy
 from tests.support.cluster import Cluster, slot
 from tests.support.fields import base_slot, configuration, delete_key, evict_at, put, value_of
+from tests.support.recovery import Restart
 from tests.support.steps import finish
 
 S = 1_000_000
@@ -163,3 +164,15 @@ def test_the_plain_floor_is_stored_and_undone_with_the_floor() -> None:
     restarted.put_back_shard(0, *slots.to_store(shard))
     slots.undo(slots.journal)
     assert [(each.plain_floor_us, each.floor_us) for each in (shard, restarted.shards[0])] == [(100, 300), (200, 300)]
+
+
+def test_a_node_whose_recovery_gets_no_reports_gives_up_only_when_it_is_full() -> None:
+    restart = Restart()
+    restart.cluster.down, restart.node.slots.memory.bytes_max = {3}, 10_000
+    restart.run()
+    client, given_up = restart.cluster.client(), []
+    for number in range(10):
+        assert isinstance(finish(client, client.write(f"k{number}", b"v")), Written)
+        given_up.append(restart.recovery.given_up_count)
+        restart.cluster.advance(3 * S)
+    assert (given_up[1], given_up[-1]) == (0, 1)
