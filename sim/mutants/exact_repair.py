@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Any
 
 from quorumcache.core import messages as m
 from quorumcache.core.node.fences import reached_by
@@ -18,20 +18,13 @@ from sim.mutants.base import Catalogue, Patches
 catalogue = Catalogue()
 add = catalogue.add
 
-_HONEST_OUTAGES: Final[dict[str, Any]] = {
-    "features": ("outage", "crash", "partition", "one_way", "loss", "delete", "expire"),
-    "byzantine_nodes": 0,
-    "faults": 6,
-    "shards": 1,
-}
 
-
-@add("17, obsolete entries, rule 5: a node drops an entry whose deletion it missed", fast=True, **_HONEST_OUTAGES)
+@add("17, obsolete entries, rule 5: a node drops an entry whose deletion it missed", scenario="half_written")
 def _obsolete_entries_stay(patches: Patches) -> None:
     patches.set(Disputes, "_drop_if_obsolete", lambda self, slot, answers, now_us: None)
 
 
-@add("17, obsolete entries, rule 6: a node takes an entry that q peers hold", fast=True, **_HONEST_OUTAGES)
+@add("17, obsolete entries, rule 6: a node takes an entry that q peers hold", scenario="half_written")
 def _missed_entries_stay_missing(patches: Patches) -> None:
     patches.set(Disputes, "_held_by_quorum", lambda self, answers: b"")
 

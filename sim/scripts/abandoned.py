@@ -81,14 +81,19 @@ def _half_deleted(director: Director) -> Iterator[int]:
 
 
 def _missed_beside_lock(director: Director) -> Iterator[int]:
-    """Some nodes miss the write, and their floors pass it. The keepers lock a successor, which nobody finishes."""
+    """Some nodes miss the write, and their floors pass it. The keepers may lock a successor, which nobody finishes."""
     yield from _miss_write(director)
     if (held := director.keepers[0].node.slots.current.get(director.exact_slot)) is None:
         return
     pass_over_key(director)
-    proposal, ballot = proposed(director, held.header)
-    yield director.between(4_000, 10_000)
-    proposal.lock(ballot, [node.index for node in director.keepers])
+    for liar in director.liars:
+        liar.lies_to_peers = False  # The repair needs q peers.
+    if director.cluster.seed % 4 > 1:
+        proposal, ballot = proposed(director, held.header)
+        yield director.between(4_000, 10_000)
+        proposal.lock(ballot, [node.index for node in director.keepers])
+    else:
+        director.release(director.cluster.nodes, director.behind)
     yield ROUNDS_US
 
 
@@ -113,6 +118,8 @@ def _deleted_and_lost(director: Director) -> Iterator[int]:
 
 def _deleted_while_away(director: Director) -> Iterator[int]:
     """Some nodes miss a deletion. The liars fall silent just before the others forget it."""
+    for liar in director.liars:
+        liar.lies_to_peers = False
     yield from director.ended(director.start_exact(director.writer, "set"))
     yield director.op_time_us
     director.cut(director.behind, [*director.cluster.nodes, director.writer])

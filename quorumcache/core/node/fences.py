@@ -16,7 +16,7 @@ from quorumcache.core.node.store.held import Shard
 from quorumcache.core.node.store.instances import Instances
 from quorumcache.core.node.store.slots import needs_reaping
 
-UNKNOWN: Final = m.SlotFence(b"", 0, 0)
+NO_FENCE: Final = m.SlotFence(b"", 0, 0)
 
 
 def answer(node: NodeState, request: m.Fences, now_us: int) -> m.Reply:
@@ -55,10 +55,10 @@ def _of_slot(node: NodeState, instances: Instances, slot: bytes, now_us: int) ->
     if not instances.of(slot):
         raise Malformed("only the slots of exact namespaces have fences")
     if instances.is_silent(slot):
-        return UNKNOWN
+        return NO_FENCE
     held, locked, shard = node.slots.current.get(slot), instances.get(slot).locked, node.slots.shard(slot)
     if held is not None:
-        return m.SlotFence(held.digest, 0, 0) if locked is None else UNKNOWN
+        return m.SlotFence(held.digest, 0, 0) if locked is None else NO_FENCE
     fence_us = min(_fence_us(node, instances, shard, now_us), instances.floor_in(slot))
     peers_us = reached_by(node.configuration.q - 1, instances.comparisons.fences_in(shard.number, slot))
     return m.SlotFence(b"", fence_us, min(fence_us, max(peers_us, instances.forgotten_end_us(slot))))

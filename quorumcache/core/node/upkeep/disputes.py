@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 from quorumcache.core import messages as m
 from quorumcache.core.model import Entry, Header, Malformed, header_expires_at, header_is_delete
 from quorumcache.core.node import exact
-from quorumcache.core.node.fences import UNKNOWN, reached_by
+from quorumcache.core.node.fences import NO_FENCE, reached_by
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.store.held import Held
 from quorumcache.core.node.store.instances import Instances
@@ -30,7 +30,7 @@ OPEN_MAX: Final = 8
 #: The most entries that wait to be fetched before the node asks further questions.
 _WANTED_MAX: Final = 4 * m.FENCES_MAX
 #: The memory and the work for one slot beside its own bytes.
-_SLOT_COST: Final = 128
+_DISPUTE_COST: Final = 128
 
 
 class _Question(NamedTuple):
@@ -87,7 +87,7 @@ class Disputes:
         if self._waiting_bytes[source] >= self._share_bytes:
             return False
         self._known.add(slot)
-        self._waiting_bytes[source] += len(slot) + _SLOT_COST
+        self._waiting_bytes[source] += len(slot) + _DISPUTE_COST
         self._waiting.setdefault(self._node.configuration.group_of(slot).id, {})[slot] = source
         return True
 
@@ -131,7 +131,7 @@ class Disputes:
         waiting = self._waiting.pop(group_id)
         slots = list(islice(waiting, m.FENCES_MAX))
         for slot in slots:
-            self._waiting_bytes[waiting.pop(slot)] -= len(slot) + _SLOT_COST
+            self._waiting_bytes[waiting.pop(slot)] -= len(slot) + _DISPUTE_COST
         if waiting:
             self._waiting[group_id] = waiting
         peers = [peer for peer in node.configuration.group_of(slots[0]).members if peer != node.index]
@@ -140,7 +140,7 @@ class Disputes:
         self._questions[request.id] = _Question(slots, peers, {}, now_us + node.configuration.op_time_us)
         for peer in peers:
             self._send(peer, request)
-        return (sum(map(len, slots)) + len(slots) * _SLOT_COST) * len(peers)
+        return (sum(map(len, slots)) + len(slots) * _DISPUTE_COST) * len(peers)
 
     def _conclude(self, question: _Question, now_us: int) -> None:
         turn = self._new_id()
@@ -205,8 +205,8 @@ class Disputes:
         elif slot in self._node.slots.current:
             self._drop_if_obsolete(slot, answers, now_us)
         else:
-            if UNKNOWN in answers and not self._held_by_quorum(answers):
-                holders_count = sum(bool(each.digest) or each == UNKNOWN for each in answers)
+            if NO_FENCE in answers and not self._held_by_quorum(answers):
+                holders_count = sum(bool(each.digest) or each == NO_FENCE for each in answers)
                 if holders_count >= self._node.configuration.q:
                     self.beside_locks.ask(slot, now_us)
             return False

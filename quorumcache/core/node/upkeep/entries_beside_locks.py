@@ -29,7 +29,7 @@ from quorumcache.core.node.upkeep.received_entries import check_entry, held_of
 from quorumcache.core.proofs.lineage import successor_of
 
 #: The most slots that the node asks about in one op_time.
-QUESTIONS_MAX: Final = 4
+SLOTS_ASKED_MAX: Final = 4
 
 
 class EntriesBesideLocks:
@@ -53,7 +53,7 @@ class EntriesBesideLocks:
             self._end_us = now_us + configuration.op_time_us
             self._questions.clear()
             untouched.clear()
-        if len(self._questions) >= QUESTIONS_MAX or any(asked == slot for asked, _ in self._questions.values()):
+        if len(self._questions) >= SLOTS_ASKED_MAX or any(asked == slot for asked, _ in self._questions.values()):
             return
         request = m.ExactReport(self._new_id(), configuration.digest, configuration.shard_of(slot), slot_before(slot))
         self._questions[request.id] = slot, {}
