@@ -62,7 +62,7 @@ CHECKS: Final = (
     Check("repair", "NO_DROP", "writable"),
     Check("repair", "NO_IGNORING_OBSOLETE_REPORTS", "writable"),
     Check("repair", "NO_TAKE", "writable"),
-    Check("repair", "NO_Q_DIGESTS", "takes_latest"),
+    Check("repair", "NO_Q_DIGESTS", "no_stale_read"),
     Check("repair", "NO_LOCK_WITH_TAKEN_ENTRY", "takes_latest"),
     Check("repair", "NO_COMMIT_ENDS_TAKE", "no_stale_read"),
     Check("repair", "NO_OPEN_ABOVE_LOCK", "no_stale_read"),
