@@ -53,6 +53,7 @@ def pytest_asyncio_loop_factories() -> dict[str, type[VirtualLoop]]:
 @pytest.fixture(autouse=True, scope="module")
 def _time_of_module(request: pytest.FixtureRequest) -> None:
     """Follow the mark `real_time`. A thread that an earlier module left behind does not hold back the clock."""
+    CLOCK.jobs = []
     CLOCK.companions = [lambda: True] if request.node.get_closest_marker("real_time") else []
 
 

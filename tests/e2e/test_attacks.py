@@ -367,6 +367,7 @@ async def test_payloads_that_claim_to_be_huge_or_deep_end_their_session(payload:
 
 
 @pytest.mark.attack
+@pytest.mark.real_time
 async def test_keys_of_one_shard_and_one_bucket_slow_nobody_down() -> None:
     """Many keys in one shard slow nobody down, and a listing shows all of them.
 

@@ -171,7 +171,7 @@ async def test_a_wiped_or_damaged_node_starts_as_one_without_stored_state() -> N
     Reads go on meanwhile.
     """
     async with (
-        LocalCluster(processes=True, storage="sqlite", op_time=1.0, tls=False) as cluster,
+        LocalCluster(processes=True, storage="sqlite", op_time=3.0, tls=False) as cluster,
         await cluster.client() as client,
     ):
         await client.set_many(dict.fromkeys(KEYS, b"kept"))
@@ -201,7 +201,7 @@ async def test_full_disks_refuse_writes_until_there_is_room_and_reads_continue()
     A refused write does not show up later.
     """
     async with (
-        LocalCluster(processes=True, storage="sqlite", op_time=1.0, tls=False) as cluster,
+        LocalCluster(processes=True, storage="sqlite", op_time=3.0, tls=False) as cluster,
         await cluster.client() as client,
     ):
         await client.set_many(dict.fromkeys(KEYS, b"before"))

@@ -56,10 +56,10 @@ def _calling_module() -> str:
     return sys._getframe(3).f_globals.get("__name__", "")
 
 
-def _run_while(thing: Any, is_running: Callable[[Any], bool]) -> None:
+def _weakly(thing: Any, is_running: Callable[[Any], bool]) -> Callable[[], bool]:
     # Some tests check that objects are freed, so the clock must not keep them.
     reference = weakref.ref(thing)
-    CLOCK.run(lambda: (found := reference()) is not None and is_running(found))
+    return lambda: (found := reference()) is not None and is_running(found)
 
 
 def _start_thread(real: Callable[..., None], thread: threading.Thread) -> None:
@@ -68,13 +68,12 @@ def _start_thread(real: Callable[..., None], thread: threading.Thread) -> None:
     else:
         CLOCK.run()
         real(thread)
-        _run_while(thread, threading.Thread.is_alive)
+        CLOCK.run(_weakly(thread, threading.Thread.is_alive))
 
 
 def _submit(real: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
-    CLOCK.run()
     future = real(*args, **kwargs)
-    _run_while(future, _is_pending)
+    CLOCK.add_job(_weakly(future, _is_pending))
     return future
 
 
@@ -84,7 +83,7 @@ def _is_pending(future: Any) -> bool:
 
 def _run_sqlite(real: Callable[..., Any], *args: Any) -> Any:
     call = real(*args)
-    _run_while(call, lambda call: call.cr_frame is not None)
+    CLOCK.add_job(_weakly(call, lambda call: call.cr_frame is not None))
     return call
 
 
@@ -94,10 +93,10 @@ def _start_program(real: Callable[..., None], program: subprocess.Popen[Any], /,
     else:
         CLOCK.join_real_time()
         real(program, *args, **kwargs)
-        _run_while(program, lambda program: program.returncode is None)
+        CLOCK.run(_weakly(program, lambda program: program.returncode is None))
 
 
 def _start_process(real: Callable[..., None], process: BaseProcess) -> None:
     CLOCK.join_real_time()
     real(process)
-    _run_while(process, lambda process: not process._closed and process.is_alive())
+    CLOCK.run(_weakly(process, lambda process: not process._closed and process.is_alive()))

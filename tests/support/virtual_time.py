@@ -1,7 +1,8 @@
 """An event loop with real sockets that jumps to its next timer, and the clock behind the module `time`.
 
 While the loop runs, computing takes no time, so a busy machine cannot make a timeout expire. Threads and processes
-cannot follow a jump. tests/support/companions.py reports them, and the clock then runs at its real speed.
+cannot follow a jump. tests/support/companions.py reports them, and the clock then runs at its real speed. For
+the job of an executor, it only counts the time in which the loop really waits.
 
 sim/product/ has a loop of its own, without sockets, because it must pause and kill many loops on one clock.
 """
@@ -36,9 +37,12 @@ class Clock:
     """The time of this process. It either stands until the loop advances it, or runs at a distance from real time."""
 
     def __init__(self) -> None:
-        #: For each thread, job of a thread, or process: a function that says whether it still runs.
+        #: For each thread or process: a function that says whether it still runs.
         self.companions: list[Callable[[], bool]] = []
+        #: The same for each job that an executor has taken.
+        self.jobs: list[Callable[[], bool]] = []
         self._lock = threading.RLock()
+        self._loop_thread = 0
         self._standing_ns: int | None = None
         self._lead_ns = 0
         self._computed_ns = self._processor_ns = 0
@@ -70,19 +74,35 @@ class Clock:
 
     def perf_counter_ns(self) -> int:
         """Also count processor time while the clock stands, because nodes share out their work by this clock."""
-        recent_ns = 0 if self._standing_ns is None else REAL.thread_time_ns() - self._processor_ns
-        return self.monotonic_ns() + self._computed_ns + recent_ns
+        if self._standing_ns is not None and threading.get_ident() == self._loop_thread:
+            before_ns, self._processor_ns = self._processor_ns, REAL.thread_time_ns()
+            self._computed_ns += self._processor_ns - before_ns
+        return self.monotonic_ns() + self._computed_ns
 
     def sleep(self, seconds: float) -> None:
-        if not (isinstance(asyncio._get_running_loop(), VirtualLoop) and self.advance(seconds)):
+        end_ns = self.monotonic_ns() + seconds * 1e9
+        if self._standing_ns is None or threading.get_ident() != self._loop_thread or self.has_jobs():
             REAL.sleep(seconds)
+        self.advance(max(0, end_ns - self.monotonic_ns()) / 1e9)
 
-    def advance(self, seconds: float) -> bool:
-        """Move the clock forward if it stands, and return whether it does."""
+    def add_job(self, is_running: Callable[[], bool]) -> None:
+        """Keep the clock from jumping as long as `is_running()`."""
+        with self._lock:
+            self.has_jobs()
+            self.jobs.append(is_running)
+
+    def has_jobs(self) -> bool:
+        """Forget the jobs that have ended, and return whether one is left."""
+        with self._lock:
+            while self.jobs and not self.jobs[-1]():
+                self.jobs.pop()
+            return bool(self.jobs)
+
+    def advance(self, seconds: float) -> None:
+        """Move the clock forward if it stands."""
         with self._lock:
             if self._standing_ns is not None:
                 self._standing_ns += round(seconds * 1e9)
-            return self._standing_ns is not None
 
     def stand(self) -> bool:
         """Stop the clock unless a companion needs it. Return whether it stands."""
@@ -91,6 +111,7 @@ class Clock:
                 self.companions = [is_running for is_running in self.companions if is_running()]
                 if not self.companions:
                     self._standing_ns, self._processor_ns = self.monotonic_ns(), REAL.thread_time_ns()
+                    self._loop_thread = threading.get_ident()
             return self._standing_ns is not None
 
     def run(self, is_running: Callable[[], bool] | None = None) -> None:
@@ -99,7 +120,6 @@ class Clock:
             if is_running is not None:
                 self.companions.append(is_running)
             if self._standing_ns is not None:
-                self._computed_ns += max(0, REAL.thread_time_ns() - self._processor_ns)
                 self._lead_ns, self._standing_ns = self._standing_ns - REAL.monotonic_ns(), None
 
     def join_real_time(self) -> None:
@@ -157,8 +177,14 @@ class _Selector(selectors.DefaultSelector):
         if not CLOCK.stand():
             return super().select(timeout and min(timeout, _LOOK_S))
         # A full socket may wait for a timer of the kernel, so the loop must not run ahead then.
-        ready = super().select(timeout and (timeout if self._writers else _DELIVERY_S))
-        CLOCK.advance(TURN_NS / 1e9 + (0 if ready else timeout or 0))
+        if self._writers or CLOCK.has_jobs():
+            limit_s, began_s = _LOOK_S if timeout is None else min(timeout, _LOOK_S), REAL.monotonic()
+            ready = super().select(limit_s)
+            waited_s = min(limit_s, REAL.monotonic() - began_s)
+        else:
+            ready = super().select(timeout and _DELIVERY_S)
+            waited_s = 0 if ready else timeout or 0
+        CLOCK.advance(TURN_NS / 1e9 + waited_s)
         return ready
 
 
