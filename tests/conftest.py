@@ -16,6 +16,7 @@ import gc
 import importlib
 import inspect
 import os
+import re
 from collections.abc import Generator, Iterator
 from functools import lru_cache
 
@@ -183,6 +184,7 @@ def pytest_runtest_makereport(
     item: pytest.Item, call: pytest.CallInfo[None]
 ) -> Generator[None, pytest.TestReport, pytest.TestReport]:
     report = yield
-    if call.when == "teardown" and "because of a bug, and is opened again" in report.caplog:
-        report.outcome, report.longrepr = "failed", "A session ended with an unexpected exception: see the log."
+    is_checked = call.when == "teardown" and item.path.name != "test_bugs_in_core.py"  # That file plants bugs.
+    if is_checked and re.search(r"because of a bug(, and is opened again|\. Please report it)", report.caplog):
+        report.outcome, report.longrepr = "failed", "A client or a session met an unexpected exception: see the log."
     return report

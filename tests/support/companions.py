@@ -12,6 +12,7 @@ import time
 import weakref
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures.thread import _WorkItem
 from multiprocessing.process import BaseProcess
 from typing import Any, Final
 
@@ -39,6 +40,7 @@ def install() -> None:
     lua_process.time = REAL
     _wrap(threading.Thread, "start", _start_thread)
     _wrap(ThreadPoolExecutor, "submit", _submit)
+    _wrap(_WorkItem, "run", _work)
     _wrap(SqliteThread, "run", _run_sqlite)
     _wrap(asyncio.BaseEventLoop, "run_in_executor", _submit)
     _wrap(subprocess.Popen, "__init__", _start_program)
@@ -75,6 +77,16 @@ def _submit(real: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
     future = real(*args, **kwargs)
     CLOCK.add_job(_weakly(future, _is_pending))
     return future
+
+
+def _work(real: Callable[..., None], *args: Any) -> None:
+    """Count a job until its callbacks have woken the loop. Its future is done a moment earlier."""
+    is_running = True
+    CLOCK.add_job(lambda: is_running)
+    try:
+        real(*args)
+    finally:
+        is_running = False
 
 
 def _is_pending(future: Any) -> bool:
