@@ -88,7 +88,7 @@ async def test_a_closing_client_reports_the_lies_that_it_has_caught(monkeypatch:
     assert (case.node, case.by_writers, case.offences) == ("n0", ["default"], [t.INVALID_REPLY])
 
 
-@pytest.mark.slow
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     ("behaviour", "kind"),
     [
@@ -106,6 +106,7 @@ async def test_a_faulty_node_counts_as_failed_even_if_its_status_looks_healthy(b
 
 
 @pytest.mark.slow
+@pytest.mark.real_time
 async def test_load_a_restart_and_an_epoch_make_no_node_look_bad(tmp_path: Path) -> None:
     kinds = (("default", "register", "quorum"), ("exact", "exact", "quorum"), ("fast", "register", "primary"))
     spaces = [NamespaceInfo(*kind, readers=("alice",)) for kind in (*kinds, ("maps", "map", "quorum"))]

@@ -515,6 +515,7 @@ async def flood(client: Client, stop: asyncio.Event, batch: dict[str, bytes]) ->
 
 @pytest.mark.attack
 @pytest.mark.slow
+@pytest.mark.real_time
 async def test_a_flooding_writer_waits_and_others_do_not() -> None:
     """A writer that floods the nodes has to wait for its turns, and other writers do not.
 

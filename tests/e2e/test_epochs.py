@@ -52,7 +52,7 @@ async def test_a_cluster_changes_under_load(tmp_path: Path, storage: str, tls: b
             assert await near.get("bobs") == b"secret"
             new = [SigningKey.generate() for _ in range(3)]
             places = [f"127.0.0.1:{port}" for port in cluster.spare]
-            async with Load(writer, reader) as load:
+            async with Load(writer, reader, pause_s=0.3) as load:
                 await asyncio.sleep(0.3)
                 progress = await cluster.change(amend.revoke_writer(cluster.configuration, "bob"))
                 assert progress.begun

@@ -102,6 +102,7 @@ for number in range(JOBS_COUNT):
 @pytest.fixture
 async def cluster(tmp_path: Path) -> AsyncIterator[LocalCluster]:
     async with LocalCluster(op_time=30.0, namespaces=[NamespaceInfo("exact", type="exact")]) as cluster:
+        await asyncio.sleep(0.2)  # The nodes shake hands with each other while computing still takes no time.
         write_cluster_files(cluster, tmp_path)
         (tmp_path / "site_app.py").write_text(PRELUDE + MODULE, encoding="utf-8")
         yield cluster
