@@ -389,7 +389,7 @@ async def test_keys_of_one_shard_and_one_bucket_slow_nobody_down() -> None:
 
 
 @pytest.mark.attack
-@pytest.mark.slow
+@pytest.mark.thorough
 async def test_a_writer_that_fills_memory_takes_it_from_its_own_namespace() -> None:
     """A namespace with a quota takes no memory from others, and the node stays within its own limit."""
     spaces = (NamespaceInfo("evil", writers=("evil",), quota_bytes=1 << 20),)
@@ -542,7 +542,7 @@ async def test_a_flooding_writer_waits_and_others_do_not() -> None:
 
 
 @pytest.mark.attack
-@pytest.mark.slow
+@pytest.mark.thorough
 async def test_a_reader_that_asks_for_everything_gets_bounded_replies() -> None:
     """A stranger that asks for all values again and again gets replies of limited size.
 

@@ -173,7 +173,7 @@ def environments(pids: list[int]) -> bytes:
     return b"".join(Path(f"/proc/{pid}/environ").read_bytes() for pid in pids)
 
 
-@pytest.mark.slow
+@pytest.mark.thorough
 async def test_processes_of_a_local_cluster_have_no_secret_in_their_arguments_or_environment() -> None:
     async with LocalCluster(processes=True) as cluster:
         seen = process_list() + environments([cluster.pid(index) for index in range(4)])

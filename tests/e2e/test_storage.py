@@ -85,7 +85,7 @@ async def _when(cluster: LocalCluster, node: int, fits: Callable[[dict[str, Any]
     raise AssertionError(f"node {node} did not reach the expected status: {status}")
 
 
-@pytest.mark.parametrize("durability", [pytest.param("process", marks=pytest.mark.slow), "power"])
+@pytest.mark.parametrize("durability", [pytest.param("process", marks=pytest.mark.thorough), "power"])
 async def test_all_nodes_killed_at_random_points_under_load_lose_nothing_acknowledged(durability: str) -> None:
     """No acknowledged write is lost if all nodes are killed at once, so that none can make up for another."""
     chance = random.Random(7)
