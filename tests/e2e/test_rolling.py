@@ -58,6 +58,13 @@ class _Load:
             self.history.end(key, began, await client.read(key))
             await asyncio.sleep(0.002)
 
+    async def more(self, count: int) -> None:
+        """Wait until the writer has added `count` more members, which takes ten writes each."""
+        goal = len(self.added) + count
+        async with asyncio.timeout(120):
+            while len(self.added) < goal:  # noqa: ASYNC110 - the writer has no event
+                await asyncio.sleep(0.02)
+
     async def end(self) -> None:
         self.stopping = True
         await asyncio.gather(*self._tasks)
@@ -84,9 +91,9 @@ async def test_a_rolling_restart_loses_nothing(storage: str) -> None:
             await client.set_("grows").add("first")
             load = _Load(client, reader)
             for node in range(4):
-                await asyncio.sleep(draw.uniform(0.2, 1.0))
+                await load.more(draw.randint(3, 6))
                 await cluster.kill(node)
-                await asyncio.sleep(draw.uniform(0.2, 1.0))
+                await load.more(draw.randint(3, 6))
                 await cluster.restart(node)
                 await _settled(cluster, node)
             await load.end()
