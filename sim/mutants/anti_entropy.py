@@ -77,8 +77,9 @@ def _repair_takes_older(patches: Patches) -> None:
 
 @add(
     "8: anti-entropy checks the writer's rights, as a commit does",
-    features_add=("repair", "revoke"),
+    features=("repair", "revoke", "lull"),
     byzantine_writers=1,
+    operations=40,
     **_LIARS,
 )
 def _repair_ignores_rights(patches: Patches) -> None:

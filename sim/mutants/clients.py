@@ -25,7 +25,13 @@ add = catalogue.add
 # --- reads ---
 
 
-@add("4, read 1: 2f+1 equal answers end a read", fast=True)
+@add(
+    "4, read 1: 2f+1 equal answers end a read",
+    fast=True,
+    features=("loss", "one_way", "contention"),
+    lies=("any_old",),
+    byzantine_nodes=1,
+)
 def _read_f_plus_1_equal(patches: Patches) -> None:
     def make(compare: Any) -> Any:
         def mutant(self: ReadBatch, now_us: int) -> None:
@@ -70,7 +76,7 @@ def _no_write_back(patches: Patches) -> None:
     patches.set(FullRead, "_evaluate", mutant)
 
 
-@add("4, good set: the highest entry of q answers is not enough", features_add=("evict",))
+@add("4, good set: the highest entry of q answers is not enough", scenario="only_floors_remain")
 def _highest_of_q(patches: Patches) -> None:
     def mutant(answers: dict[int, Answer], q: int) -> list[tuple[Entry, set[int]]]:
         entries: dict[bytes, tuple[Entry, set[int]]] = {}

@@ -114,8 +114,8 @@ def _recovery_takes_any(patches: Patches) -> None:
 
 @add(
     "7, kinds of start: a store that may lack its last writes does not count as stored state",
-    features_add=("wipe",),
-    features_drop=("lull",),
+    features=("wipe", "ambush", "loss"),
+    faults=12,
 )
 def _torn_log_trusted(patches: Patches) -> None:
     patches.set(NodeProcess, "trusts_what_is_left", lambda self: True)

@@ -138,7 +138,7 @@ class Director:
             yield _LOOK_US
 
     def found(self, read: Op) -> Iterator[int]:
-        """Wait for a read that has to find its key in a run without other faults. Checkers would excuse its miss."""
+        """Wait for an operation that has to find its key in a run without other faults. Checkers allow more."""
         yield from self.ended(read)
         if self.cluster.config.features in ((), ("repair",)) and read.outcome != OK:
             self.cluster.fail("liveness", f"{describe(read)} had to find its key")

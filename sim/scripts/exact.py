@@ -185,7 +185,7 @@ def _let_behind_miss(director: Director, word: str, *held: type[m.Reply], first_
     director.cut([director.writer, director.reader], director.behind)
     director.hold(m.ReadFullReply, director.cluster.nodes, director.behind, *held)
     yield from director.ended(director.start_exact(director.writer, word))
-    for turn in range(16):
+    for turn in range(24):
         yield director.op_time_us
         if first_ttl_us and turn == 2:
             pass_over_key(director)

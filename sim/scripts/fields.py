@@ -50,7 +50,7 @@ def two_generations(director: Director) -> Iterator[int]:
 def field_across_epochs(director: Director) -> Iterator[int]:
     """A client reads a field whose writer still waits for the answers to its commit. Then the epoch ends.
 
-    The writer has to commit the same entry again. Otherwise it would give the key up, with all its fields.
+    The writer has to commit the same entry again. It may not propose the field twice, so the write would fail.
     """
     writer, nodes = director.writer, director.cluster.nodes
     yield from director.ended(director.start_keyed(writer, "put 1"))
@@ -59,7 +59,11 @@ def field_across_epochs(director: Director) -> Iterator[int]:
     yield director.between(10_000, 20_000)
     yield from director.ended(director.start_keyed(director.reader, "read"))
     director.order(amend.successor_of(director.cluster.chain[-1]), director.keepers[0])
-    yield from director.ended(op)
+    epoch = writer.configuration.epoch
+    while writer.configuration.epoch == epoch and op.outcome == PENDING and not op.detail:
+        yield 1_000
+    director.release(nodes, [writer])
+    yield from director.found(op)
     yield from director.found(director.start_keyed(director.reader, "read"))
 
 

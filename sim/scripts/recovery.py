@@ -73,6 +73,8 @@ def taken_and_lost(director: Director) -> Iterator[int]:
     while (held := node.node.slots.current.get(slot)) is before or held is None:
         yield director.between(1_000, 3_000)
     director.role.shown = director.entry(held.stamp)
+    director.hold(m.Commit, [director.reader], director.behind)
+    director.cut(director.behind, director.liars)
     yield from director.ended(director.start(director.reader, "read"))
     director.role.shown = older
     director.cut([node], director.keepers)
@@ -152,7 +154,7 @@ def deleted_at_one_node(director: Director) -> Iterator[int]:
     """Only one node gets a deletion, and reaps it. It then takes the older entry that all its peers show (§16)."""
     director.forgetful.reap_early()
     for liar in director.liars:
-        liar.role = None
+        liar.role, liar.lies_to_peers = None, False
     yield from director.write_first_entry()
     others = [node for node in director.cluster.nodes if node is not director.forgetful]
     director.cut([director.forgetful], others)

@@ -35,9 +35,11 @@ def test_seeds_that_fail_without_the_mutant_catch_nothing(monkeypatch: pytest.Mo
 
 @pytest.mark.thorough
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("name", [name for name, each in MUTANTS.items() if "scenario" not in each.aim])
+@pytest.mark.parametrize(
+    "name", [name for name, each in MUTANTS.items() if each.aim.get("scenario") in (None, "half_written")]
+)
 def test_a_seed_catches_each_mutant(name: str) -> None:
-    """Mutants that need a script are left out, because tests/sim/test_scripts.py covers them."""
+    """Mutants of other scripts are left out, because tests/sim/test_scripts.py covers them."""
     assert hunt_one(name, 400, first=LIKELY_SEEDS.get(name, 1)).checker
 
 

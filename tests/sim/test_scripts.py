@@ -21,7 +21,8 @@ from sim.world.network import Network, graph_of
 from sim.world.record import Record
 
 SEEDS = range(5)
-SCRIPTED_MUTANTS = [name for name, mutant in MUTANTS.items() if "scenario" in mutant.aim]
+# The seeds of half_written play different cases, so test_mutants.py hunts for its mutants.
+SCRIPTED_MUTANTS = [name for name, each in MUTANTS.items() if each.aim.get("scenario") not in (None, "half_written")]
 
 
 @pytest.mark.parametrize("name", SCRIPTS)
