@@ -21,6 +21,7 @@ from quorumcache.core.model import (
     value_hash_of,
 )
 from quorumcache.core.proofs.certificate import intent_string
+from quorumcache.core.types.base import base_slot_of
 
 
 class Draft(msgspec.Struct, frozen=True, eq=False):
@@ -54,7 +55,7 @@ def draft(context: Context, group: Group, writes: list[PendingWrite], now_us: in
     nonce = context.nonce
     common = stamp_of(time_us, writer, nonce)
     # Read all times first. `note_ahead` may forget another slot of this batch, whose stamp could then repeat.
-    ahead_us = [context.ahead_of(write.slot) for write in writes]
+    ahead_us = [context.ahead_of(_timed_by(context, x) if isinstance(x, FieldWrite) else x.slot) for x in writes]
     for i, write in enumerate(writes):
         stamp = common
         least_us = max(write.time_min_us, ahead_us[i] + STAMP_STEP_US)
@@ -81,7 +82,7 @@ def draft(context: Context, group: Group, writes: list[PendingWrite], now_us: in
                 least_us, stamp = TIME_US_MAX, stamp_of(TIME_US_MAX, writer, context.random_u64())
             else:
                 stamp = stamp_of(least_us, writer, nonce)
-            context.note_ahead(write.slot, least_us, now_us)
+            context.note_ahead(_timed_by(context, write), least_us, now_us)
         value = write.value if write.seal is None else write.seal(write.slot, stamp, write.value)
         salted = salts[i * SALT_BYTES : (i + 1) * SALT_BYTES] + value
         header = encode_header(
@@ -103,6 +104,12 @@ def draft(context: Context, group: Group, writes: list[PendingWrite], now_us: in
     root = merkle.root_of(leaves)
     signature = context.sign(intent_string(context.configuration.digest, group.id, root))
     return Draft(writer, headers, all_salted, stamps, leaves, root, signature)
+
+
+def _timed_by(context: Context, write: PendingWrite) -> bytes:
+    """Return the slot in which the client's times have to rise. All siblings of a key share one (§6, writer 2)."""
+    is_sibling = isinstance(write, FieldWrite) and context.type_of(write.slot).replaces
+    return base_slot_of(write.slot) if is_sibling else write.slot
 
 
 def _fenced_stamp(context: Context, write: PendingWrite, fence: Fence, now_us: int) -> bytes:
