@@ -145,6 +145,7 @@ SCRIPT_NEEDS: Final = {
     "recovered_late": Needs("map"),
     "missed_below_the_floor": Needs("map", keeps_state=True),
     "half_written": Needs("exact"),
+    "replaced_sibling": Needs("siblings"),
 }
 
 

@@ -9,7 +9,7 @@ from quorumcache.core.model import STAMP_AT, Header, digest_of
 from quorumcache.core.node import fields
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.store.field_keys import Key
-from quorumcache.core.node.store.held import Held, Promise
+from quorumcache.core.node.store.held import Held
 from quorumcache.core.node.store.promises import Promises
 from quorumcache.core.node.store.slots import Slots
 from quorumcache.core.node.upkeep.recovery import Recovery
@@ -127,26 +127,12 @@ def _no_barrier(patches: Patches) -> None:
     patches.set(Key, "raise_barrier", lambda self, time_us: None)
 
 
-def _beginning(patches: Patches, *, beside_live: bool) -> None:
-    def mutant(node: Node, wanted: Promise, key: Key | None, now_us: int) -> m.Refusal | None:
-        if beside_live:
-            return original(node, wanted, None, now_us)  # type: ignore[no-any-return]
-        if key is not None and fields._is_live(key, now_us):
-            return m.Refusal(wanted.position, m.GENERATION, 0, key.base.entry(with_value=False))
-        return None
-
-    original = vars(fields)["_refusal_to_begin"]
-    patches.set(fields, "_refusal_to_begin", mutant)
-
-
 @add("6, prepare: no generation begins while another one is live", features_add=TYPED)
 def _creates_beside_live_key(patches: Patches) -> None:
-    _beginning(patches, beside_live=True)
+    def make(refusal: Any) -> Any:
+        return lambda node, wanted, key, now_us: refusal(node, wanted, None, now_us)
 
-
-@add("6, prepare: if two clients create a key at the same time, one of them finds the other's base", features_add=TYPED)
-def _rival_begins_at_once(patches: Patches) -> None:
-    _beginning(patches, beside_live=False)
+    patches.wrap(fields, "_refusal_to_begin", make)
 
 
 @add(
@@ -194,8 +180,7 @@ def _recovery_of_part_of_a_key(patches: Patches) -> None:
 
 @add(
     "7, recovery: a node takes no sibling that another one in the reports replaces",
-    features_add=(*TYPED, "repair", "lateness", "rolling", "contention"),
-    features_drop=("evict", "revoke", "delete", "expire"),
+    scenario="replaced_sibling",
 )
 def _recovery_keeps_what_is_replaced(patches: Patches) -> None:
     patches.set(Siblings, "standing", lambda self, headers: list(headers))

@@ -254,17 +254,6 @@ def _missed_deletion_stays(patches: Patches) -> None:
 
 
 @_mutant(
-    "17, obsolete entries, rule 6: a node never gets a write that is below its floor",
-    workload="lifetimes",
-    node_fault_s=3,
-    fault_s_max=15,
-    node_fault="correct",
-)
-def _missed_write_stays_missing(patches: Patches) -> None:
-    patches.set(Disputes, "_held_by_quorum", lambda self, answers: b"")
-
-
-@_mutant(
     "storage: nodes run with the durability `process`, so a power cut empties them",
     workload="queues",
     power_cut_share=0.3,

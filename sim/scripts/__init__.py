@@ -67,5 +67,6 @@ SCRIPTS: Final = {
         lasting.recovered_late,
         lasting.missed_below_the_floor,
         abandoned.half_written,
+        fields.replaced_sibling,
     )
 }

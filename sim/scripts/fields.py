@@ -34,6 +34,18 @@ def part_of_a_key(director: Director) -> Iterator[int]:
     yield from director.ended(director.start_keyed(director.reader, "touch"))
 
 
+def replaced_sibling(director: Director) -> Iterator[int]:
+    """Some correct nodes miss that a sibling was replaced. A recovering node must not keep both siblings."""
+    for what in ("blind", "read"):
+        yield from director.ended(director.start_keyed(director.writer, what))
+    yield director.between(5_000, 20_000)
+    director.cut([director.writer], director.behind)
+    director.hold(m.OutlineReply, director.cluster.nodes, director.behind)
+    yield from director.ended(director.start_keyed(director.writer, "resolve"))
+    yield from director.wipe()
+    yield from director.until_recovery_asks()
+
+
 def two_generations(director: Director) -> Iterator[int]:
     """Some correct nodes miss that a map was deleted and written again. A recovering node must not take their field."""
     yield from director.ended(director.start_keyed(director.writer, "put 1"))
