@@ -15,7 +15,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable
-from functools import partial
+from functools import partial, update_wrapper
 from types import SimpleNamespace
 from typing import Any, Final
 
@@ -55,7 +55,7 @@ class Clock:
         for name in ("monotonic", "time", "perf_counter"):
             read_ns = getattr(self, f"{name}_ns")
             setattr(time, f"{name}_ns", read_ns)
-            setattr(time, name, partial(lambda read_ns: read_ns() / 1e9, read_ns))
+            setattr(time, name, update_wrapper(partial(lambda read_ns: read_ns() / 1e9, read_ns), getattr(time, name)))
         time.sleep = self.sleep
         if hasattr(time, "clock_gettime_ns"):
             time.clock_gettime_ns = lambda _which: self.monotonic_ns()
