@@ -72,6 +72,11 @@ class Liveness(Checker):
                 if any(x.header.writer in dead | self.view.evil_writers for x in node.node.slots.open.get(base, ())):
                     self._contested_us[base] = self.view.now_us
 
+    def started(self, op: Op) -> None:
+        """Record whether the key is partly lost. A liar may let its holders give it up too late for this write."""
+        if op.phase in ("final", "race") or self.view.reachable:
+            op.known[self.name] = self._partial_loss(op)
+
     def ended(self, op: Op) -> None:
         """Check the operation's time, and its result if no fault can excuse a failure."""
         assert op.end_us is not None
@@ -87,23 +92,25 @@ class Liveness(Checker):
             self.leave_out("keys that nodes have no room for")
         elif op.type == "exact" and (excuse := excuse_if_blocked(self.view, op.slot)):
             self.leave_out(excuse)
-        elif not self._is_partly_lost(op):
+        elif loss := op.known.get(self.name) or self._partial_loss(op):
+            self.leave_out(loss)
+        else:
             self.fail(f"{describe(op)} failed although the network had healed")
 
-    def _is_partly_lost(self, op: Op) -> bool:
-        """Return whether the run has cost some nodes the key of a write, but too few to let the others give it up."""
+    def _partial_loss(self, op: Op) -> str:
+        """Return the run's excuse if some nodes lost a write's key, but too few for the others to give it up."""
         view = self.view
         if op.type in ("", "exact") or op.kind == "read" or (op.kind, op.slot) == ("delete", op.base):
-            return False
+            return ""
         members = map(view.node_at, view.configuration.group_of(op.base).members)
         correct = [node.node.slots for node in members if not (node.is_byzantine or node.down)]
         holders = [slots for slots in correct if op.base in slots.keys]
         if not holders or len(holders) >= view.configuration.q:
-            return False
+            return ""
         time_us = max(stamp_time(slots.keys[op.base].generation) for slots in holders)
         witnesses = sum(slots not in holders and not slots.shard(op.base).recovering for slots in correct)
         needed = 1 if all(slots.has_evicted_since(op.base, time_us) for slots in holders) else view.configuration.f + 1
-        return (witnesses < needed or op.kind == "touch") and self.may_be_lost(op.base, time_us)
+        return view.excuse_for_loss(op.base, time_us) if witnesses < needed or op.kind == "touch" else ""
 
     def _is_inexcusable(self, op: Op) -> bool:
         """Return whether the operation failed because answers were missing, and not for lack of rights or room."""
@@ -116,6 +123,9 @@ class Liveness(Checker):
         if op.kind != "read" and op.slot != op.base and self._held_us.get(op.base, 0) >= op.start_us:
             # §6, "What a generation does not promise".
             self.leave_out("writes of keys that a Byzantine writer holds")
+            return False
+        if loss := op.known.get(self.name) or self._partial_loss(op):
+            self.leave_out(loss)
             return False
         if op.type and op.outcome == UNKNOWN and self._contested_us.get(op.base, 0) >= op.start_us:
             self.leave_out("new keys whose rival creator died or lies")  # §6, commit 6

@@ -62,10 +62,10 @@ def test_a_seed_that_found_a_bug_passes(entry: dict[str, Any]) -> None:
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize("seed", [6800, 10929, 8001069])
-def test_a_distant_writer_of_a_field_does_not_starve(seed: int) -> None:
-    """In these seeds the key is also held or deleted meanwhile, which would excuse a failure."""
-    found = sim.run(SimConfig(), seed)
+@pytest.mark.parametrize(("seed", "lying_writers"), [(6800, 0), (10929, None), (8001069, 0)])
+def test_a_distant_writer_of_a_field_does_not_starve(seed: int, lying_writers: int | None) -> None:
+    """No write may need an excuse. Lying writers could contest each new generation (§6, commit 6)."""
+    found = sim.run(SimConfig(byzantine_writers=lying_writers), seed)
     assert (found.violations, found.raw.excuses["liveness"]) == ([], "")
 
 

@@ -18,9 +18,10 @@ from quorumcache.core.client.fields.refusal import (
     should_wait_for_base,
 )
 from quorumcache.core.client.full_read import commit_of
+from quorumcache.core.client.operation import NEVER_US
 from quorumcache.core.client.outcome import NO_PERMISSION, UNAVAILABLE, Failed
 from quorumcache.core.client.pending_write import FieldWrite, PendingWrite
-from quorumcache.core.client.refusal import raise_time
+from quorumcache.core.client.refusal import BACKOFF_US, raise_time
 from quorumcache.core.client.write import ASKED, CERTIFIED, LEFT, CommitPart, Refused, WriteBatch
 from quorumcache.core.config import Group
 from quorumcache.core.model import STAMP_BYTES, Certificate, Entry
@@ -33,13 +34,15 @@ _BASES_GIVEN_MAX: Final = 3
 class FieldBatch(WriteBatch):
     """A batch with bases, fields or tombstones of keys with fields. It may have writes of registers too."""
 
-    __slots__ = ("_certified_bases", "_generations", "_gone", "_without_base")
+    __slots__ = ("_certified_bases", "_generations", "_gone", "_recommit_us", "_without_base")
 
     def __init__(
         self, context: Context, generations: Generations, group: Group, writes: list[PendingWrite], now_us: int
     ) -> None:
         super().__init__(context, group, writes, now_us)
         self._generations = generations
+        #: When to ask again the nodes that could not confirm a field yet.
+        self._recommit_us = NEVER_US
         self._certified_bases: set[bytes] = set()
         #: The id of a commit -> the place of a field in it -> the nodes that have dropped its generation.
         self._gone: dict[int, dict[int, set[int]]] = {}
@@ -173,6 +176,10 @@ class FieldBatch(WriteBatch):
                 if code in (m.OTHER, m.EVICTED) and isinstance(self._writes[part.positions[at]], FieldWrite):
                     gone.setdefault(at, set()).add(node)
                     places.discard(at)
+        if m.RECOVERING in codes:
+            # A rival withdraws its base much sooner than a silent node is asked again (§6, commit 6).
+            self._recommit_us = min(self._recommit_us, now_us + max(BACKOFF_US, (now_us - part.sent_us) // 4))
+            self._schedule(now_us)
         if m.NO_BASE in codes:
             self._give_bases(part, node)
         return places
@@ -230,13 +237,22 @@ class FieldBatch(WriteBatch):
     # --- timers ---
 
     def _timer_us(self, now_us: int) -> int:
-        timer_us = super()._timer_us(now_us)
+        timer_us = min(super()._timer_us(now_us), self._recommit_us)
         for request_id, part in self._commits.items():
             for at, nodes in self._gone_in(request_id).items():
                 write = self._writes[part.positions[at]]
                 if self._states[part.positions[at]] == CERTIFIED and isinstance(write, FieldWrite):
                     timer_us = min(timer_us, max(now_us + 1, self._relearn_at_us(part, write, len(nodes))))
         return timer_us
+
+    def wake(self, now_us: int) -> None:
+        """Also repeat the commits that nodes could not confirm yet."""
+        if now_us >= self._recommit_us:
+            self._recommit_us = NEVER_US
+            for part in self._commits.values():
+                if part.partial and now_us < self.end_us:
+                    self._resend_commit(part, tuple(part.partial))
+        super().wake(now_us)
 
     def _drop_overdue(self, now_us: int) -> None:
         super()._drop_overdue(now_us)
