@@ -156,7 +156,9 @@ def churn(mib: int, *, tls: bool) -> dict[str, float]:
 async def states(entries: int, size: int, batch: int, storage: str, *, tls: bool) -> dict[str, float]:
     """Measure a node with this many entries: after clients wrote them, after a restart, and after recovery."""
     figures = {}
-    async with LocalCluster(processes=True, storage=storage, shards=1024, bytes_max=16 << 30, tls=tls) as cluster:
+    async with LocalCluster(
+        processes=True, storage=storage, shards=1024, bytes_max=16 << 30, tls=tls, namespaces=()
+    ) as cluster:
 
         async def settled(count: int) -> dict[str, Any]:
             while True:

@@ -82,7 +82,9 @@ def is_refilled(entries: int) -> Callable[[dict[str, Any]], bool]:
 
 async def run(entries: int, size: int, shards: int, seconds: float) -> None:
     """Run all measurements, and print them."""
-    async with LocalCluster(processes=True, storage="sqlite", bytes_max=4 << 30, shards=shards) as cluster:
+    async with LocalCluster(
+        processes=True, storage="sqlite", bytes_max=4 << 30, shards=shards, namespaces=()
+    ) as cluster:
         client = await cluster.client()
         await until(cluster, lambda status: not status["shards_recovering"])
         empty = resident_bytes(cluster.pid(NODE))

@@ -182,7 +182,9 @@ async def _data_bytes(requests: list[Request], namespace: str | None, tasks: int
     sizes = {request.key: request.size_bytes for request in requests}
     once = _Run([Request(key, size) for key, size in sizes.items()], value_bytes_max)
     async with (
-        LocalCluster(processes=True, namespace=namespace or "default", bytes_max=MEMORY_BYTES_MAX) as local,
+        LocalCluster(
+            processes=True, namespace=namespace or "default", namespaces=(), bytes_max=MEMORY_BYTES_MAX
+        ) as local,
         await local.client() as client,
     ):
         async with asyncio.TaskGroup() as group:
@@ -205,7 +207,7 @@ async def _client(
             yield client
         return
     async with (
-        LocalCluster(processes=True, namespace=namespace or "default", bytes_max=bytes_max) as local,
+        LocalCluster(processes=True, namespace=namespace or "default", namespaces=(), bytes_max=bytes_max) as local,
         await local.client() as client,
     ):
         if bytes_max < MEMORY_BYTES_MAX:

@@ -13,12 +13,14 @@ import signal
 import sys
 import tempfile
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from pathlib import Path
 from types import MappingProxyType, TracebackType
-from typing import Any, Final, Self
+from typing import Any, Final, Self, TypeVar
 
 from quorumcache.client import Client
+from quorumcache.client.sync.client import SyncClient
+from quorumcache.client.sync.loop_thread import LoopThread
 from quorumcache.core.config import (
     Configuration,
     Limits,
@@ -31,6 +33,7 @@ from quorumcache.core.config import (
 )
 from quorumcache.core.node.state import NodeLimits
 from quorumcache.errors import Misuse, QuorumCacheError
+from quorumcache.files.founding import NAMESPACES
 from quorumcache.net.http_server import free_ports
 from quorumcache.node import RunningNode
 from quorumcache.storage import storage_of
@@ -42,6 +45,8 @@ from quorumcache.testing.relay import Relays
 from quorumcache.testing.timeline import LOCAL_GRACE_S, OP_TIME_S, Span, node_of, parse_timeline
 from quorumcache.wire.keys import SigningKey
 
+T = TypeVar("T")
+
 START_S_MAX: Final = 30.0
 STOP_S_MAX: Final = 5.0
 PIPE_LINE_BYTES_MAX: Final = 1 << 22
@@ -51,10 +56,14 @@ LIAR_JUDGES: Final[list[Callable[[int, str, int], None]]] = []
 
 
 class LocalCluster:
-    """A cluster of 3f+1 nodes on loopback, as an async context manager.
+    """A cluster of 3f+1 nodes on loopback, as a context manager.
 
         async with LocalCluster(f=1) as cluster, await cluster.client() as client:
             await client.set("greeting", b"hello")
+
+        with LocalCluster() as cluster:  # Without asyncio, the cluster runs in a thread.
+            cluster.run(cluster.kill(0))
+            cluster.sync_client().set("greeting", b"hello")
 
     By default, all nodes run in this process and event loop, which starts fastest. With `processes=True`, each node is
     a process of its own. `pause` and `resume` need that.
@@ -63,7 +72,8 @@ class LocalCluster:
     stored entries (see `quorumcache.storage.DURABILITIES`).
 
     - `writers`: names of writers. Each gets its own key.
-    - `namespace`, `namespaces`: the default namespace, and further ones.
+    - `namespace`, `namespaces`: the default namespace, and further ones. Without `namespaces`, the further ones are
+      those of a new cluster: "counters", "sets", "maps", "siblings" and "exact".
     - `rights`: rights in addition to those of the namespaces' writers and readers.
     - `limits`: limits of writers, by name.
     - `byzantine`: the behaviour of each node that lies from the start, by its index (see
@@ -83,7 +93,7 @@ class LocalCluster:
         processes: bool = False,
         writers: Sequence[str] = ("default",),
         namespace: str = "default",
-        namespaces: Sequence[NamespaceInfo] = (),
+        namespaces: Sequence[NamespaceInfo] | None = None,
         rights: Sequence[RightInfo] = (),
         limits: Mapping[str, Limits] = MappingProxyType({}),
         byzantine: Mapping[int, str] | None = None,
@@ -101,6 +111,8 @@ class LocalCluster:
     ) -> None:
         count = 3 * f + 1
         self.f = f
+        if namespaces is None:
+            namespaces = [info for info in NAMESPACES[1:] if info.name != namespace]
         self._timeline = None if timeline is None else parse_timeline(timeline, count, [lie.name for lie in LIES])
         self.processes = processes or timeline is not None
         storage = storage or ("memory" if timeline is None else "sqlite")
@@ -155,6 +167,8 @@ class LocalCluster:
         #: Nodes that ran before. They may have forgotten something, so their next start is not a first start.
         self._used: set[int] = set()
         self._clients: list[Client] = []
+        self._sync_clients: list[SyncClient] = []
+        self._thread: LoopThread | None = None
 
     @property
     def configuration(self) -> Configuration:
@@ -182,6 +196,41 @@ class LocalCluster:
         for judge in LIAR_JUDGES if kind is None else ():
             for node, lie in self._liars.items():
                 judge(node, lie, self._told[node])
+
+    def __enter__(self) -> Self:
+        thread = LoopThread()
+        try:
+            thread.run(self.__aenter__())
+        except BaseException:
+            thread.end()
+            raise
+        self._thread = thread
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, value: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        thread, self._thread = self._thread, None
+        assert thread is not None
+        with contextlib.ExitStack() as stack:
+            stack.callback(thread.end, lambda: self.__aexit__(kind, value, trace))
+            while self._sync_clients:
+                stack.callback(self._sync_clients.pop().close)
+
+    def run(self, call: Coroutine[Any, Any, T]) -> T:
+        """Return the result of an async method inside a plain `with`: `cluster.run(cluster.lies_told())`."""
+        if self._thread is None:
+            call.close()
+            raise Misuse("run works inside `with LocalCluster()`. Inside `async with`, await the call")
+        return self._thread.run(call)
+
+    def sync_client(self, writer: str | None = "default", **options: Any) -> SyncClient:
+        """Return a connected blocking client inside a plain `with`. The arguments are those of `client`."""
+        if self._thread is None:
+            raise Misuse("sync_client works inside `with LocalCluster()`. Inside `async with`, await cluster.client()")
+        client = SyncClient(self.signed, key=None if writer is None else self._key_of(writer), **options)
+        self._sync_clients.append(client)
+        return client.__enter__()
 
     async def client(self, writer: str | None = "default", **options: Any) -> Client:
         """Return a connected client that writes with the key of `writer`. With None, it can only read.

@@ -1,17 +1,19 @@
 """pytest fixtures. Put `pytest_plugins = ["quorumcache.testing.pytest_plugin"]` into conftest.py.
 
-They need pytest-asyncio. The plugin also warns if a lying node of any `LocalCluster` told no lie.
+The async fixtures need pytest-asyncio. The plugin warns if a lying node of any `LocalCluster` told no lie.
 The word PYTEST_DONT_REWRITE allows an import of this module before pytest loads it.
 """
 
 from __future__ import annotations
 
 import warnings
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
+from importlib.util import find_spec
 
-import pytest_asyncio
+import pytest
 
 from quorumcache.client import Client
+from quorumcache.client.sync.client import SyncClient
 from quorumcache.testing.local import LIAR_JUDGES, LocalCluster
 
 
@@ -40,15 +42,30 @@ def pytest_unconfigure() -> None:
     LIAR_JUDGES.remove(warn_if_no_lie)
 
 
-@pytest_asyncio.fixture
-async def quorumcache_cluster() -> AsyncIterator[LocalCluster]:
-    """Provide a new cluster of four nodes (f = 1) in this process for each test."""
-    async with LocalCluster() as cluster:
+@pytest.fixture
+def quorumcache_sync_cluster() -> Iterator[LocalCluster]:
+    """Provide a new cluster of four nodes (f = 1) in a thread, for a test that is not async."""
+    with LocalCluster() as cluster:
         yield cluster
 
 
-@pytest_asyncio.fixture
-async def quorumcache_client(quorumcache_cluster: LocalCluster) -> AsyncIterator[Client]:
-    """Provide a client of `quorumcache_cluster` that may write."""
-    async with await quorumcache_cluster.client() as client:
-        yield client
+@pytest.fixture
+def quorumcache_sync_client(quorumcache_sync_cluster: LocalCluster) -> SyncClient:
+    """Provide a blocking client of `quorumcache_sync_cluster` that may write."""
+    return quorumcache_sync_cluster.sync_client()
+
+
+if find_spec("pytest_asyncio"):
+    import pytest_asyncio
+
+    @pytest_asyncio.fixture
+    async def quorumcache_cluster() -> AsyncIterator[LocalCluster]:
+        """Provide a new cluster of four nodes (f = 1) in this process for each test."""
+        async with LocalCluster() as cluster:
+            yield cluster
+
+    @pytest_asyncio.fixture
+    async def quorumcache_client(quorumcache_cluster: LocalCluster) -> AsyncIterator[Client]:
+        """Provide a client of `quorumcache_cluster` that may write."""
+        async with await quorumcache_cluster.client() as client:
+            yield client

@@ -110,7 +110,9 @@ async def test_a_watch_resumes_from_its_token(cluster: LocalCluster) -> None:
 
 async def test_restarted_nodes_cause_a_gap() -> None:
     # A watch returns to a restarted node within op_time.
-    cluster = LocalCluster(tls=False, max_skew=0.02, op_time=1.5, grace=0.05, byzantine={1: "forged-value"})
+    cluster = LocalCluster(
+        tls=False, max_skew=0.02, op_time=1.5, grace=0.05, byzantine={1: "forged-value"}, namespaces=()
+    )
     async with cluster, await cluster.client() as client, client.watch(interval=0.01) as watch:
         for node in (0, 2):
             await cluster.kill(node)

@@ -134,7 +134,7 @@ async def test_restarts_and_new_values_convict_nobody() -> None:
     The node has forgotten its entries. It signs with another incarnation, which says so.
     """
     slots = (slot_of(b"default", b"k"), slot_of(b"default", b"never"))
-    async with LocalCluster(writers=("a",), tls=False) as cluster:
+    async with LocalCluster(writers=("a",), tls=False, namespaces=()) as cluster:
         memory: Memory = {}
         async with await cluster.client("a") as client:
             for value in (b"1", b"2"):

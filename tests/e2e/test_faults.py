@@ -127,7 +127,7 @@ async def test_with_f_plus_one_nodes_gone_operations_fail_and_nothing_is_wrong()
 
 async def test_a_restarted_node_recovers_and_never_makes_a_read_stale() -> None:
     """§7: A restarted node is empty, sets a floor, and recovers the entries that its group holds."""
-    async with LocalCluster(processes=True, writers=("a", "b"), op_time=2.5) as cluster:
+    async with LocalCluster(processes=True, writers=("a", "b"), op_time=2.5, namespaces=()) as cluster:
         async with await cluster.client("a") as client:
             await client.set_many({f"quiet {i}": b"kept" for i in range(100)})
         async with _loaded(cluster) as load:

@@ -139,7 +139,7 @@ async def test_calls_neither_fail_nor_miss_while_nodes_restart_one_by_one(proces
         return rounds
 
     op_time = 2.0 if storage == "memory" else 10.0
-    async with LocalCluster(processes=processes, storage=storage, op_time=op_time, shards=16) as cluster:
+    async with LocalCluster(processes=processes, storage=storage, op_time=op_time, shards=16, namespaces=()) as cluster:
         clients = [await cluster.client() for _ in range(2)]
         await clients[0].set_many(values)
         using = [asyncio.create_task(use(client)) for client in clients]

@@ -98,6 +98,7 @@ async def test_all_nodes_killed_at_random_points_under_load_lose_nothing_acknowl
         storage="sqlite",
         durability=durability,
         tls=False,
+        namespaces=(),
     ) as cluster:
         clients = [await cluster.client(name) for name in ("a", "b", None)]
         for key in KEYS:
@@ -128,7 +129,7 @@ async def test_all_nodes_killed_at_random_points_under_load_lose_nothing_acknowl
 
 
 async def test_cleanly_stopped_nodes_restart_with_their_data() -> None:
-    async with LocalCluster(storage="sqlite", tls=False) as cluster:
+    async with LocalCluster(storage="sqlite", tls=False, namespaces=()) as cluster:
         async with await cluster.client() as client:
             await client.set_many(dict.fromkeys(KEYS, b"kept"))
             await client.delete(KEYS[0])
@@ -171,7 +172,7 @@ async def test_a_wiped_or_damaged_node_starts_as_one_without_stored_state() -> N
     Reads go on meanwhile.
     """
     async with (
-        LocalCluster(processes=True, storage="sqlite", op_time=3.0, tls=False) as cluster,
+        LocalCluster(processes=True, storage="sqlite", op_time=3.0, tls=False, namespaces=()) as cluster,
         await cluster.client() as client,
     ):
         await client.set_many(dict.fromkeys(KEYS, b"kept"))
@@ -201,7 +202,7 @@ async def test_full_disks_refuse_writes_until_there_is_room_and_reads_continue()
     A refused write does not show up later.
     """
     async with (
-        LocalCluster(processes=True, storage="sqlite", op_time=3.0, tls=False) as cluster,
+        LocalCluster(processes=True, storage="sqlite", op_time=3.0, tls=False, namespaces=()) as cluster,
         await cluster.client() as client,
     ):
         await client.set_many(dict.fromkeys(KEYS, b"before"))
@@ -275,7 +276,7 @@ async def test_with_power_a_reply_waits_until_its_data_is_on_disk() -> None:
 
 async def test_a_node_ends_after_a_failed_sync_and_restarts_without_its_stored_state() -> None:
     async with (
-        LocalCluster(storage="sqlite", durability="power", tls=False) as cluster,
+        LocalCluster(storage="sqlite", durability="power", tls=False, namespaces=()) as cluster,
         await cluster.client() as client,
     ):
         await client.set_many(dict.fromkeys(KEYS, b"kept"))
@@ -295,7 +296,7 @@ async def test_a_node_ends_after_a_failed_sync_and_restarts_without_its_stored_s
 
 
 async def test_a_node_does_not_start_in_another_nodes_data_directory() -> None:
-    async with LocalCluster(storage="sqlite", tls=False) as cluster:
+    async with LocalCluster(storage="sqlite", tls=False, namespaces=()) as cluster:
         taken = cluster.data_directory(1)
         await cluster.kill(0)
         cluster.data_directory = lambda node: taken  # type: ignore[method-assign]

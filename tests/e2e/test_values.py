@@ -47,7 +47,10 @@ def queries_of(node: RunningNode) -> list[int]:
 
 
 async def test_values_that_exceed_memory_stay_readable_also_after_a_restart() -> None:
-    async with LocalCluster(storage="sqlite", bytes_max=MEMORY, tls=False) as cluster, await cluster.client() as client:
+    async with (
+        LocalCluster(storage="sqlite", bytes_max=MEMORY, tls=False, namespaces=()) as cluster,
+        await cluster.client() as client,
+    ):
         await fill(client)
         assert await client.get_many(list(VALUES)) == VALUES
         for node in range(4):
@@ -86,7 +89,7 @@ async def test_the_values_of_one_frame_are_fetched_with_one_query() -> None:
 
 async def test_a_wiped_node_recovers_from_peers_whose_values_are_on_disk() -> None:
     async with (
-        LocalCluster(storage="sqlite", bytes_max=MEMORY, op_time=1.0, tls=False) as cluster,
+        LocalCluster(storage="sqlite", bytes_max=MEMORY, op_time=1.0, tls=False, namespaces=()) as cluster,
         await cluster.client() as client,
     ):
         await fill(client)
@@ -130,7 +133,10 @@ async def test_a_damaged_value_stops_the_node_and_is_never_shown() -> None:
 
     The next start does not trust the database.
     """
-    async with LocalCluster(storage="sqlite", bytes_max=MEMORY, tls=False) as cluster, await cluster.client() as client:
+    async with (
+        LocalCluster(storage="sqlite", bytes_max=MEMORY, tls=False, namespaces=()) as cluster,
+        await cluster.client() as client,
+    ):
         await fill(client)
         node = cluster.node(0)
         with sqlite3.connect(cluster.data_directory(0) / "entries.sqlite") as database:

@@ -22,7 +22,7 @@ async def test_a_survivor_without_a_quorum_lives_but_is_not_ready(
 ) -> None:
     caplog.set_level(logging.INFO)
     monkeypatch.setattr(peer_watch, "UNANSWERED_PINGS_MAX", 10_000)  # Otherwise a slow machine could lose a peer.
-    async with LocalCluster(tls=False) as cluster:
+    async with LocalCluster(tls=False, namespaces=()) as cluster:
         node = cluster.node(0)
         url = f"http://{node.info.address}"
         await until(lambda: all(peer.has_session for peer in node._peer_watch._peers.values()))

@@ -149,7 +149,7 @@ async def test_a_backup_and_a_restore_of_maps_alone_include_the_maps_that_have_m
 async def test_a_follower_notices_when_too_many_feeds_have_a_gap() -> None:
     heard: list[bytes] = []
     async with (
-        LocalCluster(tls=False) as cluster,
+        LocalCluster(tls=False, namespaces=()) as cluster,
         follow(cluster.configuration, None, "default", heard.extend, timeout_s=30) as follower,
     ):
         await cluster.restart(0)

@@ -141,7 +141,9 @@ async def test_status_tells_what_a_power_cut_will_do_and_what_it_did(
         return (await asyncio.to_thread(run, "status", "--timeout", "10", "--cluster", tmp_path, *options))[1]
 
     monkeypatch.setattr(directory, "boot_id", lambda: "first boot")
-    async with LocalCluster(tls=False, storage="sqlite", durability=durability, op_time=1, shards=2) as cluster:
+    async with LocalCluster(
+        tls=False, storage="sqlite", durability=durability, op_time=1, shards=2, namespaces=()
+    ) as cluster:
         (tmp_path / "cluster.toml").write_text(to_toml(cluster.signed))
         async with await cluster.client() as client:
             await client.set("k", b"v")
@@ -165,7 +167,7 @@ async def test_status_tells_what_a_power_cut_will_do_and_what_it_did(
 
 @pytest.mark.thorough
 async def test_restarts_one_by_one_lose_nothing_and_two_at_once_do() -> None:
-    async with LocalCluster(tls=False, op_time=2, shards=2) as cluster:
+    async with LocalCluster(tls=False, op_time=2, shards=2, namespaces=()) as cluster:
         await (await cluster.client()).set("k", b"v")
         for nodes in ([0], [1], [2, 3]):
             await asyncio.gather(*map(cluster.restart, nodes))

@@ -3,11 +3,13 @@
 import asyncio
 import os
 import signal
+import threading
 
 import pytest
 
-from quorumcache.client import Client
+from quorumcache.client import Client, SyncClient
 from quorumcache.errors import Misuse, QuorumCacheError
+from quorumcache.files.founding import NAMESPACES
 from quorumcache.testing import LocalCluster
 from quorumcache.testing.byzantine import LIES, NAMES
 
@@ -88,3 +90,21 @@ async def test_nodes_stop_even_if_closing_a_client_fails(monkeypatch: pytest.Mon
     host, _, port = cluster.configuration.nodes[0].address.partition(":")
     with pytest.raises(ConnectionRefusedError):
         await asyncio.open_connection(host, port)
+
+
+def test_a_test_without_asyncio_gets_a_cluster_with_all_types(
+    quorumcache_sync_cluster: LocalCluster, quorumcache_sync_client: SyncClient
+) -> None:
+    assert quorumcache_sync_cluster.configuration.namespaces[1:] == NAMESPACES[1:]
+    assert quorumcache_sync_client.namespace("exact").incr("visits") == 1
+    quorumcache_sync_cluster.run(quorumcache_sync_cluster.kill(0))
+    assert quorumcache_sync_cluster.sync_client(None, namespace="exact").get("visits") == b"1"
+
+
+def test_a_plain_with_leaves_no_thread() -> None:
+    before = set(threading.enumerate())
+    with LocalCluster(f=0, tls=False, namespace="exact") as cluster:
+        cluster.sync_client().set("k", b"v")
+    assert set(threading.enumerate()) <= before
+    with pytest.raises(Misuse, match="inside `with"):
+        cluster.run(cluster.lies_told())
