@@ -25,6 +25,7 @@ from sim.study.history import HISTORY_FORMS
 from sim.study.recipe import code_of
 from sim.study.study import Study
 from sim.tracing import trace
+from sim.world.network import TOPOLOGIES
 
 _SHOWN_MAX = 10
 
@@ -68,7 +69,7 @@ def _parser(program: str) -> argparse.ArgumentParser:
     commands = parser.add_subparsers(dest="command", required=True, metavar="COMMAND")
 
     one = commands.add_parser("run", help="run one seed and print what happened")
-    one.add_argument("--seed", type=_count, required=True)
+    one.add_argument("--seed", type=_count, required=True, help="the number that decides the run")
     one.add_argument("--history", type=Path, metavar="FILE", help="save the operations in this file")
     one.add_argument("--page", type=Path, metavar="FILE", help="save an HTML page that steps through the run")
     one.add_argument("--form", choices=HISTORY_FORMS, default="lines", help="the form of the history (default: lines)")
@@ -79,9 +80,9 @@ def _parser(program: str) -> argparse.ArgumentParser:
     one.set_defaults(do=_run)
 
     many = commands.add_parser("seeds", help="run many seeds; exit status 1 if any fails")
-    many.add_argument("--count", type=_count, default=500)
-    many.add_argument("--start", type=_count, default=0)
-    many.add_argument("--jobs", type=_positive, default=1)
+    many.add_argument("--count", type=_count, default=500, help="how many seeds (default: 500)")
+    many.add_argument("--start", type=_count, default=0, help="the first seed (default: 0)")
+    many.add_argument("--jobs", type=_positive, default=1, help="how many processes (default: 1)")
     many.add_argument("--digests", action="store_true", help="print each seed's digest")
     _settings(many)
     many.set_defaults(do=_seeds)
@@ -89,10 +90,10 @@ def _parser(program: str) -> argparse.ArgumentParser:
     bugs = commands.add_parser(
         "mutants", help="put known bugs into the core, one by one, and print the seed that catches each"
     )
-    bugs.add_argument("names", nargs="*", metavar="MUTANT")
+    bugs.add_argument("names", nargs="*", metavar="MUTANT", help="only these mutants (see the command rules)")
     bugs.add_argument("--fast", action="store_true", help="only the mutants that are caught quickly")
     bugs.add_argument("--count", type=_positive, default=2000, help="run at most this many seeds for each mutant")
-    bugs.add_argument("--jobs", type=_positive, default=1)
+    bugs.add_argument("--jobs", type=_positive, default=1, help="how many processes (default: 1)")
     bugs.add_argument("--markdown", action="store_true", help="print the table as Markdown")
     bugs.set_defaults(do=_mutants)
 
@@ -107,6 +108,21 @@ def _parser(program: str) -> argparse.ArgumentParser:
 
 
 _HELP = {
+    "nodes": "how many nodes, at least 3f+1",
+    "f": "how many faulty nodes each group tolerates",
+    "clients": "how many correct clients",
+    "operations": "how many operations all clients begin while faults happen",
+    "faults": "how many faults the seed draws, such as crashes and cuts",
+    "byzantine-nodes": "how many nodes lie; more than f need --over",
+    "byzantine-writers": "how many writers attack with a valid key",
+    "keys": "how many keys the clients use",
+    "shards": "into how many shards the keys are divided",
+    "max-skew-ms": "how far the clocks of correct nodes may differ",
+    "op-time-ms": "how long an operation may take",
+    "grace-ms": "how long a client waits for slower nodes once a quorum has answered",
+    "topology": f"the shape of the network: {', '.join(TOPOLOGIES)}",
+    "operations-kept": "how many ended operations stay in memory; older ones are checked and dropped",
+    "messages-max": "how many messages stay in memory",
     "features": "exactly these features, separated by commas",
     "also": "add these features to those that the seed draws, for example: --also types",
     "crypto": "fake (fast) or real signatures; the run is the same with both",
@@ -124,7 +140,7 @@ _HELP = {
 
 
 def _settings(parser: argparse.ArgumentParser) -> None:
-    group = parser.add_argument_group("settings (the seed draws those that you leave out)")
+    group = parser.add_argument_group("settings (the seed draws those without a value or a default)")
     group.add_argument("--scenario", help="a name, or the path of a .toml file")
     for name, kind in (
         ("nodes", int),
@@ -156,7 +172,8 @@ def _settings(parser: argparse.ArgumentParser) -> None:
         ("places", str),
         ("client-places", str),
     ):
-        group.add_argument(f"--{name}", type=kind, help=_HELP.get(name))
+        default = getattr(SimConfig, name.replace("-", "_"), None)
+        group.add_argument(f"--{name}", type=kind, help=_HELP[name] + (f" (default: {default})" if default else ""))
     group.add_argument("--majority", action="store_true", help="run a majority quorum that trusts its nodes instead")
     group.add_argument("--over", action="store_true", help="allow more than f Byzantine nodes, to see what breaks")
     group.add_argument(

@@ -17,6 +17,9 @@ kind: PodDisruptionBudget
 metadata: {name: nodes}
 spec:
   maxUnavailable: 1
+  # A pod that is not ready may already be part of a quorum, so AlwaysAllow could stop the cluster.
+  # A drain still evicts one broken pod, if the three others are ready.
+  unhealthyPodEvictionPolicy: IfHealthyBudget
   selector:
     matchLabels: {app.kubernetes.io/name: quorumcache-node}
 ---

@@ -34,6 +34,11 @@ NOTICE: Final = "<!-- Generated from the code by `make reference`. Change the co
 #: A longer signature gets one line for each parameter.
 WIDTH_MAX: Final = 88
 
+#: Users get objects of these classes, and do not call their constructors.
+HANDED_OUT: Final = (
+    *(client.Lock, client.Transaction, client.Watch, client.Trace),
+    *(sim.Study, sim.Stage, sim.Checker, sim.Op),
+)
 #: Each class for asyncio, and its blocking form.
 BLOCKING: Final[dict[type, type]] = {
     client.Client: client.SyncClient,
@@ -80,6 +85,7 @@ PYTHON_PAGES: Final[dict[str, tuple[str, tuple[Any, ...]]]] = {
         (
             *(sim.run, sim.Study, sim.sweep, sim.replay, sim.save_table, sim.read_table),
             *(sim.plot_latency, sim.plot_sweep, sim.mark_faults, sim.Call, sim.steady, sim.CacheTrace, sim.Stage),
+            *(sim.Checker, sim.Op),
         ),
     ),
     "python-errors.md": (
@@ -146,7 +152,7 @@ def _describe(thing: Any) -> Iterator[str]:
     if issubclass(thing, Exception):
         yield from (f"A kind of `{thing.__bases__[0].__name__}`.", markdown(thing.__doc__))
         return
-    if home and thing not in (client.Lock, client.Transaction, client.Watch, client.Trace, sim.Study, sim.Stage):
+    if home and thing not in HANDED_OUT:
         yield _signature(name, thing.__init__) if inspect.isfunction(thing.__init__) else ""
     yield markdown(thing.__doc__)
     if fields := getattr(thing, "_fields" if issubclass(thing, tuple) else "__struct_fields__", None):

@@ -105,7 +105,11 @@ class View(Protocol):
 class Checker:
     """The base class of checkers.
 
-    Its methods do nothing. The run only calls the ones that a subclass overrides.
+    Give a subclass a `name`, override methods such as `ended`, and call `fail` in them. Pass the class to
+    `sim.run(checkers=[...])`. `self.view` has the run's `ops`, `nodes` and `now_us`.
+
+    `about`: the operations that the checker sees. The default is "registers". Others are "keys" (with fields), "exact"
+    and "primary". An empty string means all except "primary".
     """
 
     name = ""

@@ -91,7 +91,9 @@ def add_parser(commands: Any) -> None:
         description="Run seeds, and mutants if you want, and write the results as one HTML page. Exit status 1 if a "
         "property was violated, or a mutant was not caught.",
     )
-    parser.add_argument("--out", type=Path, default=Path("simulation.html"), metavar="FILE")
+    parser.add_argument(
+        "--out", type=Path, default=Path("simulation.html"), metavar="FILE", help="where to save the report"
+    )
     parser.add_argument("--count", type=int, default=200, metavar="N", help="how many seeds to run (default 200)")
     parser.add_argument("--start", type=int, default=0, metavar="N", help="the first seed")
     parser.add_argument("--mutants", choices=("none", "fast", "all"), default="none", help="which mutants to test")

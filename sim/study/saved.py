@@ -25,6 +25,8 @@ SAVED_CHARS_MAX: Final = 1 << 29
 _TEXT_COLUMNS: Final = ("recipe", "code", "digest", "violated", "version_python", "key", "value", "stamp", "writer")
 _IN_REPORT: Final = re.compile(r'<template class="recipe">(.*?)</template>')
 _DECIMAL_COMMA: Final = r"-?[\d.]+,\d+(?:[eE][-+]?\d+)?"
+#: A spreadsheet may run text that begins like this as a formula. An apostrophe before the text prevents that.
+_FORMULA: Final = re.compile(r"'*[-+=@\s]")
 _NO_RECIPE: Final = (
     "has no recipe. Tables of sim.sweep have the column `recipe`: keep it when you save one. Save the tables of a "
     "single run with sim.save_table"
@@ -34,7 +36,8 @@ _NO_RECIPE: Final = (
 def save_table(table: pd.DataFrame, path: str | PathLike[str]) -> None:
     """Write a table as Parquet if `path` ends in .parquet, and otherwise as CSV. Raises OSError.
 
-    The table of a single run gets the column `recipe`, with the recipe in its first row.
+    The table of a single run gets the column `recipe`, with the recipe in its first row. In CSV, text that looks
+    like a formula gets an apostrophe in front, which `read_table` removes.
     """
     if "recipe" not in table.columns and "recipe" in table.attrs:
         table = table.assign(recipe=[table.attrs["recipe"], *[""] * len(table)][: len(table)])
@@ -42,8 +45,20 @@ def save_table(table: pd.DataFrame, path: str | PathLike[str]) -> None:
     if Path(path).suffix.lower() == ".parquet":
         table.to_parquet(path, index=has_index)
     else:
+        table = table.rename(index=_as_text, columns=_as_text)
+        for at, kind in enumerate(table.dtypes):
+            if kind.kind in "OU":
+                table.isetitem(at, table.iloc[:, at].astype(object).map(_as_text))
         # A Byzantine node can put zero bytes into keys, and readers of CSV refuse these.
         Path(path).write_text(table.to_csv(index=has_index).replace("\0", "\\x00"), encoding="utf-8", newline="")
+
+
+def _as_text(cell: object) -> object:
+    return f"'{cell}" if isinstance(cell, str) and _FORMULA.match(cell) else cell
+
+
+def _as_saved(cell: str) -> str:
+    return cell.removeprefix("'") if _FORMULA.match(cell) else cell
 
 
 def read_table(path: str | PathLike[str]) -> pd.DataFrame:
@@ -144,7 +159,7 @@ def _csv(text: str, file: Path) -> pd.DataFrame:
         raise BadSetting(f"{file}: not a valid CSV file: {problem}") from None
     if not isinstance(table.index, pd.RangeIndex):
         raise BadSetting(f"{file}: not a valid CSV file: its rows have more cells than its first line has names")
-    table = table.rename(columns=str.strip)
+    table = table.fillna("").map(_as_saved).rename(columns=lambda name: _as_saved(name.strip()))
     table = table.loc[(table != "").any(axis=1), ~table.columns.str.startswith("Unnamed: ")].reset_index(drop=True)
     figures = table.columns.difference(_TEXT_COLUMNS)
     has_commas = separator != "," and any(table[name].str.fullmatch(_DECIMAL_COMMA).any() for name in figures)

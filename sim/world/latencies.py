@@ -8,6 +8,7 @@ import unicodedata
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
+from itertools import dropwhile
 from os import PathLike
 from pathlib import Path
 from typing import Any, Final
@@ -22,9 +23,13 @@ _INCLUDED: Final = {"azure": Path(__file__).with_name("azure_regions.csv")}
 _MILLISECONDS: Final = re.compile(r"(\d{1,9}(?:[.,]\d{1,20})?(?:[eE][-+]?\d{1,2})?) ?(?:ms)?", re.ASCII)
 _GROUPED_DIGITS: Final = re.compile(r"[1-9]\d{0,2}([.,])\d{3}", re.ASCII)
 _TABLE_FORMS: Final = (
-    "A table is a matrix with the places in its first row and column, or has three columns: from, to and the round "
-    "trip in milliseconds"
+    "A table is a matrix with the places in its first row and column, or has the columns from, to and round "
+    "trip, in milliseconds"
 )
+#: The names of the columns of a list, in lower case and without other characters than letters and digits.
+_FROM_COLUMN: Final = re.compile(r"(from|source|src|origin)(place|region|site|city)?")
+_TO_COLUMN: Final = re.compile(r"(to|target|destination|dest|dst)(place|region|site|city)?")
+_TIME_COLUMN: Final = re.compile(r"(roundtrip(time)?|rtt|latency|ping)(in)?(ms|milliseconds)?|ms|milliseconds")
 _NO_FIGURE: Final = ("", "-", "–", "—", "nan", "n/a", "na")
 #: Two places, and the round trip from the first to the second in milliseconds.
 RoundTrip = tuple[str, str, float]
@@ -61,14 +66,14 @@ def latencies_of(source: Any) -> Latencies:
         path = _INCLUDED.get(str(source)) or Path(source)
         rows, separator = _rows_of(path)
         # Spreadsheets that write semicolons also write a thousand as 1.000.
-        return _checked(_in_rows(rows), str(path), unclear=".," if separator == ";" else ",")
+        return _checked(_in_rows(rows, str(path)), str(path), unclear=".," if separator == ";" else ",")
     if isinstance(source, Mapping) and all(isinstance(pair, tuple) and len(pair) == 2 for pair in source):
         return _checked(((*pair, ms) for pair, ms in source.items()), "latencies")
     if hasattr(source, "itertuples"):
         is_named = all(isinstance(name, str) for name in source.index)
         head = [*(("",) if is_named else ()), *source.columns]
         rows = [[str(cell) for cell in row] for row in (head, *source.itertuples(index=is_named))]
-        return _checked(_in_rows(rows), "latencies")
+        return _checked(_in_rows(rows, "latencies"), "latencies")
     if isinstance(source, list | tuple) and all(isinstance(row, list | tuple) and len(row) == 3 for row in source):
         return _checked(source, "latencies")
     raise Misuse('latencies: give "azure", a CSV file, a DataFrame, or a dict such as {("a", "b"): 80}')
@@ -93,8 +98,13 @@ def _rows_of(path: Path) -> tuple[list[list[str]], str]:
     return [[row[at] if at < len(row) else "" for at in used] for row in rows], separator
 
 
-def _in_rows(rows: Sequence[Sequence[str]]) -> Iterator[tuple[str, str, str]]:
-    """Yield the cells of a matrix whose first row and column name places, or of a list with three columns."""
+def _in_rows(rows: Sequence[Sequence[str]], where: str) -> Iterator[Sequence[str]]:
+    """Yield the cells of a list, or of a matrix whose first row and column name places. Skip titles above them."""
+    for number, row in enumerate(rows, 1):
+        if columns := _named_columns(row, where):
+            yield from ([each[at] for at in columns] for each in rows[number:] if each != row)
+            return
+    rows = list(dropwhile(lambda row: not any(row[1:]), rows))
     if not rows or len(rows[0]) < 2:
         return
     head, body = rows[0], rows[1:]
@@ -102,6 +112,21 @@ def _in_rows(rows: Sequence[Sequence[str]]) -> Iterator[tuple[str, str, str]]:
         yield from ((a, b, ms) for a, b, ms in (rows if _is_trip(head) else body))
         return
     yield from ((row[0], there, ms) for row in body for there, ms in zip(head[1:], row[1:], strict=True))
+
+
+def _named_columns(row: Sequence[str], where: str) -> list[int]:
+    """Return the positions of from, to and the round trip, or nothing if `row` is not the head of a list."""
+    names = [re.sub(r"[\W_]", "", cell.casefold()) for cell in row]
+    heres, theres, times = (
+        [at for at, name in enumerate(names) if column.fullmatch(name)]
+        for column in (_FROM_COLUMN, _TO_COLUMN, _TIME_COLUMN)
+    )
+    if not (heres and theres) or any(map(_MILLISECONDS.fullmatch, row)):
+        return []
+    columns = heres + theres + (times or [at for at, name in enumerate(names) if name and at not in heres + theres])
+    if len(columns) != 3:
+        raise Misuse(f"{where}: name one column each from, to and round trip. The columns are {', '.join(row):.200}")
+    return columns
 
 
 def _is_trip(row: Sequence[str]) -> bool:

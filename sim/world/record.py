@@ -83,8 +83,14 @@ OK, MISS, FAILED, UNKNOWN, PENDING = "ok", "miss", "failed", "unknown", "pending
 class Op:
     """One operation of a client.
 
-    Times are true microseconds. `end_us` is None while the operation is open, and stays None if its client crashed.
-    `bound` is the highest stamp that was complete in the slot when the operation began.
+    - `id`, `client`: the numbers of the operation and of its client.
+    - `kind`: "read", "write", "delete" or "touch".
+    - `slot`: the namespace and the key, as bytes.
+    - `value`, `stamp`: those of the entry that was written or found.
+    - `outcome`: "ok", "miss", "failed", "unknown" or "pending". `detail` may give a reason.
+    - `phase`: "faults" for the workload. The closing checks have "healing", "final" or "race".
+    - `start_us`, `end_us`: true microseconds. `end_us` is None while the operation is open, or if its client crashed.
+    - `bound`: the highest stamp that was complete in the slot when the operation began.
     """
 
     __slots__ = (

@@ -75,6 +75,7 @@ def test_an_update_of_kubernetes_stops_pods_only_by_eviction(tmp_path: Path, is_
     """Only an eviction respects the disruption budget. A rolling update would stop a second node."""
     *_, budget, nodes = yaml.safe_load_all((DEPLOY / "kubernetes/nodes.yaml").read_text())
     assert (budget["spec"]["maxUnavailable"], nodes["spec"]["updateStrategy"]["type"]) == (1, "OnDelete")
+    assert budget["spec"]["unhealthyPodEvictionPolicy"] == "IfHealthyBudget"
     (tmp_path / "pods").write_text("node-0,a,new,True,\nnode-1,b,old,True,\n")
     evict = "cat > eviction; echo node-0,a,new,True, node-1,c,new,True, > pods" if is_allowed else "echo budget; exit 1"
     _fake(tmp_path, "sleep", "")

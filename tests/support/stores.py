@@ -103,3 +103,19 @@ class FakeStore(Store):
 
     def value(self, key: str) -> Any:
         return self.rows.get(key.encode(), (0, None))[1]
+
+
+#: Columns beside the key and `city`, for `check_required_columns`.
+REQUIRED_COLUMNS = [f"value text{null}{version}" for null in ("", " NOT NULL") for version in ("", ", version bigint")]
+
+
+async def check_required_columns(store: Store, columns: str) -> None:
+    """The table has the rows "ada" and "bob", and a further NOT NULL column without a default."""
+    assert not await store.save([put("ada", b"2", 5), gone("bob", 5), gone("nobody", 5)])
+    if "version" in columns:
+        for older in (put("ada", b"old", 4), gone("ada", 4)):
+            assert list(await store.save([older])) == ["ada"]
+    with pytest.raises(InvalidValue, match="city"):
+        await store.save([put("ada", b"3", 6), put("cyd", b"1", 6), gone("nobody", 6)])
+    assert await store.load(["ada", "bob", "cyd", "nobody"]) == {"ada": b"2"}
+    await store.close()

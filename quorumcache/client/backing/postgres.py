@@ -8,11 +8,11 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import re
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 from weakref import WeakSet
 
+from quorumcache.client.backing.dsn import dsn_of
 from quorumcache.client.backing.home import Home, spare_in_forks
 from quorumcache.client.backing.sqlstate import error_of
 from quorumcache.client.backing.store import Change, Columns, Store, TableNames, key_text, latest, quoted
@@ -34,15 +34,14 @@ _VALUES: Final = ("bytea", "json", "jsonb", *_TEXTS)
 _VERSIONS: Final = ("int8", "numeric", "float8")
 #: PostgreSQL cuts longer names off.
 _NAME_CHARS_MAX: Final = 63
-#: The start of a DSN. SQLAlchemy's URLs add the name of a driver.
-_SCHEME: Final = re.compile(r"postgres(?:ql)?(?:\+\w+)?://", re.IGNORECASE)
 
 
 class PostgresStore(Store):
     """Keys and values in a table of a PostgreSQL database.
 
     `database`: a DSN (`postgresql://user@host/name`), or an asyncpg pool, which the caller closes. A DSN may lead to
-    PgBouncer. A pool for PgBouncer in transaction mode needs `statement_cache_size=0`.
+    PgBouncer. A pool for PgBouncer in transaction mode needs `statement_cache_size=0`. A DSN's `connect_timeout`
+    counts. Its `keepalives` options have no effect, because `timeout` ends the wait for a dead connection.
     `table`, `key_column`, `value_column`, `version_column`: names. A missing table is created, with a key of text,
     a value of bytea and a version of bigint. A table of your own may have keys of text or bytea, and values of bytea,
     text, json or jsonb. Its key needs a primary key or unique index.
@@ -69,7 +68,10 @@ class PostgresStore(Store):
         except ImportError:
             raise Misuse('PostgresStore needs asyncpg: pip install "quorumcache[postgres]"') from None
         self._asyncpg = asyncpg
-        self._dsn = _dsn_of(database)
+        if not isinstance(database, str) and not hasattr(database, "acquire"):
+            raise Misuse(f"a database of type {type(database).__name__}: give a DSN as text, or a pool of asyncpg")
+        self._dsn: str | None
+        self._dsn, connect_s_max = dsn_of(database) if isinstance(database, str) else (None, 0)
         self._pool: asyncpg.Pool[Any] | None = database if self._dsn is None else None
         self._release: Callable[[], object] = lambda: None
         self._process = this_process()
@@ -78,6 +80,7 @@ class PostgresStore(Store):
         self._names = TableNames(table, key_column, value_column, version_column, length_max=_NAME_CHARS_MAX)
         self._serializer = serializer_of(serializer)
         self._timeout = seconds_of(timeout, "timeout")
+        self._connect_s_max = min(connect_s_max or self._timeout, self._timeout)
         self._connections_max = limit_of(connections_max, "connections_max")
         self._opening = asyncio.Lock()
         self._is_known = self._is_closed = False
@@ -85,6 +88,8 @@ class PostgresStore(Store):
         self._key_type = self._value_type = ""
         self._key_cast = self._value_cast = ""
         self._table, self._columns = "", Columns("", "", "")
+        #: Whether a deleted key keeps its row, and whether a NOT NULL column may refuse a row that the store inserts.
+        self._keeps_deleted = self._has_required = False
 
     async def load(self, keys: Sequence[Key]) -> Mapping[Key, Any]:
         """See `Store.load`. Raises InvalidKey, InvalidValue for values of another serializer, StoreFailed."""
@@ -179,7 +184,7 @@ class PostgresStore(Store):
                     self._dsn,
                     min_size=0,
                     max_size=self._connections_max,
-                    timeout=self._timeout,
+                    timeout=self._connect_s_max,
                     statement_cache_size=cached,
                     init=self._on_connected,
                 )
@@ -196,7 +201,7 @@ class PostgresStore(Store):
 
     async def _is_pooled(self) -> bool:
         """Return whether a pooler such as PgBouncer is between this process and the server."""
-        connection = await self._asyncpg.connect(self._dsn, timeout=self._timeout, statement_cache_size=0)
+        connection = await self._asyncpg.connect(self._dsn, timeout=self._connect_s_max, statement_cache_size=0)
         try:
             # A pooler reports an invented process id, not that of the server.
             server = await connection.fetchval("SELECT pg_backend_pid()", timeout=self._timeout)
@@ -236,6 +241,15 @@ class PostgresStore(Store):
         self._key_type, self._value_type = types[key].name, types[value].name
         self._key_cast, self._value_cast = (quoted(kind.schema, kind.name) for kind in (types[key], types[value]))
         self._table, self._columns = table, Columns(quoted(key), quoted(value), quoted(version))
+        rows = await connection.fetch(
+            "SELECT attname, atthasdef OR attidentity <> '' FROM pg_attribute JOIN pg_type ON pg_type.oid = atttypid "
+            "WHERE attrelid = to_regclass($1) AND attnum > 0 AND (attnotnull OR typnotnull)",
+            table,
+            timeout=self._timeout,
+        )
+        required = {name for name, has_default in rows if name == value or not has_default} - {key, version}
+        self._keeps_deleted = names.keeps_deleted(has_version=bool(version), needs_value=value in required)
+        self._has_required = bool(required)
 
     def _stored(self, key: Key) -> str | bytes:
         return key_bytes(key) if self._key_type == "bytea" else key_text(key)
@@ -267,6 +281,25 @@ class PostgresStore(Store):
         return rows
 
     async def _save(self, connection: Any, rows: list[tuple[Change, bytes | None]]) -> list[Key]:
+        arrays = (
+            [self._stored(change.key) for change, _ in rows],
+            [None if data is None else self._written(data) for _, data in rows],
+            [change.version for change, _ in rows],
+        )
+        try:
+            overtaken = await connection.fetch(self._statement(self._keeps_deleted), *arrays, timeout=self._timeout)
+        except self._asyncpg.NotNullViolationError:
+            if not (self._has_required and self._keeps_deleted and None in arrays[1]):
+                raise
+            # No trigger fills the other columns. So no older write can insert the deleted key either.
+            overtaken = await connection.fetch(self._statement(False), *arrays, timeout=self._timeout)
+        return [rows[n - 1][0].key for (n,) in overtaken]
+
+    def _statement(self, inserts_deleted: bool) -> str:
+        """Return the SQL that saves arrays of keys, values and versions, and selects the places of overtaken changes.
+
+        `inserts_deleted`: whether a deleted key gets a row if it has none.
+        """
         table, (key, value, version) = self._table, self._columns
         # If the database considers several keys equal, the last change counts. Sorting makes all processes lock rows in
         # the same order. The empty SELECT gives the keys the column's collation.
@@ -277,29 +310,43 @@ class PostgresStore(Store):
             f"UNION ALL SELECT {key}, {value}, 0, 0 FROM {table} WHERE false), "
             "last AS (SELECT DISTINCT ON (key) * FROM given ORDER BY key, version DESC, n DESC), "
         )
+        columns, fields = (f"{value}, {version}", "value, version") if version else (value, "value")
+
+        def is_older(than: str) -> str:
+            return f"(held.{version} IS NULL OR held.{version} <= {than})" if version else "true"
+
+        def upsert(condition: str) -> str:
+            changes = ", ".join(f"{column} = excluded.{column}" for column in (value, version) if column)
+            return (
+                f"done AS (INSERT INTO {table} AS held ({key}, {columns}) SELECT key, {fields} FROM last "
+                f"WHERE {condition} ON CONFLICT ({key}) DO UPDATE SET {changes} "
+                f"WHERE {is_older(f'excluded.{version}')} RETURNING held.{key} AS key) "
+            )
+
+        inserted = "true" if inserts_deleted else "value IS NOT NULL"
+        overtaken = "SELECT n FROM given EXCEPT SELECT n FROM last"
         if version:
-            query = (
-                f"{given} done AS (INSERT INTO {table} AS held ({key}, {value}, {version}) "
-                "SELECT key, value, version FROM last "
-                f"ON CONFLICT ({key}) DO UPDATE SET {value} = excluded.{value}, {version} = excluded.{version} "
-                f"WHERE held.{version} IS NULL OR excluded.{version} >= held.{version} RETURNING held.{key} AS key) "
-                "SELECT n FROM given EXCEPT SELECT last.n FROM last JOIN done ON done.key = last.key"
-            )
+            overtaken += " JOIN done USING (key)"
+        if not self._has_required:
+            gone = f"gone AS (DELETE FROM {table} WHERE {key} IN (SELECT key FROM last WHERE value IS NULL)), "
+            return f"{given}{'' if version else gone}{upsert(inserted)}{overtaken}"
+        # PostgreSQL checks NOT NULL before it looks for a conflict, so existing rows need statements of their own.
+        changes = f"{value} = found.value" + (f", {version} = found.version" if version else "")
+        matches, missing = f"held.{key} = found.key AND {is_older('found.version')}", "n NOT IN (SELECT n FROM found)"
+        update = f"UPDATE {table} AS held SET {changes} FROM found WHERE {matches}"
+        if self._keeps_deleted:  # Such a store needs no right to delete.
+            changed = f"changed AS ({update} RETURNING found.n)"
         else:
-            query = (
-                f"{given} gone AS (DELETE FROM {table} WHERE {key} IN (SELECT key FROM last WHERE value IS NULL)), "
-                f"done AS (INSERT INTO {table} ({key}, {value}) SELECT key, value FROM last WHERE value IS NOT NULL "
-                f"ON CONFLICT ({key}) DO UPDATE SET {value} = excluded.{value}) "
-                "SELECT n FROM given EXCEPT SELECT n FROM last"
+            changed = (
+                f"kept AS ({update} AND found.value IS NOT NULL RETURNING found.n), "
+                f"gone AS (DELETE FROM {table} AS held USING found WHERE {matches} AND found.value IS NULL "
+                "RETURNING found.n), changed AS (TABLE kept UNION ALL TABLE gone)"
             )
-        overtaken = await connection.fetch(
-            query,
-            [self._stored(change.key) for change, _ in rows],
-            [None if data is None else self._written(data) for _, data in rows],
-            [change.version for change, _ in rows],
-            timeout=self._timeout,
+        return (
+            f"{given}found AS (SELECT last.* FROM last JOIN {table} AS held ON held.{key} = last.key "
+            f"ORDER BY last.key FOR NO KEY UPDATE OF held), {changed}, {upsert(f'{inserted} AND {missing}')}"
+            f"{overtaken} EXCEPT TABLE changed EXCEPT SELECT n FROM last WHERE NOT ({inserted}) AND {missing}"
         )
-        return [rows[n - 1][0].key for (n,) in overtaken]
 
     async def _run(self, work: Callable[[Any], Awaitable[T]], *, is_save: bool = False) -> T:
         if self._is_closed:
@@ -324,19 +371,6 @@ class PostgresStore(Store):
         except Exception as fault:
             # Errors of TLS and of the DSN have many types, and some of them are a ValueError.
             raise StoreFailed(f"the database cannot be reached: {str(fault) or type(fault).__name__}") from fault
-
-
-def _dsn_of(database: object) -> str | None:
-    """Return the DSN for asyncpg, or None if `database` is a pool. Raises Misuse if it is neither."""
-    if not isinstance(database, str):
-        if not hasattr(database, "acquire"):
-            raise Misuse(f"a database of type {type(database).__name__}: give a DSN as text, or a pool of asyncpg")
-        return None
-    scheme = _SCHEME.match(database)
-    if scheme is None and database:  # With an empty DSN, asyncpg reads PGHOST and the like.
-        # Do not quote it, because it may have a password.
-        raise Misuse("a DSN has to begin with postgresql://, as in postgresql://user:password@host:5432/name")
-    return database if scheme is None else f"postgresql://{database[scheme.end() :]}"
 
 
 async def _learn_types(connection: Any) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import os
+import re
 import sqlite3
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -25,6 +26,8 @@ BUSY_S: Final = 5.0
 _IN_MEMORY: Final = ("", ":memory:")
 #: A longer write-ahead log is moved into the database file.
 CHECKPOINT_BYTES: Final = 4 << 20
+#: A column of type JSON turns such text into a number: https://www.sqlite.org/datatype3.html#type_affinity
+_NUMBER_TEXT: Final = re.compile(rb"\s*[-+]?(?:\d++\.?\d*+|\.\d++)(?:[eE][-+]?\d++)?\s*(?:\0|\Z)")
 
 _log = logging.getLogger("quorumcache.database")
 
@@ -39,7 +42,8 @@ class SqliteStore(Store):
     """Keys and values in a table of an SQLite file.
 
     `table`, `key_column`, `value_column`, `version_column`: their names. A missing table is created, with a key of
-    TEXT, a value of BLOB and a version of INTEGER. A table of your own may have keys and values of TEXT or BLOB.
+    TEXT, a value of BLOB and a version of INTEGER. A table of your own may have keys of TEXT or BLOB, and values of
+    TEXT, BLOB or JSON. A JSON column gets a number as a BLOB if SQLite would change it, as it would 1.0.
     With a version column, an older write never replaces a newer one, and a deleted key leaves a row without a value,
     which `purge` removes. Without a version column, the last write stays.
     `serializer`: the client's.
@@ -67,7 +71,9 @@ class SqliteStore(Store):
         self._is_closed = False
         # Known after the first look at the table.
         self._columns = Columns("", "", "")
-        self._keys_are_text, self._values_are_text = True, False
+        self._keys_are_text, self._value_type = True, "BLOB"
+        #: Whether a deleted key keeps its row, and whether a NOT NULL column refuses each row that the store inserts.
+        self._keeps_deleted = self._has_required = False
 
     async def load(self, keys: Sequence[Key]) -> Mapping[Key, Any]:
         """See `Store.load`. Raises InvalidKey, InvalidValue for values of another serializer, StoreFailed."""
@@ -151,18 +157,36 @@ class SqliteStore(Store):
             f"{version} INTEGER NOT NULL)"
         )
         *schema, table = names.parts
-        rows = connection.execute(f"PRAGMA {quoted(*schema, 'table_info')}({quoted(table)})")
+        rows = connection.execute(f"PRAGMA {quoted(*schema, 'table_info')}({quoted(table)})").fetchall()
         types = {row[1]: str(row[2]).upper() for row in rows}
         key, value, version = names.found_in(types)
         for column, wanted in zip((key, value), names.columns, strict=False):
             if not column:
                 raise Misuse(f"the table {names.table} in {self._path} has no column {wanted}: {', '.join(types)}")
         self._keys_are_text = types[key] != "BLOB"
-        self._values_are_text = types[value] in ("TEXT", "JSON")
+        self._value_type = types[value]
+        required = {
+            name
+            for _, name, kind, not_null, default, is_primary in rows
+            if not_null and (name == value or default is None) and not (is_primary and kind.upper() == "INTEGER")
+        }
+        self._keeps_deleted = names.keeps_deleted(has_version=bool(version), needs_value=value in required)
+        self._has_required = bool(required - {key, value, version})
         self._columns = Columns(quoted(key), quoted(value), quoted(version))
 
     def _stored(self, key: Key) -> str | bytes:
         return key_text(key) if self._keys_are_text else key_bytes(key)
+
+    def _written(self, connection: sqlite3.Connection, data: bytes | None) -> str | bytes | None:
+        """Return `data` in a form that the value column gives back unchanged."""
+        if data is None or self._value_type not in ("TEXT", "JSON"):
+            return data
+        text = data.decode()
+        if self._value_type == "JSON" and _NUMBER_TEXT.match(data):
+            (number,) = connection.execute("SELECT CAST(? AS NUMERIC)", (text,)).fetchone()
+            if str(number) != text or (isinstance(number, float) and number.is_integer()):
+                return data
+        return text
 
     def _load(self, keys: list[Key]) -> dict[Key, bytes]:
         connection = self._open()
@@ -171,9 +195,9 @@ class SqliteStore(Store):
         found = {}
         for key in keys:
             for (value,) in connection.execute(query, (self._stored(key),)):
-                if not isinstance(value, (str, bytes)):
+                if self._value_type == "BLOB" and not isinstance(value, (str, bytes)):
                     raise InvalidValue(f"the row of {key!r} in {self._table} holds a {type(value).__name__}, not bytes")
-                found[key] = value.encode() if isinstance(value, str) else value
+                found[key] = value if isinstance(value, bytes) else str(value).encode()
         return found
 
     def _save(self, rows: list[tuple[Change, bytes | None]]) -> list[Key]:
@@ -184,11 +208,8 @@ class SqliteStore(Store):
         connection.execute("BEGIN IMMEDIATE")
         try:
             for name, change in last.items():
-                stored, held = self._stored(change.key), data[name]
-                written = held.decode() if held is not None and self._values_are_text else held
-                if change.deleted and not self._columns.version:
-                    connection.execute(f"DELETE FROM {self._table} WHERE {self._columns.key} = ?", (stored,))
-                elif not self._put(connection, stored, written, change.version):
+                written = self._written(connection, data[name])
+                if not self._put(connection, self._stored(change.key), written, change.version):
                     overtaken.append(change.key)
             connection.execute("COMMIT")
         except BaseException:
@@ -208,7 +229,7 @@ class SqliteStore(Store):
             _log.warning("%s could not be moved into the database: %s", log, fault)
 
     def _put(self, connection: sqlite3.Connection, key: str | bytes, value: str | bytes | None, version: int) -> bool:
-        """Update the key's row, or insert one. Return whether the row has this value: it may have a newer one."""
+        """Update, delete or insert the key's row. Return False if the row has a newer version."""
         row = {"key": key, "value": value, "version": version}
         columns = {name: column for name, column in self._columns._asdict().items() if column}
         is_key = f"WHERE {columns['key']} = :key"
@@ -217,8 +238,12 @@ class SqliteStore(Store):
         is_older = f"AND ({held} IS NULL OR {held} <= :version)" if held else ""
         changes = ", ".join(f"{column} = :{name}" for name, column in columns.items() if name != "key")
         # In two steps: INSERT ... ON CONFLICT DO UPDATE needs SQLite 3.24.
-        if connection.execute(f"UPDATE {self._table} SET {changes} {is_key} {is_older}", row).rowcount:
+        removes = value is None and not self._keeps_deleted
+        change = f"DELETE FROM {self._table}" if removes else f"UPDATE {self._table} SET {changes}"
+        if connection.execute(f"{change} {is_key} {is_older}", row).rowcount:
             return True
+        if removes or (value is None and self._has_required):
+            return not connection.execute(f"SELECT 1 FROM {self._table} {is_key}", row).fetchall()
         return bool(
             connection.execute(
                 f"INSERT INTO {self._table} ({', '.join(columns.values())}) "

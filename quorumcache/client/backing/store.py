@@ -126,6 +126,17 @@ class TableNames:
             )
         return key, value, version
 
+    def keeps_deleted(self, *, has_version: bool, needs_value: bool) -> bool:
+        """Return whether a deleted key keeps a row with its version. `needs_value`: the value column is NOT NULL."""
+        if has_version and needs_value:
+            _log.warning(
+                "the column %s of the table %s is NOT NULL, so a delete removes the row with its version, and an "
+                "older write can bring the key back: allow NULL there",
+                self.columns[1],
+                self.table,
+            )
+        return has_version and not needs_value
+
 
 def quoted(*parts: str) -> str:
     """Return a name for SQL from checked `parts`, such as a schema and a table. An empty name stays empty."""

@@ -399,3 +399,28 @@ async def test_a_store_works_in_the_next_loop_after_a_fork_and_at_exit(
     """
     said = await asyncio.to_thread(run_program, tmp_path, text)
     assert said == [["child", "loop", "parent"], ["child", "later", "loop", "parent"]]
+
+
+@pytest.mark.parametrize("columns", stores.REQUIRED_COLUMNS)
+async def test_rows_with_not_null_columns_can_be_changed(store: PostgresStore, connection: Any, columns: str) -> None:
+    await connection.execute(
+        f"CREATE TABLE entries (key text PRIMARY KEY, city text NOT NULL, {columns});"
+        "INSERT INTO entries (key, city, value) VALUES ('ada', 'London', '1'), ('bob', 'Bern', '1')"
+    )
+    await stores.check_required_columns(store, columns)
+
+
+async def test_concurrent_saves_into_a_not_null_column_keep_the_newest(store: PostgresStore, connection: Any) -> None:
+    await connection.execute("CREATE TABLE entries (key text PRIMARY KEY, value text NOT NULL, version bigint)")
+    keys = [f"k{i}" for i in range(100)]
+    await asyncio.gather(*(store.save([put(key, b"%d" % turn, turn) for key in keys]) for turn in range(30)))
+    assert await store.load(keys) == dict.fromkeys(keys, b"29")
+
+
+@pytest.mark.usefixtures("connection")
+async def test_a_dsn_may_have_the_options_of_libpq(server: postgres.Postgres) -> None:
+    store = PostgresStore(
+        f"{server.dsn}&connect_timeout=10&keepalives=1&keepalives_idle=30&fallback_application_name=a"
+    )
+    await stores.check_values(store)
+    await store.close()

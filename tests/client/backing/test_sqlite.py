@@ -162,3 +162,28 @@ async def test_names_may_be_keywords_and_have_another_letter_case(tmp_path: Path
 def test_a_name_that_cannot_work_is_refused_at_once(tmp_path: Path, names: dict[str, str]) -> None:
     with pytest.raises(Misuse):
         SqliteStore(tmp_path / "app.db", **names)
+
+
+@pytest.mark.parametrize("columns", stores.REQUIRED_COLUMNS)
+async def test_rows_with_not_null_columns_can_be_changed(store: SqliteStore, tmp_path: Path, columns: str) -> None:
+    connection = sqlite3.connect(tmp_path / "app.db")
+    connection.executescript(
+        f"CREATE TABLE entries (key text PRIMARY KEY, city text NOT NULL, {columns});"
+        "INSERT INTO entries (key, city, value) VALUES ('ada', 'London', '1'), ('bob', 'Bern', '1')"
+    )
+    connection.close()
+    await stores.check_required_columns(store, columns)
+
+
+@pytest.mark.parametrize("kind", ["JSON", "JSONB", "STRING"])
+async def test_text_that_looks_like_a_number_comes_back_unchanged(
+    store: SqliteStore, tmp_path: Path, kind: str
+) -> None:
+    connection = sqlite3.connect(tmp_path / "app.db")
+    connection.executescript(
+        f"CREATE TABLE entries (key TEXT, value {kind}); INSERT INTO entries VALUES ('own', '2.5')"
+    )
+    connection.close()
+    texts = ["7", "1.0", "0.1", "-0.0", "007", " 7 ", "+7", "1e+18", "1e999", "5.", ".5", "7\0", str(2**63 + 1), "[1]"]
+    await store.save([put(repr(text), text.encode(), 1) for text in texts])
+    assert await store.load(["own", *map(repr, texts)]) == {"own": b"2.5"} | {repr(x): x.encode() for x in texts}

@@ -16,6 +16,7 @@ from typing import Any
 
 import grimp
 import msgspec
+import pandas as pd
 import pytest
 
 import sim
@@ -186,3 +187,12 @@ def test_quorumcache_sim_passes_on_arguments_help_and_exit_status(capsys: pytest
     assert app.run(["sim", "run", "--help"]) == 0
     assert "usage: quorumcache sim run" in capsys.readouterr().out
     assert app.run(["sim", "run", "--seed", "1", "--nodes", "3"]) == 2
+
+
+def test_text_that_looks_like_a_formula_stays_text_in_a_csv_file(tmp_path: Path) -> None:
+    keys = ["=1+1", "+a", "-a", "@a", "\t=a", " =a", "'=a", "'a", "a=b"]
+    table = pd.DataFrame({"key": keys, "=name": pd.Categorical(keys), "offset": -1})
+    sim.save_table(table.set_index("key"), tmp_path / "t.csv")
+    cells = (tmp_path / "t.csv").read_text().replace("\n", ",").split(",")
+    assert {cell for cell in cells if cell.strip().startswith(tuple("=+-@"))} == {"-1"}
+    assert sim.read_table(tmp_path / "t.csv").to_dict("list") == table.to_dict("list")

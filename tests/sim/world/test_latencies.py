@@ -26,6 +26,9 @@ def round_trips(latencies: Any) -> list[float | None]:
         "sep=;\r\nfrom;to;ms;\r\na;b;12,5;\r\n;;;\r\na;c;30 ms;\r\nb;c;20;\r\n",
         "# measured\n\ta\tb\tc\na\t-\t12.5\t30\nb\t\t\t20\n",
         "Our offices\nfrom,to,ms\na,b,1.25E+01\nA,c,30\nB,C,20\n",
+        "Round trip (ms),To,From\n12.5,b,a\n30,c,a\n20,c,b\n",
+        "Offices,May,,\nid,from,to,round trip\n1,a,b,12.5\n2,a,c,30\n3,b,c,20\n",
+        "Offices,,\n,b,c\na,12.5,30\nb,,20\n",
         "Source,b,c\na,12.5,30\nb,,20\n",
     ],
 )
@@ -38,6 +41,11 @@ def test_a_point_that_may_separate_thousands_is_not_guessed(tmp_path: Path) -> N
     (tmp_path / "t.csv").write_text("a;b;1.130\na;c;2,5\n")
     with pytest.raises(sim.BadSetting, match="read in two ways"):
         round_trips(tmp_path / "t.csv")
+
+
+def test_the_column_of_times_is_not_guessed() -> None:
+    with pytest.raises(sim.BadSetting, match="The columns are from, to, p50, p99"):
+        round_trips(pd.DataFrame([("a", "b", 1, 2)], columns=["from", "to", "p50", "p99"]))
 
 
 def test_dicts_and_data_frames_give_the_same_table() -> None:
