@@ -5,6 +5,7 @@ which is the client's state machine in core/client/coordinator.py.
 """
 
 from quorumcache.client.client import Client
+from quorumcache.client.collections.siblings import Sibling, Values
 from quorumcache.client.decorator import cached
 from quorumcache.client.near_cache import NearCache
 from quorumcache.client.sync.client import SyncClient
@@ -27,10 +28,12 @@ __all__ = [
     "NearCache",
     "OpenTelemetry",
     "Page",
+    "Sibling",
     "SyncClient",
     "SyncTransaction",
     "Trace",
     "Transaction",
+    "Values",
     "Watch",
     "cached",
 ]

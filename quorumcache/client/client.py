@@ -17,7 +17,7 @@ from typing import Any, Literal, ParamSpec, Self, TypeVar, Unpack, overload
 from quorumcache.client.collections.counter import CounterHandle
 from quorumcache.client.collections.maps import MapHandle
 from quorumcache.client.collections.sets import SetHandle
-from quorumcache.client.collections.siblings import SiblingsHandle
+from quorumcache.client.collections.siblings import Merge, SiblingsHandle
 from quorumcache.client.loaders.cached import CachedFunction, CachedOptions, Decorator
 from quorumcache.client.loaders.function_keys import KeyMaker, Known
 from quorumcache.client.loaders.get_or_set import CACHE_TIMEOUT_S, Loader, Policy, get_or_set, policy_of
@@ -731,6 +731,10 @@ class Client:
         """Return the map with this key. The namespace and `ttl` work as in `counter`."""
         return MapHandle(self._operations, key, ttl)
 
-    def siblings(self, key: Key, *, ttl: Duration | None = None) -> SiblingsHandle:
-        """Return the siblings with this key. The namespace and `ttl` work as in `counter`."""
-        return SiblingsHandle(self._operations, key, ttl)
+    def siblings(self, key: Key, *, ttl: Duration | None = None, merge: Merge | None = None) -> SiblingsHandle:
+        """Return the siblings with this key. The namespace and `ttl` work as in `counter`.
+
+        `merge(values)` makes one value of concurrent ones, for `value` and `update`. Its result must not depend on
+        their order, grouping or repetition: `quorumcache.testing.check_merge` tries that.
+        """
+        return SiblingsHandle(self._operations, key, ttl, merge)

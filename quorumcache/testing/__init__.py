@@ -7,15 +7,17 @@ if TYPE_CHECKING:
     from quorumcache.testing.byzantine import run_liar
     from quorumcache.testing.calls import Call, steady
     from quorumcache.testing.local import LocalCluster
+    from quorumcache.testing.merge_rules import check_merge
     from quorumcache.testing.playback import Played
 
-__all__ = ["Call", "LocalCluster", "Played", "run_liar", "steady"]
+__all__ = ["Call", "LocalCluster", "Played", "check_merge", "run_liar", "steady"]
 
 # Import each name when it is used, because the simulator uses this package and needs no sockets.
 _MODULES: Final = {
     "Call": "calls",
     "steady": "calls",
     "LocalCluster": "local",
+    "check_merge": "merge_rules",
     "Played": "playback",
     "run_liar": "byzantine",
 }

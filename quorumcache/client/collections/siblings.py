@@ -5,16 +5,21 @@ from __future__ import annotations
 import asyncio
 import inspect
 import os
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable, Iterable
 from typing import Any, ClassVar, Final, NamedTuple, cast
 
 from quorumcache.client.collections.handle import Handle, Snapshot, generation_text
-from quorumcache.core.model import PUT, header_slot
+from quorumcache.core.model import PUT, header_slot, header_time, header_writer
 from quorumcache.core.types import FIELD_TYPES
-from quorumcache.core.types.base import field_slot, highest
+from quorumcache.core.types.base import FieldEntry, field_slot, highest
 from quorumcache.core.types.siblings import SIBLING_FIELD_BYTES, Siblings, encode_seen, standing
+from quorumcache.driver.namespace.operations import Operations
+from quorumcache.driver.values.arguments import Duration, Key
+from quorumcache.errors import InvalidValue, Misuse, PermissionDenied
 
 _SIBLINGS: Final = cast(Siblings, FIELD_TYPES["siblings"])
+#: How often `update` reads again because concurrent writes have filled the key.
+_FULL_TRIES: Final = 16
 
 
 class Context(NamedTuple):
@@ -24,10 +29,36 @@ class Context(NamedTuple):
     generation: str
 
 
+class Sibling(NamedTuple):
+    """A value, its writer's name in the configuration, and its time in microseconds since 1970.
+
+    The writer has signed the value, and has chosen the time.
+    """
+
+    value: Any
+    writer: str
+    time_us: int
+
+
+class Values(list[Any]):
+    """The list of a key's values, oldest first. Its attribute `siblings` has a `Sibling` for each of them."""
+
+    def __init__(self, siblings: Iterable[Sibling] = ()) -> None:
+        self.siblings = list(siblings)
+        super().__init__(each.value for each in self.siblings)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return list, (list(self),)  # A stored copy must not need this class.
+
+
+#: Makes one value of several.
+Merge = Callable[[Values], Any]
+
+
 class Found(NamedTuple):
     """The current values, oldest first, and the context that replaces them."""
 
-    values: list[Any]
+    values: Values
     context: Context
 
 
@@ -39,21 +70,57 @@ class SiblingsHandle(Handle):
 
     type: ClassVar[str] = "siblings"
 
-    async def read(self, *, strict: bool = False) -> Found:
-        """Return the current values, and the context for `write`. A missing key has no values."""
+    def __init__(self, operations: Operations, key: Key, ttl: Duration | None, merge: Merge | None = None) -> None:
+        """Internal: use `Client.siblings`."""
+        super().__init__(operations, key, ttl)
+        if merge is not None and not callable(merge):
+            raise Misuse(f"merge has to be a function that takes a list of values, not a {type(merge).__name__}")
+        self._merge = merge
+
+    async def value(self, default: Any = None) -> Any:
+        """Return the merged value, or `default` if the key has none. This writes nothing, so it needs no key."""
+        merge = self._rule()
+        values = await self.values()
+        return await _merged(merge, values) if values else default
+
+    async def update(self, function: Callable[[Any], Any]) -> Any:
+        """Replace the merged value by `function(value)`, and return that. A key without a value gives None.
+
+        This waits for no other client. Their concurrent values stay beside the new one, and readers merge them.
+        `function` must not be async. It is called again if other clients have filled the key meanwhile.
+        """
+        merge, tries = self._rule(), 0
+        async with await self._turn():
+            while True:
+                values, context = await self.read()
+                new = function(await _merged(merge, values) if values else None)
+                if inspect.iscoroutine(new):
+                    new.close()
+                    raise Misuse("update takes a function that is not async: use read and write for an async one")
+                try:
+                    await self._add(self._operations.serialize(new), context)
+                except PermissionDenied as denied:
+                    tries += 1
+                    if tries == _FULL_TRIES or _SIBLINGS.full_detail not in str(denied):
+                        raise
+                else:
+                    return new
+
+    async def read(self, *, strict: bool = False, skip_unreadable: bool = False) -> Found:
+        """Return the current values, and the context for `write`. A missing key has no values.
+
+        If the serializer cannot decode a value, this raises InvalidValue with the name of its writer. With
+        `skip_unreadable`, such a value is left out, and a write with the context replaces it.
+        """
         found = await self._found()
         if found is None:
-            return Found([], Context({}, ""))
+            return Found(Values(), Context({}, ""))
         fields = found.fields or []
-        by_header = dict(highest(fields).values())
-        operations = self._operations
-        values = [
-            operations.serializer.loads(operations.decrypt(header_slot(raw), raw, by_header[raw]))
-            for raw in standing(by_header)
-        ]
-        return Found(values, Context(_SIBLINGS.seen_in(fields), generation_text(found)))
+        return Found(
+            self._values_in(fields, skip_unreadable), Context(_SIBLINGS.seen_in(fields), generation_text(found))
+        )
 
-    async def values(self, *, strict: bool = False) -> list[Any]:
+    async def values(self, *, strict: bool = False) -> Values:
         """Return the current values, oldest first."""
         return (await self.read()).values
 
@@ -64,30 +131,60 @@ class SiblingsHandle(Handle):
 
     async def write(self, value: Any, context: Context | None = None) -> None:
         """Add `value` to the current values. With the `context` of a read, replace the values of that read."""
-        operations = self._operations
-        data = operations.serialize(value)
-        details = encode_seen(context.seen if context is not None else {})
-        await operations.open()
-        lock = operations.connection.sibling_locks.get(self._base)
-        if lock is None:
-            lock = operations.connection.sibling_locks[self._base] = asyncio.Lock()
-        # One write at a time. Otherwise a reader could see this client's later write without the earlier one.
-        async with lock:
-            own = (operations.writer or bytes(32)) + os.urandom(SIBLING_FIELD_BYTES - 32)
-            slot = field_slot(self._base, own)
-            await self._change([(slot, PUT, data, details)], [own])
+        data = self._operations.serialize(value)
+        async with await self._turn():
+            await self._add(data, context)
 
-    async def resolve(self, merge: Callable[[list[Any]], Any | Awaitable[Any]]) -> Any:
+    async def resolve(self, merge: Merge | None = None, *, skip_unreadable: bool = False) -> Any:
         """Replace several values by `merge(values)`, and return the result. Return a single value as it is, and None
         for no value.
 
-        `merge` gets the oldest value first. Its result should not depend on the order, because others may merge too.
+        `merge` is the handle's rule by default. With `skip_unreadable`, the result also replaces the values that cannot
+        be decoded. If no value can be decoded, this raises InvalidValue.
         """
-        found = await self.read()
-        if len(found.values) < 2:
-            return found.values[0] if found.values else None
-        merged = merge(found.values)
-        if inspect.isawaitable(merged):
-            merged = await merged
-        await self.write(merged, found.context)
+        merge = merge or self._rule()
+        values, context = await self.read(skip_unreadable=skip_unreadable)
+        if not values:
+            if context.seen:
+                raise InvalidValue(f"no value of {self._key!r} can be read: use another serializer, or delete the key")
+            return None
+        merged = await _merged(merge, values)
+        if len(values) > 1 or skip_unreadable:
+            await self.write(merged, context)
         return merged
+
+    def _rule(self) -> Merge:
+        if self._merge is None:
+            raise Misuse("this call needs a merge rule: use siblings(key, merge=rule), or values() for all values")
+        return self._merge
+
+    def _values_in(self, fields: list[FieldEntry], skip_unreadable: bool) -> Values:
+        operations, by_header, siblings = self._operations, dict(highest(fields).values()), []
+        for raw in standing(by_header):
+            writer = operations.configuration.rights_table.name_of(header_writer(raw))
+            try:
+                value = operations.serializer.loads(operations.decrypt(header_slot(raw), raw, by_header[raw]))
+            except Exception as fault:  # A user's serializer may raise anything.
+                if not skip_unreadable:
+                    raise InvalidValue(
+                        f"{self._key!r} has a value from the writer {writer} that cannot be read: {fault}. "
+                        "resolve(skip_unreadable=True) replaces it by the merge of the others"
+                    ) from fault
+            else:
+                siblings.append(Sibling(value, writer, header_time(raw)))
+        return Values(siblings)
+
+    async def _turn(self) -> asyncio.Lock:
+        """Return the lock for this client's writes of the key. No reader may see a later one without the earlier."""
+        await self._operations.open()
+        return self._operations.connection.sibling_locks.setdefault(self._base, asyncio.Lock())
+
+    async def _add(self, data: bytes, context: Context | None) -> None:
+        own = (self._operations.writer or bytes(32)) + os.urandom(SIBLING_FIELD_BYTES - 32)
+        details = encode_seen(context.seen if context is not None else {})
+        await self._change([(field_slot(self._base, own), PUT, data, details)], [own])
+
+
+async def _merged(merge: Merge, values: Values) -> Any:
+    merged = merge(values) if len(values) > 1 else values[0]
+    return await merged if inspect.isawaitable(merged) else merged

@@ -13,6 +13,7 @@ from types import TracebackType
 from typing import Any, Literal, ParamSpec, Self, TypeVar, Unpack, overload
 
 from quorumcache.client.client import Client
+from quorumcache.client.collections.siblings import Merge
 from quorumcache.client.loaders.cached import CachedOptions
 from quorumcache.client.loaders.function_keys import KeyMaker
 from quorumcache.client.loaders.get_or_set import CACHE_TIMEOUT_S, policy_of
@@ -192,8 +193,8 @@ class SyncClient:
     def map_(self, key: Key, *, ttl: Duration | None = None) -> SyncMap:
         return SyncMap(self._twin.map_(key, ttl=ttl), self._run)
 
-    def siblings(self, key: Key, *, ttl: Duration | None = None) -> SyncSiblings:
-        return SyncSiblings(self._twin.siblings(key, ttl=ttl), self._run)
+    def siblings(self, key: Key, *, ttl: Duration | None = None, merge: Merge | None = None) -> SyncSiblings:
+        return SyncSiblings(self._twin.siblings(key, ttl=ttl, merge=merge), self._run)
 
     def keys(self, prefix: Key = "") -> Iterator[Key]:
         pages = Pages(self._twin._operations, prefix)

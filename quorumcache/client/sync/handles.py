@@ -83,6 +83,10 @@ class SyncMap(SyncHandle):
 
 @documented_as(SiblingsHandle)
 class SyncSiblings(SyncHandle):
+    value = blocking(SiblingsHandle.value)
+    update = blocking(
+        SiblingsHandle.update, "`function` runs in the client's own thread, so it must not call the client."
+    )
     read = blocking(SiblingsHandle.read)
     values = blocking(SiblingsHandle.values)
     write = blocking(SiblingsHandle.write)

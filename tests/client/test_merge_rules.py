@@ -1,0 +1,87 @@
+"""Siblings with a merge rule of the user's own."""
+
+import asyncio
+import pickle
+
+import pytest
+from pycrdt import Doc, Text, merge_updates
+
+from quorumcache import InvalidValue, Misuse
+from quorumcache.testing import LocalCluster, check_merge
+
+
+def union(carts):
+    return sorted(set().union(*carts))
+
+
+@pytest.fixture
+async def site():
+    async with LocalCluster(tls=False, writers=("ada", "bob")) as cluster:
+        yield cluster
+
+
+async def test_concurrent_updates_are_all_kept_beside_a_liar():
+    async with LocalCluster(tls=False, byzantine={1: "stale"}) as cluster:
+        carts = [(await cluster.client(serializer="json")).siblings("cart", merge=union) for _ in range(3)]
+        assert await carts[0].value("empty") == "empty"
+        await asyncio.gather(*(carts[n % 3].update(lambda items, n=n: [*(items or []), n]) for n in range(12)))
+        assert sorted(await carts[0].value()) == list(range(12))
+
+
+async def test_the_rule_of_a_crdt_library_keeps_every_edit(site):
+    def opened(update):
+        document = Doc()
+        document.apply_update(update or document.get_update())
+        return document, document.get("text", type=Text)
+
+    def typing(word):
+        def edit(update):
+            document, text = opened(update)
+            text += word
+            return document.get_update()
+
+        return edit
+
+    def merge(updates):
+        return merge_updates(*updates)
+
+    check_merge(merge, [typing(word)(None) for word in "abc"], key=lambda update: str(opened(update)[1]))
+    pages = [(await site.client(name)).siblings("page", merge=merge) for name in ("ada", "bob")]
+    await asyncio.gather(*(pages[n % 2].update(typing(str(n))) for n in range(10)))
+    assert sorted(str(opened(await pages[0].value())[1])) == list("0123456789")
+
+
+async def test_a_rule_sees_the_writer_and_time_of_each_value(site):
+    def prefer_ada(values):
+        return max(values.siblings, key=lambda each: (each.writer == "ada", each.time_us)).value
+
+    for name, value in (("ada", b"1"), ("ada", b"2"), ("bob", b"3")):
+        price = (await site.client(name)).siblings("price", merge=prefer_ada)
+        await price.write(value)
+    assert await price.value() == b"2"
+    assert type(pickle.loads(pickle.dumps(await price.values()))) is list
+
+
+async def test_an_unreadable_value_names_its_writer_and_can_be_replaced(site):
+    cart = (await site.client("ada", serializer="json")).siblings("cart", merge=union)
+    await (await site.client("bob")).siblings("cart").write(b"{")
+    with pytest.raises(InvalidValue, match="delete the key"):
+        await cart.resolve(skip_unreadable=True)
+    await cart.write(["tea"])
+    with pytest.raises(InvalidValue, match=r"writer bob .*skip_unreadable"):
+        await cart.value()
+    assert await cart.resolve(skip_unreadable=True) == await cart.value() == ["tea"]
+
+
+async def test_a_missing_rule_is_reported_before_the_first_conflict(site):
+    with pytest.raises(Misuse, match="merge=rule"):
+        await (await site.client("ada")).siblings("cart").value()
+
+
+@pytest.mark.parametrize(
+    ("rule", "law"), [(sum, "repetition"), (lambda x: x[0], "order"), (lambda x: sum(x) / len(x), "grouping")]
+)
+def test_check_merge_names_the_broken_law(rule, law):
+    check_merge(max, [1, 2, 4])
+    with pytest.raises(AssertionError, match=f"depends on {law}"):
+        check_merge(rule, [1, 2, 4])
