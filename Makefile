@@ -9,16 +9,18 @@ ARGS ?=
 ifeq ($(VENV),.venv)
 READY := .venv/.installed
 RUNS := .venv/.runs
+LAB := .venv/.lab
 else
 READY := $(PY)
 RUNS := $(PY)
+LAB := $(PY)
 endif
 
 # The tests start hundreds of processes. Without cached bytecode, each would compile the package again.
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help demo up test test-thorough test-ci test-slow test-lowest test-postgres test-programs test-like-redis test-deploy attack fuzz check docs reference bench sim model soak coverage notebooks notebooks-save
+.PHONY: help demo up lab test test-thorough test-ci test-slow test-lowest test-postgres test-programs test-like-redis test-deploy attack fuzz check docs reference bench sim model soak coverage notebooks notebooks-save
 
 help:  ## Show this list.
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  make \1\t\2/' | expand -t 22
@@ -28,6 +30,10 @@ demo: $(RUNS)  ## Four nodes, one of them lying, writers racing: about 20 second
 
 up: $(RUNS)  ## Run a local 4-node cluster until Ctrl-C.
 	$(PY) -m quorumcache.cli up $(ARGS)
+
+# Jupyter refuses to run as root unless it is told to, and containers often have no other user.
+lab: $(LAB)  ## Install JupyterLab and open the notebooks, beginning with a live cluster.
+	$(PY) -m jupyterlab --allow-root --LabApp.default_url=/lab/tree/notebooks/00_live_cluster.ipynb $(ARGS)
 
 # Tests with processes wait at times, so three workers keep two cores busy.
 # Without root certificates, processes start faster.
@@ -117,4 +123,9 @@ INSTALL := $(PY) -m pip install --quiet --disable-pip-version-check -c constrain
 .venv/.installed: .venv/.runs
 	@echo "Installing the tools of developers into .venv, this once: a minute or two."
 	@$(INSTALL) -e '.[all,dev,docs]'
+	@touch $@
+
+.venv/.lab: .venv/.runs
+	@echo "Installing JupyterLab into .venv, this once: a minute or two."
+	@$(INSTALL) -e '.[lab]'
 	@touch $@

@@ -24,8 +24,14 @@ def save(path: Path) -> None:
     NotebookClient(notebook, timeout=300, record_timing=False, resources={"metadata": {"path": FOLDER}}).execute()
     notebook.metadata = metadata  # The client adds the version of Python.
     for cell in notebook.cells:
-        for output in cell.get("outputs", ()):
-            if "image/png" in output.get("data", {}):
+        # A widget needs a kernel, and a frame needs the reader's trust.
+        for output in list(cell.get("outputs", ())):
+            data = output.get("data", {})
+            if "application/vnd.jupyter.widget-view+json" in data:
+                cell.outputs.remove(output)
+            if data.get("text/html", "").startswith("<iframe"):
+                del data["text/html"]
+            if "image/png" in data:
                 output.data["image/png"] = smaller(output.data["image/png"])
     nbformat.write(notebook, path)
 

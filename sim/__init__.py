@@ -7,6 +7,7 @@ run.ops, run.messages, run.faults, run.states    pandas DataFrames
 run.plot_latency(), run.plot_messages(), run.plot_topology()
 sim.sweep({"nodes": [4, 7]}, seeds=range(20))    many runs, one DataFrame
 sim.replay("table.csv")                          the runs of a saved table, once more
+sim.check(program, seeds=range(30))              your own program, with real clients, under faults
 ```
 
 The simulator drives `quorumcache.core` and `quorumcache.wire` directly, without sockets. `sim.results.run` returns
@@ -14,8 +15,9 @@ plain lists and works without pandas. See docs/simulator/runs.md.
 """
 
 import sys
+from importlib import import_module
 from importlib.util import find_spec
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 if find_spec("networkx") is None:
     _advice = "the simulator needs networkx: pip install 'quorumcache[sim]'"
@@ -45,6 +47,26 @@ from sim.study.study import Study, run
 from sim.study.sweep import sweep
 from sim.world.record import Op
 
+if TYPE_CHECKING:
+    from sim.product.lab.panel import Lab
+    from sim.product.user.check import check
+    from sim.product.user.injector import calm
+    from sim.product.user.simulation import SimulatedCluster
+else:
+
+    def __getattr__(name: str) -> object:
+        """Load the real client only for those who need it."""
+        homes = {
+            "check": "user.check",
+            "calm": "user.injector",
+            "SimulatedCluster": "user.simulation",
+            "Lab": "lab.panel",
+        }
+        if name not in homes:
+            raise AttributeError(f"module 'sim' has no attribute {name!r}")
+        return getattr(import_module(f"sim.product.{homes[name]}"), name)
+
+
 #: By the name of each mutant: the rule of the protocol that it switches off.
 RULES: Final = {name: mutant.rule for name, mutant in MUTANTS.items()}
 
@@ -57,6 +79,7 @@ __all__ = [
     "Call",
     "Checker",
     "Fault",
+    "Lab",
     "Liar",
     "Lie",
     "Op",
@@ -65,9 +88,12 @@ __all__ = [
     "Run",
     "Scheme",
     "SimConfig",
+    "SimulatedCluster",
     "Stage",
     "Study",
     "Workload",
+    "calm",
+    "check",
     "mark_faults",
     "messages",
     "plot_latency",

@@ -69,7 +69,7 @@ def add_navigation(app: Sphinx, name: str, source: list[str]) -> None:
     page = ROOT / f"{name}.md"
     if name == root_doc:
         source[0] += "".join(_toctree(pages_in(DOCS / part), caption) for part, caption in PARTS.items())
-        source[0] += _toctree([ROOT / "CHANGELOG.md", ROOT / "SECURITY.md"], "Project")
+        source[0] += _toctree([ROOT / "CHANGELOG.md", ROOT / "CONTRIBUTING.md", ROOT / "SECURITY.md"], "Project")
     elif page.parent == ROOT and name.startswith("README"):
         app.env.metadata[name].update(orphan="", nosearch="")
     elif page.name == "README.md":

@@ -37,7 +37,7 @@ WIDTH_MAX: Final = 88
 #: Users get objects of these classes, and do not call their constructors.
 HANDED_OUT: Final = (
     *(client.Lock, client.Transaction, client.Watch, client.Trace),
-    *(sim.Study, sim.Stage, sim.Checker, sim.Op),
+    *(sim.Study, sim.Stage, sim.Checker, sim.Op, sim.SimulatedCluster),
 )
 #: Each class for asyncio, and its blocking form.
 BLOCKING: Final[dict[type, type]] = {
@@ -69,7 +69,7 @@ PYTHON_PAGES: Final[dict[str, tuple[str, tuple[Any, ...]]]] = {
         "Python: counters, sets, maps and siblings",
         (
             *(counter.CounterHandle, sets.SetHandle, maps.MapHandle, siblings.SiblingsHandle),
-            *(handle.Snapshot, handle.FieldsPage),
+            *(handle.Snapshot, handle.FieldsPage, siblings.Sibling, siblings.Values),
         ),
     ),
     "python-databases.md": (
@@ -83,9 +83,10 @@ PYTHON_PAGES: Final[dict[str, tuple[str, tuple[Any, ...]]]] = {
     "python-simulator.md": (
         "Python: the simulator",
         (
+            *(sim.check, sim.calm, sim.SimulatedCluster),
             *(sim.run, sim.Study, sim.sweep, sim.replay, sim.save_table, sim.read_table),
             *(sim.plot_latency, sim.plot_sweep, sim.mark_faults, sim.Call, sim.steady, sim.CacheTrace, sim.Stage),
-            *(sim.Checker, sim.Op),
+            *(sim.Checker, sim.Op, sim.Lab),
         ),
     ),
     "python-errors.md": (

@@ -52,8 +52,16 @@ class _Module:
 
 
 def simulate(patches: Patches, world: World, plan: Plan, network: Network) -> None:
-    """Replace all that connects the product with the machine, until `patches` is undone."""
-    draw = world.random("product")
+    """Do `replace_machine`, and lower the product's limits, until `patches` is undone."""
+    replace_machine(patches, world, network, world.random("product"))
+    _lower_limits(patches, plan)
+
+
+def replace_machine(patches: Patches, world: World, network: Network, draw: random.Random) -> Callable[[], None]:
+    """Replace all that connects the product with the machine, until `patches` is undone.
+
+    Return a function that takes the replacements out of the modules that were imported in between.
+    """
 
     def new_generator(seed: Any = None) -> random.Random:
         return random.Random(draw.getrandbits(64) if seed is None else seed)
@@ -87,7 +95,16 @@ def simulate(patches: Patches, world: World, plan: Plan, network: Network) -> No
                     patches.set(module, name, draw)
                 elif id(value) in replacements:
                     patches.set(module, name, replacements[id(value)])
-    _lower_limits(patches, plan)
+    known = set(sys.modules)
+
+    def restore_late_imports() -> None:
+        reals = {id(simulated): real for real, simulated in pairs}
+        for module_name in sys.modules.keys() - known:
+            for name, value in list(getattr(sys.modules[module_name], "__dict__", {}).items()):
+                if id(value) in reals:
+                    setattr(sys.modules[module_name], name, reals[id(value)])
+
+    return restore_late_imports
 
 
 def _process_id() -> int:

@@ -6,6 +6,7 @@ It does the work of node/running.py and net/server.py. A lying node uses the beh
 from __future__ import annotations
 
 import random
+from collections.abc import Callable
 from contextlib import closing
 from functools import partial
 from pathlib import Path
@@ -78,7 +79,14 @@ class Machine:
 class NodeProgram:
     """One life of a node, in `process`."""
 
-    def __init__(self, machine: Machine, process: Process, network: Network, draw: random.Random) -> None:
+    def __init__(
+        self,
+        machine: Machine,
+        process: Process,
+        network: Network,
+        draw: random.Random,
+        anti_entropy: Callable[..., AntiEntropy] = _ANTI_ENTROPY,
+    ) -> None:
         self.machine = machine
         self.process = process
         self._draw = draw
@@ -95,7 +103,7 @@ class NodeProgram:
             now_us=now_us,
             is_unused=machine.is_unused,
             limits=machine.limits,
-            make_anti_entropy=_ANTI_ENTROPY,
+            make_anti_entropy=anti_entropy,
         )
         machine.is_unused = False
         self.lifecycle.load(now_us)

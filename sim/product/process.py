@@ -7,6 +7,7 @@ while the others go on. So these loops leave all scheduling to the event queue o
 from __future__ import annotations
 
 import asyncio
+import math
 from collections import deque
 from collections.abc import Callable, Coroutine
 from contextvars import Context
@@ -137,9 +138,13 @@ class Process(asyncio.AbstractEventLoop):
         self, when: float, callback: Callable[..., object], *args: Any, context: Context | None = None
     ) -> asyncio.TimerHandle:
         handle = asyncio.TimerHandle(when, callback, args, self, context)
-        at_us = max(self.world.now_us + _TURN_US, START_US + round(when * 1e6))
-        self.world.at(at_us, self.wake, self._enqueue, handle)
+        if when != math.inf:
+            self._schedule(handle)
         return handle
+
+    def _schedule(self, handle: asyncio.TimerHandle) -> None:
+        at_us = max(self.world.now_us + _TURN_US, START_US + round(handle.when() * 1e6))
+        self.world.at(at_us, self.wake, self._enqueue, handle)
 
     def create_future(self) -> asyncio.Future[Any]:
         return asyncio.Future(loop=self)

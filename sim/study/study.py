@@ -19,7 +19,7 @@ from sim.settings import BadSetting, SimConfig
 from sim.study import history, tables
 from sim.study.options import Settings
 from sim.study.recipe import Recipe, code_of, settings_of
-from sim.study.stepper.page import html_of
+from sim.study.stepper.page import Stepper, html_of
 from sim.study.stepper.steps import story_of
 from sim.world.record import Violation
 
@@ -167,6 +167,10 @@ class Study:
         """Write an HTML file that steps through the run, or through a part of it. Raises OSError."""
         Path(path).write_text(html_of(story_of(self.raw, start_ms, end_ms)), encoding="utf-8")
 
+    def stepper(self, *, start_ms: float = 0, end_ms: float | None = None) -> Stepper:
+        """Return the page of `save_page` as an object that a notebook shows."""
+        return Stepper(story_of(self.raw, start_ms, end_ms))
+
     def _marked(self, table: pd.DataFrame) -> pd.DataFrame:
         table.attrs.update(code=self.code, recipe=str(self.recipe))
         return table
@@ -199,6 +203,7 @@ class Study:
             "violations": "; ".join(f"{v.checker}: {v.text}" for v in raw.violations) or "none",
             "digest": raw.digest,
             "code": self.code,
+            "each message": "call .stepper()",
         }
         rows = "".join(
             f"<tr><th style='text-align:left'>{escape(name)}</th>"

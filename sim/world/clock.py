@@ -43,6 +43,20 @@ class World:
         self._number = number = self._number + 1
         heapq.heappush(self._heap, (time_us, number, action, first, second))
 
+    @property
+    def next_us(self) -> int:
+        """The time of the next action, or the present time if there is none."""
+        return self._heap[0][0] if self._heap else self.now_us
+
+    def stall(self, duration_us: int) -> None:
+        """Let time pass inside an action. The actions that were due meanwhile run late, in their order."""
+        self.now_us += duration_us
+        late = []
+        while self._heap and self._heap[0][0] <= self.now_us:
+            late.append(heapq.heappop(self._heap))
+        for _, _, action, first, second in late:
+            self.at(self.now_us, action, first, second)
+
     def run_until(self, end_us: int) -> None:
         """Run all actions that are due up to and including `end_us`. Return early if one of them sets `stopped`."""
         heap, pop = self._heap, heapq.heappop

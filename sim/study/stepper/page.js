@@ -58,6 +58,7 @@ function go(index) {
 let addressTimer = null;
 function visit(index) {
   go(index);
+  if (location.protocol === "about:") return; // Inside a notebook, the page has no address.
   clearTimeout(addressTimer);
   addressTimer = setTimeout(() => {
     const operation = byId("operation").value;

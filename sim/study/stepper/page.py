@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from base64 import b64encode
 from hashlib import sha256
+from html import escape
 from importlib.resources import files
 from string import Template
 
@@ -23,6 +24,22 @@ def html_of(story: Story) -> str:
     data = msgspec.json.encode(story).decode().replace("<", "\\u003c")
     policy = f"default-src 'none'; img-src data:; style-src {_hash(style)}; script-src {_hash(script)}"
     return Template(frame).substitute(policy=policy, style=style, script=script, data=data)
+
+
+class Stepper:
+    """The page as the output of a notebook's cell. Its frame has no access to the notebook."""
+
+    def __init__(self, story: Story) -> None:
+        self._story = story
+
+    def __repr__(self) -> str:
+        return f"<{len(self._story.steps)} steps: run this cell in a notebook to go through them>"
+
+    def _repr_html_(self) -> str:
+        return (
+            '<iframe title="The steps of the run" sandbox="allow-scripts" style="width:100%;height:820px;border:0" '
+            f'srcdoc="{escape(html_of(self._story))}"></iframe>'
+        )
 
 
 def _read(name: str) -> str:

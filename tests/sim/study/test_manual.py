@@ -46,3 +46,14 @@ def test_replay(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.
     run_page("simulator/replay.md", tmp_path, monkeypatch)
     assert main(["replay", "table.csv"]) == 0
     assert capsys.readouterr().out in (DOCS / "simulator/replay.md").read_text(encoding="utf-8")
+
+
+@pytest.mark.thorough
+def test_the_payment_fails_until_it_has_a_receipt() -> None:
+    page = (DOCS / "simulator/your-program.md").read_text(encoding="utf-8")
+    (program, mend), values = re.findall(r"(?ms)^```python\n(.*?)^```$", page), {"__name__": "test_pay"}
+    exec(program, values)
+    with pytest.raises(AssertionError, match="One fault is enough"):
+        values["test_an_order_is_paid_once"]()
+    exec(mend, values)
+    values["sim"].check(values["pay"], range(8))

@@ -1,0 +1,1 @@
+"""A simulated cluster that a person controls from a notebook."""

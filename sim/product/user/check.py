@@ -1,0 +1,122 @@
+"""`sim.check`: runs a program under many seeds, and explains the first failure."""
+
+from __future__ import annotations
+
+import traceback
+from collections.abc import Awaitable, Callable, Iterable, Sequence, Sized
+from functools import partial
+from itertools import combinations
+from typing import Any, Final, TypeVar
+
+from quorumcache.core.config import NamespaceInfo
+from quorumcache.errors import LockLost, Misuse, OutcomeUnknown, Unavailable
+from sim.product.user.faults import PlannedFault, aimed_at, faults_in
+from sim.product.user.places import own_lines
+from sim.product.user.standard_library import replaced_functions
+from sim.product.user.trial import Ending, Trial
+from sim.progress import shown
+from sim.settings import BadSetting
+
+T = TypeVar("T")
+
+#: Of so many faults, each subset is tried. Only a timeline has more.
+_SEARCHED_FAULTS_MAX: Final = 5
+
+
+def check(
+    program: Callable[[Any], Awaitable[T]],
+    seeds: Iterable[int] = range(30),
+    *,
+    timeline: str | None = None,
+    writers: Sequence[str] = ("default",),
+    namespaces: Sequence[NamespaceInfo] | None = None,
+    time_s_max: float = 604_800,
+    events_max: int = 1_000_000,
+    trace: bool = False,
+) -> list[T]:
+    """Run `await program(cluster)` under the faults of each seed, and return its result for each seed.
+
+    A seed runs the program without faults, and then with faults that are aimed at the calls of that first run.
+
+    - `timeline`: these faults in place of drawn ones, such as "at 2 s cut n0; at 5 s heal".
+    - `writers`, `namespaces`: as for `LocalCluster`.
+    - `time_s_max`, `events_max`: a run fails after so many virtual seconds, or so many messages and timers.
+    - `trace`: print each call and fault of the run that fails, or else of each seed's run with faults.
+
+    Raises AssertionError if the program or one of its tasks fails, or if the program does not end. Raises BadSetting
+    for an invalid argument, and if the program needs something that cannot be simulated.
+    """
+    __tracebackhide__ = True  # For pytest.
+    _check_arguments(program, seeds, writers)
+    options = {"timeline": timeline, "writers": writers, "namespaces": namespaces}
+    limits = {"time_s_max": time_s_max, "events_max": events_max}
+    try:
+        fixed = None if timeline is None else faults_in(timeline)
+    except Misuse as problem:
+        raise BadSetting(str(problem)) from None
+    trial, values = Trial(program, writers, namespaces, time_s_max, events_max), list[T]()
+    with shown("seeds", len(seeds) if isinstance(seeds, Sized) else None) as tell, replaced_functions():
+        for seed in map(int, seeds):
+            ending = first = trial.run(seed, fixed or [])
+            if fixed is None and not first.failure:
+                ending = trial.run(seed, aimed_at(first.calls, seed))
+            if ending.failure:
+                tell(len(values), f"seed {seed} fails, looking for its fewest faults")
+                ending = _with_fewest_faults(partial(trial.run, seed), ending)
+            again = ending
+            if ending.error or trace:
+                again = trial.run(seed, list(ending.faults), print if trace else None)
+            if ending.failure:
+                repeats = again.failure == ending.failure and bool(ending.faults or first.failure)
+                raise AssertionError(_report(_name_of(program), seed, ending, options | limits, repeats=repeats))
+            values.append(ending.value)
+            tell(len(values), "")
+    if not values:
+        raise BadSetting("`seeds` is empty, so nothing was checked")
+    return values
+
+
+def _check_arguments(program: object, seeds: object, writers: object) -> None:
+    if not callable(program):
+        raise BadSetting("sim.check needs the function itself: write sim.check(program), without calling it")
+    if not isinstance(seeds, Iterable) or isinstance(seeds, str):
+        raise BadSetting(f"seeds = {seeds!r:.40} is not allowed: give several, as in range(30), or one, as in [7]")
+    if isinstance(writers, str):
+        raise BadSetting(f"writers needs a list of names, as in [{writers!r:.40}]")
+
+
+def _with_fewest_faults(run: Callable[[Sequence[PlannedFault]], Ending], ending: Ending) -> Ending:
+    """Return a run with as few of the faults of `ending` as possible that fails in the same way."""
+    for fault in list(ending.faults):
+        if len(ending.faults) > _SEARCHED_FAULTS_MAX:
+            smaller = run([each for each in ending.faults if each is not fault])
+            ending = smaller if smaller.failure == ending.failure else ending
+    if len(ending.faults) > _SEARCHED_FAULTS_MAX:
+        return ending
+    subsets = (subset for size in range(len(ending.faults)) for subset in combinations(ending.faults, size))
+    return next((smaller for smaller in map(run, subsets) if smaller.failure == ending.failure), ending)
+
+
+def _report(name: str, seed: int, ending: Ending, options: dict[str, Any], *, repeats: bool) -> str:
+    count = len(ending.faults)
+    cause = {0: "It needs no fault.", 1: "One fault is enough:"}.get(count, f"It needs {count} faults:")
+    parts = ["\n  ".join([f"{name} fails with seed {seed}. {cause}", *ending.faults.values()]), ending.waits]
+    if ending.error is not None:
+        told = traceback.TracebackException.from_exception(ending.error)
+        told.stack = own_lines(traceback.walk_tb(ending.error.__traceback__)) or told.stack
+        parts.append("".join(told.format()))
+    if ending.faults and isinstance(ending.error, Unavailable | OutcomeUnknown | LockLost):
+        parts.append("Faults cause this error, so handle it. Put a test's own calls inside `async with sim.calm():`.")
+    if not repeats:
+        parts.append("The same run ended differently another time. Create all of the program's state inside it.")
+    defaults = check.__kwdefaults__ or {}
+    given = "".join(f", {option}={value!r}" for option, value in options.items() if value != defaults[option])
+    parts.append(f"Replay: sim.check({name}, seeds=[{seed}]{given}, trace=True)")
+    return "\n\n".join(part.rstrip() for part in parts if part)
+
+
+def _name_of(thing: Any) -> str:
+    if isinstance(thing, partial):
+        keywords = (f"{name}={_name_of(value)}" for name, value in thing.keywords.items())
+        return f"partial({', '.join([*map(_name_of, (thing.func, *thing.args)), *keywords])})"
+    return str(getattr(thing, "__name__", None) or repr(thing)).replace("<lambda>", "program")

@@ -1,0 +1,125 @@
+"""Chooses the faults of a run: from a timeline, or aimed at the calls that the program made without faults."""
+
+from __future__ import annotations
+
+import random
+from collections import defaultdict
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from itertools import dropwhile
+from typing import Final, NamedTuple
+
+from quorumcache.testing.behaviours import LIES
+from quorumcache.testing.timeline import OP_TIME_S, Spans, parse_timeline
+from sim.product.plan import log_uniform
+from sim.product.user.simulation import NODE_NAMES
+
+#: Two moments of a call. The others are the arrivals of its requests, and have the names in `plan.REQUEST_STEPS`.
+CALL_BEGINS: Final = "begins"
+CALL_ENDS: Final = "ends"
+_FAULT_TEXTS: Final = {
+    "pause": "pauses",
+    "cut": "is cut off",
+    "lose": "loses all replies",
+    "kill": "crashes, and is down",
+    "wipe": "loses its disk, and is down",
+    "lie": "tells the lie ",
+}
+
+
+@dataclass
+class ClientCall:
+    """One operation of a client. A method such as `update` may need several."""
+
+    client: str
+    number: int
+    #: The user's lines that made the call, innermost first.
+    lines: tuple[str, ...]
+    #: The longest time to live of the locks that the client holds at the call's start or end.
+    lock_s: float = 0
+    #: The kinds of requests that nodes got.
+    steps: list[str] = field(default_factory=list)
+
+    def __str__(self) -> str:
+        return f"call {self.number} of {self.client}" + (f" ({' from '.join(self.lines[:2])})" if self.lines else "")
+
+
+class PlannedFault(NamedTuple):
+    """One fault of a node or client. `when` is a time in seconds, or a client, the number of its call and a moment."""
+
+    when: float | tuple[str, int, str]
+    kind: str
+    target: str
+    duration_s: float
+    lie: str = ""
+
+    def __str__(self) -> str:
+        return f"{self.target} {_FAULT_TEXTS[self.kind]}{self.lie} for {round(self.duration_s, 3):g} s"
+
+
+def faults_in(timeline: str) -> list[PlannedFault]:
+    """Return the faults of a timeline. Raises Misuse."""
+    parsed, spans = parse_timeline(timeline, len(NODE_NAMES), [lie.name for lie in LIES]), Spans()
+    for event in parsed.events:
+        for node in event.nodes:
+            if event.verb == "heal":
+                spans.heal(event.at_us, [node])
+            else:
+                spans.begin(event.at_us, event.verb, node, event.lie)
+    rows = [(NODE_NAMES[span.node], *span.row(parsed.end_us)) for span in spans.all]
+    return [PlannedFault(at / 1e6, kind, node, (end - at) / 1e6, lie) for node, at, end, kind, _, lie in rows]
+
+
+def aimed_at(calls: Sequence[ClientCall], seed: int) -> list[PlannedFault]:
+    """Return up to three faults of clients and two of nodes."""
+    if not calls:
+        return []
+    draw = random.Random(f"{seed} aim")
+    faults = [_of_client(_one_of(calls, draw), draw) for _ in range(draw.randint(1, 3))]
+    # A race needs a client that stands still while another one has work left. A holder of a lock is the best choice.
+    early = list(dropwhile(lambda call: call.client == calls[-1].client, reversed(calls)))
+    holding = [call for call in early if call.lock_s]
+    if early and draw.random() < (0.7 if holding else 0.4):
+        call = _one_of(holding or early, draw)
+        when = call.client, call.number, draw.choice((CALL_BEGINS, CALL_ENDS))
+        faults[:2] = [PlannedFault(when, "pause", call.client, call.lock_s + _duration_s(draw, long_share=0.9))]
+    faulty, kinds = (
+        draw.choice(NODE_NAMES),
+        draw.sample(("lie", "lie", "wipe", "kill", "cut", "pause"), draw.randint(0, 2)),
+    )
+    for kind in kinds:
+        call = _one_of(calls, draw)
+        # Only one node is faulty. While it lacks its disk, no other node may miss a write.
+        node = faulty if kind == "lie" or "wipe" in kinds else draw.choice(NODE_NAMES)
+        when = call.client, call.number, draw.choice([CALL_BEGINS, *call.steps])
+        faults.append(
+            PlannedFault(when, kind, node, _duration_s(draw), draw.choice(LIES).name if kind == "lie" else "")
+        )
+    return faults
+
+
+def _one_of(calls: Sequence[ClientCall], draw: random.Random) -> ClientCall:
+    """Return a call. Each line of the program is equally likely, so that a busy loop does not attract all faults."""
+    by_line = defaultdict(list)
+    for call in calls:
+        by_line[call.lines, "Commit" in call.steps].append(call)
+    return draw.choice(draw.choice(list(by_line.values())))
+
+
+def _of_client(call: ClientCall, draw: random.Random) -> PlannedFault:
+    kind, duration_s = draw.choice(("pause", "lose", "lose", "cut")), _duration_s(draw)
+    if kind == "pause":
+        moment = draw.choice((CALL_BEGINS, CALL_BEGINS, CALL_ENDS, CALL_ENDS, *call.steps[-1:]))
+        duration_s += call.lock_s
+    elif kind == "lose" and call.steps:  # At the last step, the call has taken effect.
+        moment = draw.choice((call.steps[-1], draw.choice(call.steps)))
+    else:
+        moment = draw.choice([CALL_BEGINS, *call.steps])
+    return PlannedFault((call.client, call.number, moment), kind, call.client, duration_s)
+
+
+def _duration_s(draw: random.Random, long_share: float = 0.6) -> float:
+    """Return the length of a fault. Most outlast a call, and the others only change the order of calls."""
+    if draw.random() < long_share:
+        return round(draw.uniform(1.1, 3) * OP_TIME_S, 1)
+    return round(log_uniform(draw, 0.002, OP_TIME_S), 3)
