@@ -16,7 +16,7 @@
         QueueFull              too many writes already wait
         TransactionConflict    another client changed the transaction's keys
       CannotOpen               this client's data keys do not decrypt the value
-      OutcomeUnknown           a write may or may not have happened: read, then decide
+      OutcomeUnknown           a write may take effect, even later: repeat it only if that does no harm
       StoreFailed              the database behind the cache failed: a write may or may not have happened
         ChangesFailed          the database works, but failed to make these changes
       PeerMisbehaved           a node sent what no correct node sends: `node` names it
@@ -126,7 +126,8 @@ class TransactionConflict(Unavailable):
 class OutcomeUnknown(QuorumCacheError):
     """A write was sent for commit, and time ran out before q nodes confirmed it. It may take effect or not.
 
-    Read the key to find out. Write again only if writing twice does no harm.
+    A read that shows the old value proves nothing, because the write may appear later. Repeat the write only if writing
+    twice does no harm. Otherwise let a transaction write a receipt with the change (docs/python/client.md).
     """
 
 

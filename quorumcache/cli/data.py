@@ -6,8 +6,10 @@ Values are bytes, and are printed unchanged. Only a terminal gets a line end aft
 from __future__ import annotations
 
 import sys
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from pathlib import Path
-from typing import Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
@@ -24,6 +26,9 @@ from quorumcache.cli.options import (
     read_data,
     read_key,
 )
+
+if TYPE_CHECKING:
+    from quorumcache.client import Client
 
 #: After this many seconds, a terminal shows that the command is still waiting for nodes.
 QUIET_S = 2.0
@@ -106,6 +111,9 @@ def delete(
     prefix: Annotated[
         str | None, typer.Option(help="Delete all keys that begin with this, instead of one key.", show_default=False)
     ] = None,
+    pattern: Annotated[
+        str | None, typer.Option(help="Delete all keys that match this, such as 'user:*:name'.", show_default=False)
+    ] = None,
     cluster: ClusterOption = None,
     key_file: KeyOption = None,
     namespace: NamespaceOption = None,
@@ -119,14 +127,13 @@ def delete(
     from quorumcache.errors import Misuse
 
     path = cluster_path(cluster)
-    if (key is None) == (prefix is None):
-        raise Misuse("nothing to delete: name one key, or a prefix with --prefix")
+    if [key, prefix, pattern].count(None) != 2:
+        raise Misuse("nothing to delete: name one key, or a prefix with --prefix, or a pattern with --pattern")
     connect = _connecting(key_path(path, key_file), namespace, data_keys, timeout)
-    if prefix is not None:
-        count = _run(_delete_prefix(path, connect, bytes_of(prefix)))
+    if key is None:
+        count = _run(_delete_all(path, connect, bytes_of(prefix or pattern or ""), is_pattern=prefix is None))
         typer.echo(f"Deleted {count} key{'' if count == 1 else 's'}.", err=True)
         return
-    assert key is not None
     _run(_delete(path, connect, bytes_of(key)))
     if sys.stderr.isatty():
         typer.secho(f"Deleted {key!r}.", dim=True, err=True)
@@ -153,21 +160,35 @@ async def _set(cluster: Path, connect: dict[str, Any], key: bytes, value: bytes,
     from quorumcache.client import Client
 
     async with await Client.connect(cluster, **connect) as client:
-        await client.set(key, value, ttl=ttl)
+        await _replace(client, key, lambda: client.set(key, value, ttl=ttl))
 
 
 async def _delete(cluster: Path, connect: dict[str, Any], key: bytes) -> None:
     from quorumcache.client import Client
 
     async with await Client.connect(cluster, **connect) as client:
-        await client.delete(key)
+        await _replace(client, key, lambda: client.delete(key))
 
 
-async def _delete_prefix(cluster: Path, connect: dict[str, Any], prefix: bytes) -> int:
+async def _replace(client: Client, key: bytes, write: Callable[[], Awaitable[None]]) -> None:
+    """Write a key, and free unused pages of large values. This process ends too soon for a sweep in the background."""
+    from quorumcache.errors import PermissionDenied, QuorumCacheError
+
+    with suppress(PermissionDenied):  # A writer may lack the right to read.
+        await client.exists(key)  # If the value is large, the client learns which pages the write has to free.
+    await write()
+    if client._operations.paging.known:
+        try:
+            await client.sweep()
+        except QuorumCacheError as error:
+            typer.echo(f"The key is written, but unused pages of other large values stay: {error}", err=True)
+
+
+async def _delete_all(cluster: Path, connect: dict[str, Any], text: bytes, *, is_pattern: bool) -> int:
     from quorumcache.client import Client
 
     async with await Client.connect(cluster, **connect) as client:
-        return await client.delete_prefix(prefix)
+        return await (client.delete_pattern if is_pattern else client.delete_prefix)(text)
 
 
 def _run(operation: Any) -> Any:
@@ -189,12 +210,12 @@ async def _with_waiting_notice(operation: Any) -> Any:
 
 
 def _standard_input() -> bytes:
-    from quorumcache.core.model import VALUE_BYTES_MAX
     from quorumcache.errors import InvalidValue
+    from quorumcache.redis_store.structures.long_string import STRING_BYTES_MAX
 
-    data = sys.stdin.buffer.read(VALUE_BYTES_MAX + 1)
-    if len(data) > VALUE_BYTES_MAX:
-        raise InvalidValue(f"standard input is longer than {VALUE_BYTES_MAX} bytes, the most that a value may have")
+    data = sys.stdin.buffer.read(STRING_BYTES_MAX + 1)
+    if len(data) > STRING_BYTES_MAX:
+        raise InvalidValue(f"standard input is longer than {STRING_BYTES_MAX} bytes, the most that a value may have")
     return data
 
 

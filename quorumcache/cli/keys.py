@@ -29,6 +29,9 @@ def keys(
     prefix: Annotated[
         str, typer.Argument(metavar="[PREFIX]", help="Print only keys that begin with it.", show_default=False)
     ] = "",
+    pattern: Annotated[
+        str | None, typer.Option(help="Print only keys that match it, such as 'user:*:name'.", show_default=False)
+    ] = None,
     cluster: ClusterOption = None,
     key_file: KeyOption = None,
     namespace: NamespaceOption = None,
@@ -53,12 +56,15 @@ def keys(
     }
     from quorumcache.cli.event_loops import run_loop
 
-    count = run_loop(_print(cluster_path(cluster), connect, bytes_of(prefix), limit, b"\0" if null else b"\n"))
+    glob = None if pattern is None else bytes_of(pattern)
+    count = run_loop(_print(cluster_path(cluster), connect, bytes_of(prefix), glob, limit, b"\0" if null else b"\n"))
     if sys.stderr.isatty():
         typer.secho(f"{count} key{'' if count == 1 else 's'}.", dim=True, err=True)
 
 
-async def _print(cluster: Path, connect: dict[str, Any], prefix: bytes, limit: int | None, end: bytes) -> int:
+async def _print(
+    cluster: Path, connect: dict[str, Any], prefix: bytes, pattern: bytes | None, limit: int | None, end: bytes
+) -> int:
     from quorumcache.client import Client
     from quorumcache.driver.listing import LIMIT
 
@@ -66,7 +72,9 @@ async def _print(cluster: Path, connect: dict[str, Any], prefix: bytes, limit: i
     count, cursor = 0, None
     async with await Client.connect(cluster, **connect) as client:
         while limit is None or count < limit:
-            page = await client.scan(prefix, LIMIT if limit is None else min(LIMIT, limit - count), cursor)
+            page = await client.scan(
+                prefix, LIMIT if limit is None else min(LIMIT, limit - count), cursor, pattern=pattern
+            )
             for key in page.keys:
                 assert isinstance(key, bytes)
                 is_escaped = is_terminal or (end == b"\n" and (b"\n" in key or b"\r" in key))

@@ -12,7 +12,7 @@ from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Mapping
 from pathlib import Path
 from types import TracebackType
-from typing import Any, Literal, ParamSpec, Self, TypeVar, Unpack, overload
+from typing import Any, Generic, Literal, ParamSpec, Self, TypeVar, Unpack, overload
 
 from quorumcache.client.collections.counter import CounterHandle
 from quorumcache.client.collections.maps import MapHandle
@@ -20,9 +20,11 @@ from quorumcache.client.collections.sets import SetHandle
 from quorumcache.client.collections.siblings import Merge, SiblingsHandle
 from quorumcache.client.loaders.cached import CachedFunction, CachedOptions, Decorator
 from quorumcache.client.loaders.function_keys import KeyMaker, Known
-from quorumcache.client.loaders.get_or_set import CACHE_TIMEOUT_S, Loader, Policy, get_or_set, policy_of
+from quorumcache.client.loaders.get_or_set import CACHE_TIMEOUT_S, Policy, get_or_set, policy_of
 from quorumcache.client.loaders.loader_lock import LOCK_TTL_S
 from quorumcache.client.near_cache import NEAR_BYTES_MAX, NEAR_ENTRIES_MAX, NearCache
+from quorumcache.client.options import ClusterSource, ConnectionOptions, KeySource, NamespaceOptions, V
+from quorumcache.client.patterns import Selection
 from quorumcache.client.watch import INTERVAL_S, Watch
 from quorumcache.core.client.outcome import Found, Outcome
 from quorumcache.core.config import Configuration, SignedConfiguration
@@ -38,6 +40,7 @@ from quorumcache.driver.exact.transaction import WAIT_S, Transaction, transact
 from quorumcache.driver.listing import LIMIT, Page, Pages, delete_listed, scan
 from quorumcache.driver.namespace.lease import touch
 from quorumcache.driver.namespace.operations import Operations, Settings
+from quorumcache.driver.namespace.paging import is_root
 from quorumcache.driver.namespace.tracing import Trace
 from quorumcache.driver.runtime.connection import Connection
 from quorumcache.driver.runtime.engine import Engine
@@ -46,7 +49,7 @@ from quorumcache.driver.runtime.outcomes import check_all_written, check_written
 from quorumcache.driver.values.arguments import Duration, Key, distinct_keys, integer_of, seconds_of
 from quorumcache.driver.values.envelope import STALE_VALUE, parse, parse_value
 from quorumcache.driver.values.keyring import DataKeysSource, secrets_of
-from quorumcache.driver.values.serializers import Serializer
+from quorumcache.driver.values.serializers import Serializer, SerializerName
 from quorumcache.errors import (
     ConfigurationError,
     KeyFileError,
@@ -57,8 +60,10 @@ from quorumcache.files.evidence import make_evidence
 from quorumcache.files.founding import cluster_file_of, read_cluster_file
 from quorumcache.files.proof import make_proof
 from quorumcache.files.signing import history_beside
+from quorumcache.redis_store.large_values import LargeValues
 from quorumcache.wire.keys import SigningKey, verify
 
+K = TypeVar("K", bound=Key)
 P = ParamSpec("P")
 R = TypeVar("R")
 T = TypeVar("T")
@@ -75,7 +80,7 @@ def _load_cluster(cluster: str | os.PathLike[str] | SignedConfiguration) -> Sign
     return cluster
 
 
-class Client:
+class Client(Generic[V]):
     """A client of a cluster, for asyncio.
 
     It connects at the first call, so it can be made at import, before the nodes are up and before there is an event
@@ -91,7 +96,39 @@ class Client:
 
     All calls of one turn of the event loop are sent together. You can cancel a call, or put a timeout around it.
     A cancelled write may or may not take effect.
+
+    Type checkers know the values of "bytes" and "str". Name others yourself: `Client[int](..., serializer="json")`.
     """
+
+    @overload
+    def __init__(
+        self: Client[bytes],
+        cluster: ClusterSource,
+        *,
+        key: KeySource = None,
+        serializer: Literal["bytes"] = "bytes",
+        **options: Unpack[ConnectionOptions],
+    ) -> None: ...
+
+    @overload
+    def __init__(
+        self: Client[str],
+        cluster: ClusterSource,
+        *,
+        key: KeySource = None,
+        serializer: Literal["str"],
+        **options: Unpack[ConnectionOptions],
+    ) -> None: ...
+
+    @overload
+    def __init__(
+        self,
+        cluster: ClusterSource,
+        *,
+        key: KeySource = None,
+        serializer: SerializerName | Serializer,
+        **options: Unpack[ConnectionOptions],
+    ) -> None: ...
 
     def __init__(
         self,
@@ -99,8 +136,9 @@ class Client:
         *,
         key: str | os.PathLike[str] | SigningKey | None = None,
         namespace: str | None = None,
-        serializer: str | Serializer = "bytes",
+        serializer: SerializerName | Serializer = "bytes",
         timeout: Duration = 10.0,
+        call_timeout: Duration | None = None,
         compress: bool = False,
         data_keys: DataKeysSource | None = None,
         strict: bool = False,
@@ -113,6 +151,7 @@ class Client:
         - `namespace`: where the keys are. The default is the cluster's first namespace.
         - `serializer`: "bytes", "str", "json", "msgpack", "pickle", or an object with `dumps` and `loads`.
         - `timeout`: how long the client may take to connect.
+        - `call_timeout`: how long each operation may take. It is the `timeout` of `namespace`.
         - `compress`: compress large messages, if the nodes agree.
         - `data_keys`: the keys for encrypted namespaces. Give a file, `DataKeys`, or a function that returns one of
           them for a namespace's name. Each file is read once.
@@ -140,7 +179,11 @@ class Client:
         connection = Connection(
             engine, seconds_of(timeout, "timeout"), integer_of(outage_loaders_max, "outage_loaders_max", 1)
         )
-        self._operations = Operations(connection, keyring, Settings(namespace, serializer, strict))
+        if call_timeout is not None:
+            seconds_of(call_timeout, "call_timeout")
+        self._operations = Operations(
+            connection, keyring, Settings(namespace, serializer, strict, timeout=call_timeout), LargeValues()
+        )
         #: The decorated functions of each namespace. The clients from `namespace` share this dict.
         self._known_functions: defaultdict[str, Known] = defaultdict(Known)
 
@@ -151,8 +194,9 @@ class Client:
         *,
         key: str | os.PathLike[str] | SigningKey | None = None,
         namespace: str | None = None,
-        serializer: str | Serializer = "bytes",
+        serializer: SerializerName | Serializer = "bytes",
         timeout: Duration = 10.0,
+        call_timeout: Duration | None = None,
         compress: bool = False,
         data_keys: DataKeysSource | None = None,
         strict: bool = False,
@@ -170,6 +214,7 @@ class Client:
                 namespace=namespace,
                 serializer=serializer,
                 timeout=timeout,
+                call_timeout=call_timeout,
                 compress=compress,
                 data_keys=data_keys,
                 strict=strict,
@@ -205,17 +250,27 @@ class Client:
         """
         await self._operations.connection.close()
 
+    @overload
+    def namespace(
+        self, name: str | None = None, *, serializer: None = None, **options: Unpack[NamespaceOptions]
+    ) -> Self: ...
+
+    @overload
+    def namespace(
+        self, name: str | None = None, *, serializer: SerializerName | Serializer, **options: Unpack[NamespaceOptions]
+    ) -> Client[Any]: ...
+
     def namespace(
         self,
         name: str | None = None,
         *,
-        serializer: str | Serializer | None = None,
+        serializer: SerializerName | Serializer | None = None,
         ttl: Duration | None = None,
         timeout: Duration | None = None,
         attempts: int | None = None,
         trace: Trace | None = None,
         strict: bool | None = None,
-    ) -> Self:
+    ) -> Client[Any]:
         """Return a client with options of its own, over the same sessions: closing one closes both.
 
             sessions = client.namespace("sessions", serializer="json", ttl="1h", timeout=0.5, attempts=3)
@@ -303,10 +358,10 @@ class Client:
         """Cluster time: the median of the nodes' clocks, in microseconds since 1970. Never runs backwards."""
         return self._operations.cluster_us()
 
-    def check(self, key: Key, value: Any, *, ttl: Duration | None = None) -> None:
+    def check(self, key: Key, value: V, *, ttl: Duration | None = None) -> None:
         """Raise InvalidKey or InvalidValue if `set` would refuse these arguments. Nothing is sent."""
         self._operations.slot(key)
-        self._operations.serialize(value)
+        self._operations.encode_whole(value)
         self._operations.lifetime_us(ttl)
 
     def check_key(self, key: Key) -> None:
@@ -322,20 +377,20 @@ class Client:
     @overload
     async def get(
         self, key: Key, default: T, *, strict: bool | None = None, with_proof: Literal[False] = False
-    ) -> Any | T: ...
+    ) -> V | T: ...
 
     @overload
     async def get(
         self, key: Key, default: T, *, strict: bool | None = None, with_proof: Literal[True]
-    ) -> tuple[Any, bytes] | T: ...
+    ) -> tuple[V, bytes] | T: ...
 
     @overload
-    async def get(self, key: Key, *, strict: bool | None = None, with_proof: Literal[False] = False) -> Any | None: ...
+    async def get(self, key: Key, *, strict: bool | None = None, with_proof: Literal[False] = False) -> V | None: ...
 
     @overload
     async def get(
         self, key: Key, *, strict: bool | None = None, with_proof: Literal[True]
-    ) -> tuple[Any, bytes] | None: ...
+    ) -> tuple[V, bytes] | None: ...
 
     async def get(self, key: Key, default: Any = None, *, strict: bool | None = None, with_proof: bool = False) -> Any:
         """Return the key's value, or `default` if there is none.
@@ -352,6 +407,8 @@ class Client:
         operations = self._operations
         slot = operations.slot(key)
         outcome = await operations.read(slot, with_proof)
+        if type(outcome) is Found and is_root(outcome.salted) and not with_proof:
+            outcome = await operations.whole(slot, outcome)
         if type(outcome) is Found:
             value = operations.decode((slot, outcome))
             if value is STALE_VALUE:
@@ -367,7 +424,7 @@ class Client:
         operations.check_miss(outcome, strict)
         return default
 
-    async def get_many(self, keys: Iterable[Key], *, strict: bool | None = None) -> dict[Key, Any]:
+    async def get_many(self, keys: Iterable[Key], *, strict: bool | None = None) -> dict[Key, V]:
         """Return the values of many keys in one round trip, as a dict without the keys that have none.
 
         Raises as `get` does. If values cannot be read, the error's `failed` maps each of their keys to its error.
@@ -377,7 +434,7 @@ class Client:
             return {}
         slots = [self._operations.slot(key) for key in wanted]
         found = []
-        for key, slot, outcome in zip(wanted, slots, await self._operations.read_many(slots), strict=True):
+        for key, slot, outcome in zip(wanted, slots, await self._operations.read_values(slots), strict=True):
             if type(outcome) is Found:
                 found.append((key, (slot, outcome)))
             else:
@@ -403,12 +460,15 @@ class Client:
         if type(outcome) is not Found:
             operations.check_miss(outcome, strict)
             return None
+        if is_root(outcome.salted):
+            operations.paging.note(slot, operations.bytes_of(slot, outcome))
         fresh_until_us = parse(operations.bytes_of(slot, outcome)).fresh_until_us
         return operations.left_s(fresh_until_us or header_expires_at(outcome.header))
 
     async def read(self, key: Key) -> Outcome:
         """Read the key, and return the outcome: Found (its header has the stamp), Missed or Failed. For audits."""
-        return await self._operations.read(self._operations.slot(key))
+        slot = self._operations.slot(key)
+        return await self._operations.whole(slot, await self._operations.read(slot))
 
     def data_of(self, key: Key, found: Found) -> bytes:
         """Return the value's bytes from the result of `read`. Raises CannotOpen."""
@@ -416,12 +476,14 @@ class Client:
 
     # --- writing ---
 
-    async def write(self, key: Key, value: Any, *, ttl: Duration | None = None) -> Outcome:
+    async def write(self, key: Key, value: V, *, ttl: Duration | None = None) -> Outcome:
         """Set the key's value, and return the outcome: Written (with its stamp) or Failed. For audits."""
         operations = self._operations
-        return await operations.write(operations.slot(key), PUT, operations.encode(value), await operations.expiry(ttl))
+        return await operations.write_value(
+            operations.slot(key), PUT, operations.encode_whole(value), await operations.expiry(ttl)
+        )
 
-    async def set(self, key: Key, value: Any, *, ttl: Duration | None = None) -> None:
+    async def set(self, key: Key, value: V, *, ttl: Duration | None = None) -> None:
         """Set the key's value. After this returns, no client reads an older value, except in mode primary.
 
             await client.set("user:7", b"Ada", ttl="10m")
@@ -433,14 +495,14 @@ class Client:
         value may have been written or not.
         """
         operations = self._operations
-        data = operations.encode(value)
-        check_written(await operations.write(operations.slot(key), PUT, data, await operations.expiry(ttl)))
+        data = operations.encode_whole(value)
+        check_written(await operations.write_value(operations.slot(key), PUT, data, await operations.expiry(ttl)))
 
     async def delete(self, key: Key) -> None:
         """Delete the key. It need not exist. Raises as `set` does."""
-        check_written(await self._operations.write(self._operations.slot(key), DELETE, b"", 0))
+        check_written(await self._operations.write_value(self._operations.slot(key), DELETE, b"", 0))
 
-    async def set_many(self, items: Mapping[Key, Any], *, ttl: Duration | None = None) -> None:
+    async def set_many(self, items: Mapping[K, V], *, ttl: Duration | None = None) -> None:
         """Set many keys at once, which costs much less than one after the other. Each key succeeds or fails separately.
 
         If any keys fail, this raises one of their errors. If a key has an OutcomeUnknown, that error is chosen. The
@@ -450,15 +512,15 @@ class Client:
             return
         operations = self._operations
         expires_at_us = await operations.expiry(ttl)
-        writes = [(operations.slot(key), operations.encode(value)) for key, value in items.items()]
-        check_all_written(list(items), await operations.write_many(writes, PUT, expires_at_us))
+        writes = [(operations.slot(key), operations.encode_whole(value)) for key, value in items.items()]
+        check_all_written(list(items), await operations.write_values(writes, PUT, expires_at_us))
 
     async def delete_many(self, keys: Iterable[Key]) -> None:
         """Delete many keys at once. Raises as `set_many` does."""
         wanted = distinct_keys(keys)
         if not wanted:
             return
-        outcomes = await self._operations.write_many([(self._operations.slot(key), b"") for key in wanted], DELETE, 0)
+        outcomes = await self._operations.write_values([(self._operations.slot(key), b"") for key in wanted], DELETE, 0)
         check_all_written(wanted, outcomes)
 
     async def touch(self, key: Key, ttl: Duration | None) -> bool:
@@ -470,7 +532,9 @@ class Client:
 
     # --- listing and watching ---
 
-    async def scan(self, prefix: Key = "", limit: int = LIMIT, cursor: str | None = None) -> Page:
+    async def scan(
+        self, prefix: Key = "", limit: int = LIMIT, cursor: str | None = None, *, pattern: Key | None = None
+    ) -> Page:
         """Return a page of the keys that begin with `prefix`: at most `limit`, and the cursor to the next.
 
             page = await client.scan("user:")
@@ -478,24 +542,34 @@ class Client:
 
         `limit`: 1 to 10,000. A page without a cursor is the last one. Earlier pages may have few keys, or none. The
         order is fixed, but not alphabetical. Keys have the type of `prefix`, but a key that is not UTF-8 is always
-        bytes.
+        bytes. `pattern`: as in `keys`.
 
         Raises Misuse for a cursor of another listing or configuration, and if clients hide the keys from the nodes.
         Raises Unavailable if too few nodes answer.
         """
-        return await scan(self._operations, prefix, limit, cursor)
+        selection = Selection(prefix, pattern)
+        page = await scan(self._operations, selection.prefix, limit, cursor)
+        keys = selection.among(page.keys)
+        if cursor is None and page.cursor is None:
+            selection.warn_if_mistaken()
+        return Page(keys, page.cursor)
 
-    async def keys(self, prefix: Key = "") -> AsyncIterator[Key]:
+    async def keys(self, prefix: Key = "", *, pattern: Key | None = None) -> AsyncIterator[Key]:
         """Iterate over all keys that begin with `prefix`, in the order of `scan`.
 
             async for key in client.keys("user:"): ...
+            async for key in client.keys(pattern="user:*:name"): ...
+
+        A `pattern` has `*`, `?` and `[a-z]`, as in Redis. Nodes send all keys that begin with its fixed start.
 
         Raises Unavailable if the cluster's configuration changes meanwhile: begin again.
         """
-        pages = Pages(self._operations, prefix)
+        selection = Selection(prefix, pattern)
+        pages = Pages(self._operations, selection.prefix)
         while (keys := await pages.next()) is not None:
-            for key in keys:
+            for key in selection.among(keys):
                 yield key
+        selection.warn_if_mistaken()
 
     async def delete_prefix(self, prefix: Key) -> int:
         """Delete all keys that begin with `prefix`, and return how many there were.
@@ -504,11 +578,28 @@ class Client:
         """
         if not prefix:
             raise Misuse("an empty prefix matches every key: clear() deletes them all")
-        return await delete_listed(self._operations, prefix)
+        selection = Selection(prefix)
+        count = await delete_listed(self._operations, prefix, selection.has)
+        selection.warn_if_mistaken()
+        return count
+
+    async def delete_pattern(self, pattern: Key) -> int:
+        """Do `delete_prefix` for the keys that match a pattern, such as "user:*:name". See `keys`."""
+        if self._operations.hides_keys:
+            raise Misuse(f"clients hide the keys of the namespace {self.namespace_name!r}: no pattern can match them")
+        selection = Selection("", pattern)
+        return await delete_listed(self._operations, selection.prefix, selection.has)
 
     async def clear(self) -> int:
         """Delete all keys of the namespace, and return how many there were. Raises as `delete_prefix` does."""
         return await delete_listed(self._operations, b"")
+
+    async def sweep(self) -> int:
+        """Free the pages of values above 1 MiB that no key has any longer, and return their number.
+
+        A client that has met such a value does this every five minutes. Call it in programs that end within seconds.
+        """
+        return await self._operations.paging.sweep(self._operations)
 
     def watch(
         self,
@@ -550,7 +641,7 @@ class Client:
     async def get_or_set(
         self,
         key: Key,
-        loader: Loader,
+        loader: Callable[[], Awaitable[V]] | Callable[[], V],
         ttl: Duration | None = None,
         *,
         eagerness: float = 1.0,
@@ -561,7 +652,7 @@ class Client:
         lock: str | None = None,
         lock_ttl: Duration = LOCK_TTL_S,
         keep_none: bool = True,
-    ) -> Any:
+    ) -> V:
         """Return the key's value. If there is none, run `loader()`, keep its result for `ttl`, and return that.
 
             user = await client.get_or_set("user:7", lambda: load_user(7), "10m")
@@ -584,7 +675,8 @@ class Client:
         the result.
         """
         policy = policy_of(ttl, eagerness, stale, timeout, cache_timeout, on_unavailable, lock, lock_ttl, keep_none)
-        return await get_or_set(self._operations, key, loader, policy.checked(self._operations))
+        value: V = await get_or_set(self._operations, key, loader, policy.checked(self._operations))
+        return value
 
     @overload
     def cached(
@@ -643,7 +735,7 @@ class Client:
 
     # --- compare-and-set and locks ---
 
-    async def add(self, key: Key, value: Any, *, ttl: Duration | None = None) -> int | None:
+    async def add(self, key: Key, value: V, *, ttl: Duration | None = None) -> int | None:
         """Set the key only if it has no value. Return the fencing token, or None if the key has a value.
 
         The token is an integer that rises with each change of the key, even across expiry, deletion and restarts.
@@ -652,7 +744,7 @@ class Client:
         """
         return await compare_and_set.add(self._operations, key, value, ttl)
 
-    async def cas(self, key: Key, expected: Any, new: Any, *, ttl: Duration | None = None) -> int | None:
+    async def cas(self, key: Key, expected: V, new: V, *, ttl: Duration | None = None) -> int | None:
         """Set the key to `new` only if its value is `expected`. Return the fencing token, or None if the value differs.
 
         `expected=ABSENT` stands for no value. Values are compared as serialized bytes.

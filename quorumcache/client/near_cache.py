@@ -144,7 +144,7 @@ class NearCache:
         self._asked.append(unwritten)
         start_s = self._clock()
         try:
-            outcomes = await self._operations.read_many(list(far.values()))
+            outcomes = await self._operations.read_values(list(far.values()))
         finally:
             # Compare by identity: `list.remove` could remove an equal set of another call.
             self._asked = [asked for asked in self._asked if asked is not unwritten]
@@ -239,7 +239,7 @@ class NearCache:
     async def _read(self, slot: bytes, call: SharedCall[LocalEntry]) -> LocalEntry:
         # Staleness counts from the start of the read, because the value was current at some time after that.
         start_s = self._clock()
-        outcome = await self._operations.read(slot)
+        outcome = await self._operations.whole(slot, await self._operations.read(slot))
         near = self._near(slot, outcome, start_s)
         if not call.is_overtaken:
             self._keep(slot, outcome, near)

@@ -22,6 +22,7 @@ from quorumcache.core.model import STAMP_AT, header_expires_at, header_stamp, sl
 from quorumcache.core.types.base import field_name, is_base_slot
 from quorumcache.driver.cursor import as_given, listing_name, prefix_bytes
 from quorumcache.driver.namespace.operations import Operations
+from quorumcache.driver.namespace.paging import CLIENT_PAGE_PREFIX
 from quorumcache.driver.runtime.engine import Engine, now_us
 from quorumcache.driver.runtime.outcomes import error_of, values_of
 from quorumcache.driver.values.arguments import Duration, Key, seconds_of
@@ -260,11 +261,12 @@ class Watch:
     async def _take_changes(self, watching: Watching) -> list[Change]:
         """Take the changes that `watching` has found. With `values=True`, a change stays until its value can be
         read."""
+        watching.told = [one for one in watching.told if not slot_parts(one.slot)[1].startswith(CLIENT_PAGE_PREFIX)]
         if not self._values or not watching.told:
             told, watching.told = watching.told, []
             return [self._change_of(one) for one in told]
         last = {one.slot: one for one in watching.told}
-        outcomes = dict(zip(last, await self._operations.read_many(list(last)), strict=True))
+        outcomes = dict(zip(last, await self._operations.read_values(list(last)), strict=True))
         changes: list[Change] = []
         early: dict[Told, int] = {}
         present_us = now_us()

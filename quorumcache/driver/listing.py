@@ -21,6 +21,7 @@ from quorumcache.core.config import Configuration
 from quorumcache.core.model import DELETE, slot_of, slot_parts
 from quorumcache.driver.cursor import as_given, make_cursor, origin_of, prefix_bytes, read_cursor
 from quorumcache.driver.namespace.operations import Operations
+from quorumcache.driver.namespace.paging import CLIENT_PAGE_PREFIX
 from quorumcache.driver.runtime.engine import Token
 from quorumcache.driver.runtime.outcomes import check_all_written, error_of
 from quorumcache.driver.values.arguments import Key, integer_of
@@ -155,8 +156,8 @@ async def delete_listed(operations: Operations, prefix: Key, is_wanted: Callable
         keys = [key for key in listed if isinstance(key, bytes) and is_wanted(key)]
         # `Operations.slot` would hash a hidden key a second time, and refuse a key with fields.
         writes = [(slot_of(namespace, key), b"") for key in keys]
-        check_all_written([*keys], await operations.write_many(writes, DELETE, 0))
-        deleted += len(keys)
+        check_all_written([*keys], await operations.write_values(writes, DELETE, 0))
+        deleted += sum(not key.startswith(CLIENT_PAGE_PREFIX) for key in keys)
     return deleted
 
 

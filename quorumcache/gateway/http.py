@@ -19,7 +19,7 @@ from aiohttp.typedefs import Handler
 from quorumcache import errors
 from quorumcache.client import Client
 from quorumcache.client.metrics import client_metrics
-from quorumcache.core.model import KEY_BYTES_MAX, VALUE_BYTES_MAX
+from quorumcache.core.model import KEY_BYTES_MAX
 from quorumcache.driver.listing import LIMIT, LIMIT_MAX
 from quorumcache.gateway.monitoring import Monitoring
 from quorumcache.gateway.requests import Refused, Uploads, check_unconditional, key_of, parameters_of, ttl_of
@@ -29,6 +29,8 @@ from quorumcache.telemetry.timings import Timings
 
 #: The limit of operations at a time. Each may hold one value in memory. Further requests get the error `busy`.
 OPERATIONS_MAX: Final = 256
+#: The limit of the values that these operations write.
+WRITING_BYTES_MAX: Final = 256 << 20
 #: Accepted names in the Host header. Under any other name, a web page could reach this machine (DNS rebinding).
 LOCAL_NAMES: Final = frozenset(("localhost", "127.0.0.1", "[::1]"))
 
@@ -69,7 +71,7 @@ class HttpGateway:
                 self._sealed[info.name] = str(fault)
         self._any_name = any_name
         self._uploads = Uploads()
-        self._under_way = 0
+        self._under_way = self._writing_bytes = 0
         self._timings = Timings()
         self._errors = Counter[str]()
         self.monitoring = Monitoring(client, self._metrics)
@@ -128,8 +130,8 @@ class HttpGateway:
     async def _put(self, request: web.Request) -> web.StreamResponse:
         client, key, ttl = self._place(request)
         check_unconditional(request)
-        value = await self._uploads.read(request, self._limit(request))
-        with self._operation("put"):
+        value = await self._uploads.read(request, client._operations.whole_bytes_max)
+        with self._operation("put", len(value)):
             await client.set(key, value, ttl=ttl)
         return web.Response(status=204)
 
@@ -212,16 +214,20 @@ class HttpGateway:
             )
 
     @contextmanager
-    def _operation(self, name: str) -> Iterator[None]:
+    def _operation(self, name: str, size: int = 0) -> Iterator[None]:
         """Count one operation of the client while the block runs. Raises Refused if too many are running."""
         if self._under_way >= OPERATIONS_MAX:
             raise Refused(503, "busy", f"the gateway already handles {OPERATIONS_MAX} requests: try again")
+        if self._writing_bytes + size > WRITING_BYTES_MAX:
+            raise Refused(503, "busy", f"the gateway is writing {self._writing_bytes} bytes of values: try again")
         self._under_way += 1
+        self._writing_bytes += size
         began_s = time.perf_counter()
         try:
             yield
         finally:
             self._under_way -= 1
+            self._writing_bytes -= size
             self._timings.add(name, time.perf_counter() - began_s)
 
     def _client_of(self, request: web.Request) -> Client:
@@ -243,10 +249,6 @@ class HttpGateway:
         if len(key) > KEY_BYTES_MAX:
             raise errors.InvalidKey(f"the key has {len(key)} bytes; 1 to {KEY_BYTES_MAX} are allowed")
         return client, key, ttl
-
-    def _limit(self, request: web.Request) -> int:
-        info = self._client.configuration.namespace(request.match_info["namespace"].encode())
-        return min((info.value_bytes_max if info is not None else 0) or VALUE_BYTES_MAX, VALUE_BYTES_MAX)
 
 
 def refusal_of_web_page(request: web.Request, *, any_name: bool = False) -> web.Response | None:

@@ -14,7 +14,8 @@ from typing import Final
 from quorumcache.core.client.transaction.marks import Content, Mark, seen_in
 from quorumcache.core.config import SignedConfiguration
 from quorumcache.core.model import SALT_BYTES, Entry, header_is_mark, header_slot, slot_of, slot_parts
-from quorumcache.ops.backup_file import BackupWriter, Contents
+from quorumcache.errors import Unavailable
+from quorumcache.ops.backup_file import BackupWriter, Contents, name_of
 from quorumcache.ops.cut import Copy, CutSearch, content_of, decision_in
 from quorumcache.ops.feeds import FeedsLost, Follower, follow
 from quorumcache.ops.paged_values import (
@@ -22,9 +23,11 @@ from quorumcache.ops.paged_values import (
     fields_slot,
     has_pages,
     is_key,
+    is_plain_page,
     is_tree_page,
     page_number,
     page_slots,
+    plain_page_slots,
 )
 from quorumcache.ops.spool import Spool, open_spool
 from quorumcache.ops.stored_keys import KeyReader, Stored, open_source
@@ -83,10 +86,27 @@ async def back_up(
 async def _copy_plain(reader: KeyReader, spool: Spool, show: Callable[[str], None]) -> None:
     count = 0
     async for slots in reader.slots():
-        async for stored in reader.read(slots):
-            spool.put(stored.slot, stored.entries)
+        async for stored in reader.read([slot for slot in slots if not is_plain_page(slot)]):
+            for part in await _with_pages(reader, stored):
+                spool.put(part.slot, part.entries)
         count += len(slots)
         show(f"{reader.operations.namespace}: read {count:,} keys")
+
+
+async def _with_pages(reader: KeyReader, stored: Stored) -> list[Stored]:
+    """Return a plain key and its pages. Return nothing if nodes have evicted a page, because the key is a miss then."""
+    for _ in range(ROOT_READS_MAX):
+        try:
+            slots = plain_page_slots(stored.slot, stored.entries[0].value) if stored.entries else []
+        except PagesMissing:
+            return []  # No client can read this root.
+        pages = [page async for page in reader.read(slots)]
+        if all(page.entries for page in pages):
+            return [stored, *pages]
+        before, stored = stored, await reader.read_one(stored.slot)
+        if stored.header == before.header:
+            return []
+    raise Unavailable(f"the large value {name_of(stored.slot)} changes faster than it can be read. Stop its writers")
 
 
 class _ExactCopy:
@@ -255,7 +275,7 @@ def _write(
         is_needed = not is_exact or (value is not None and is_key(slot, value))
         if is_needed or header_is_mark(entries[0].header):
             writer.add(entries)
-        if is_needed:
+        if is_needed and not is_plain_page(slot):
             contents.count(slot, is_whole=_write_pages(spool, slot, value or b"", writer))
             show(f"{name}: wrote {contents.counts[name]:,} keys")
 

@@ -47,11 +47,20 @@ from quorumcache.core.model import (
 from quorumcache.core.proofs.certificate import Verifier
 from quorumcache.core.types import FIELD_TYPES
 from quorumcache.core.types.base import base_slot_of, generation_of, is_base_slot
+from quorumcache.driver.values.envelope import is_long_string
 from quorumcache.errors import ConfigurationError, DiskFailed, InvalidProof, Misuse
 from quorumcache.files.disk import sync, sync_directory
 from quorumcache.files.proof import configuration_in, text_of
 from quorumcache.ops.cut import content_of, decision_in
-from quorumcache.ops.paged_values import PagesMissing, has_pages, is_key, page_number, page_slots
+from quorumcache.ops.paged_values import (
+    PagesMissing,
+    has_pages,
+    is_key,
+    is_plain_page,
+    page_number,
+    page_slots,
+    plain_page_slots,
+)
 from quorumcache.ops.spool import slot_bounds, temporary_database
 from quorumcache.wire.codec import PAYLOAD_BYTES_MAX, Unreadable, decode_whole, encode_whole
 from quorumcache.wire.keys import verify
@@ -262,7 +271,8 @@ class Backup:
         is_exact = self.namespaces[namespace].type == EXACT
         query = "SELECT slot, at FROM keys WHERE slot > ? AND slot < ? ORDER BY at"
         for slot, at in self._index.execute(query, slot_bounds(namespace)):
-            if not (is_exact and page_number(slot) is not None) and (key := self._key_at(at)) is not None:
+            is_page = page_number(slot) is not None if is_exact else is_plain_page(slot)
+            if not is_page and (key := self._key_at(at)) is not None:
                 yield key
 
     def key_in(self, slot: bytes) -> Key | None:
@@ -277,14 +287,14 @@ class Backup:
         return set() if found is None else {entry.header for entry in found[0]}
 
     def pages_of(self, key: Key) -> list[Page]:
-        """Return the pages of a key, if it is a large Redis collection. Raises PagesMissing."""
-        if self.namespaces[key.namespace].type != EXACT:
-            return []
+        """Return the pages of a key, if it is a large value or Redis collection. Raises PagesMissing."""
 
         def stored(slot: bytes) -> bytes | None:
             return None if (place := self._place(slot)) is None else self.entry_of(place).value
 
-        places = {slot: self._place(slot) for slot in page_slots(key.slot, key.value, stored)}
+        is_exact = self.namespaces[key.namespace].type == EXACT
+        slots = page_slots(key.slot, key.value, stored) if is_exact else plain_page_slots(key.slot, key.value)
+        places = {slot: self._place(slot) for slot in slots}
         if missing := [slot for slot, place in places.items() if place is None]:
             raise PagesMissing(missing)
         return list(filter(None, places.values()))
@@ -302,8 +312,9 @@ class Backup:
         row = (slot, at, size, entry.certificate.writer)
         if not self._index.execute("INSERT OR IGNORE INTO keys VALUES (?, ?, ?, ?)", row).rowcount:
             return  # Two collections may share a page. For any other key, the first copy counts.
-        if not self.configuration.is_exact(slot):
-            contents.count(slot)
+        if not self.configuration.is_exact(slot) and not is_long_string(entry.value):
+            if not is_plain_page(slot):
+                contents.count(slot)
         elif header_is_mark(entry.header) or has_pages(entry.value):
             self._index.execute("INSERT INTO roots VALUES (?)", (at,))
             if (identity := decision_in(seen_in(entry.header, entry.salted))) is not None:

@@ -10,8 +10,12 @@ from typing import Final
 
 from quorumcache.core.config import Configuration
 from quorumcache.core.model import slot_of, slot_parts
+from quorumcache.driver.namespace.paging import CLIENT_PAGE_PREFIX
+from quorumcache.driver.values.envelope import is_long_string
+from quorumcache.errors import InvalidValue
 from quorumcache.redis_store.errors import Fault
 from quorumcache.redis_store.homes import moves_to
+from quorumcache.redis_store.large_layout import layout_of
 from quorumcache.redis_store.records import (
     BODY_AT,
     NUMBER_BYTES,
@@ -42,6 +46,22 @@ def page_number(slot: bytes) -> int | None:
 def is_tree_page(slot: bytes) -> bool:
     """Return whether an exact slot has a page with items or branches. No transaction writes such a page."""
     return page_number(slot) not in (None, OWNER)
+
+
+def is_plain_page(slot: bytes) -> bool:
+    """Return whether a plain slot has a page or the owner record of a large value."""
+    return slot_parts(slot)[1].startswith(CLIENT_PAGE_PREFIX)
+
+
+def plain_page_slots(slot: bytes, value: bytes) -> list[bytes]:
+    """Return the slots of the owner record and the pages, if a plain value is a root. Raises PagesMissing."""
+    if not is_long_string(value):
+        return []
+    try:
+        layout = layout_of(slot, value)
+    except InvalidValue:
+        raise PagesMissing([]) from None
+    return [layout.owner, *layout.pages]
 
 
 def is_key(slot: bytes, value: bytes) -> bool:

@@ -18,12 +18,14 @@ from quorumcache.core.types import FIELD_TYPES
 from quorumcache.core.types.siblings import SIBLINGS_OF_WRITER_MAX
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.runtime.outcomes import check_written
+from quorumcache.driver.values.envelope import escape
 from quorumcache.errors import Misuse, OutcomeUnknown, QuorumCacheError, Unavailable
 from quorumcache.files.data_keys import DataKeys
 from quorumcache.ops import rewrite
 from quorumcache.ops.backup_file import Backup, Key, Page, name_of
 from quorumcache.ops.paged_values import PagesMissing, fields_slot, has_pages, page_number
 from quorumcache.redis_store.homes import moves_to
+from quorumcache.redis_store.large_layout import layout_of
 
 _log = logging.getLogger("quorumcache.restore")
 
@@ -179,7 +181,7 @@ class Restorer:
         if operations.type in FIELD_TYPES:
             return await self._restore_fields(client, key)
         if not operations.is_exact:
-            return await self._restore_register(operations, key)
+            return await self._restore_register(operations, key, pages)
         if not self._overwrite and await self._has_other_fields(key):
             return "exists"
         if has_pages(key.value):
@@ -206,20 +208,38 @@ class Restorer:
             self._pages_count += 1
             self._show_pages()
 
-    async def _restore_register(self, operations: Operations, key: Key) -> Result:
+    async def _restore_register(self, operations: Operations, key: Key, pages: list[Page]) -> Result:
         """Write the stored bytes unchanged.
 
         `Client.set` would escape a value that has an envelope. Readers would then take it for plain bytes (see `escape`
         in driver/values/envelope.py).
         """
-        value = rewrite.opened(operations, key, self._backup.configuration.cluster_id, self._data_keys)
+        if (value := self._plain_value(operations, key, pages)) is None:
+            return "damaged"
         if not self._overwrite:
-            outcome = await operations.read(key.slot)
+            outcome = await operations.whole(key.slot, await operations.read(key.slot))
             if isinstance(outcome, Found):
                 return "exists"
             operations.check_miss(outcome, strict=not operations.configuration.is_primary(key.slot))
-        check_written(await operations.write(key.slot, PUT, value, key.content.expires_at_us))
+        check_written(await operations.write_value(key.slot, PUT, value, key.content.expires_at_us))
         return "restored"
+
+    def _plain_value(self, operations: Operations, key: Key, pages: list[Page]) -> bytes | None:
+        """Return the decrypted bytes of a plain key, or None if its pages do not belong to it."""
+        backup = self._backup
+        parts = [key, *filter(None, (backup.key_in(page.slot) for page in pages))]
+        value, *contents = (
+            rewrite.opened(operations, x, backup.configuration.cluster_id, self._data_keys) for x in parts
+        )
+        if not pages:
+            return value
+        layout = layout_of(key.slot, value)
+        if contents.pop(0) != layout.owner_record(is_exact=False) or len(contents) != len(layout.numbers):
+            return None
+        data = layout.join(contents)
+        operations.check_size(len(data), operations.whole_bytes_max)
+        self._pages_count += len(pages)
+        return escape(data)
 
     async def _restore_fields(self, client: Client, key: Key) -> Result:
         operations = client._operations

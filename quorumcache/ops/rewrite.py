@@ -19,8 +19,10 @@ from quorumcache.core.types import FIELD_TYPES
 from quorumcache.core.types.base import FieldEntry, field_slot
 from quorumcache.driver.exact.transaction import commit, read_versions
 from quorumcache.driver.namespace.operations import Operations
+from quorumcache.driver.namespace.paging import CLIENT_ID_MARK
 from quorumcache.driver.runtime.engine import Token
 from quorumcache.driver.runtime.outcomes import check_written, error_of
+from quorumcache.driver.values.envelope import is_long_string
 from quorumcache.errors import Unavailable
 from quorumcache.files.data_keys import DataKeys, place_of
 from quorumcache.ops.backup_file import Key
@@ -57,7 +59,7 @@ _NO_FIELD: Final = b"\0"
 def opened(operations: Operations, key: Key, cluster_id: str, data_keys: DataKeys | None) -> bytes:
     """Return the value of a plain key of the cluster `cluster_id`, decrypted if necessary. Raises CannotOpen."""
     info = operations.configuration.namespace(key.namespace.encode())
-    if info is None or info.encryption != "client":
+    if info is None or info.encryption != "client" or is_long_string(key.value):
         return key.value
     assert data_keys is not None, "a client without data keys refuses an encrypted namespace"
     # A ciphertext is bound to its cluster and stamp, so the client has to encrypt the value again.
@@ -117,7 +119,8 @@ async def write_collection(
     if version and not overwrite:
         return False
     # A gateway may still be about to free the pages that have the old id.
-    head = head._replace(id=os.urandom(VALUE_ID_BYTES))
+    mark = CLIENT_ID_MARK if head.id.startswith(CLIENT_ID_MARK) else b""
+    head = head._replace(id=mark + os.urandom(VALUE_ID_BYTES - len(mark)))
     owner = slot_of(namespace, page_key(head.id, OWNER))
     owned = await operations.compare_and_set(owner, lambda *_: Change(PUT, stored_key))
     if not isinstance(owned, Decided):

@@ -20,6 +20,7 @@ from quorumcache.core.model import DELETE, KEY_BYTES_MAX, PUT, SALT_BYTES, VALUE
 from quorumcache.core.types.base import NAME_BYTES_MAX, field_name, field_of, field_slot, name_field
 from quorumcache.core.types.ranges import COUNT
 from quorumcache.driver.namespace.operations import Operations
+from quorumcache.driver.namespace.paging import CLIENT_PAGE_PREFIX, is_root
 from quorumcache.driver.pipeline import Operation, ReadSlot, WriteSlot, run_pipeline
 from quorumcache.driver.runtime.outcomes import error_of
 from quorumcache.driver.values.envelope import MAGIC, parse
@@ -167,7 +168,7 @@ class Database:
             return stored[2:] if stored.startswith(self._prefix) else None
         if self._marks and stored[:1] == b"\0":
             return stored[2:] if stored[1:2] == b"\0" else None
-        return None if self.is_exact and stored[:2] in HIDDEN else stored
+        return None if stored.startswith(HIDDEN if self.is_exact else CLIENT_PAGE_PREFIX) else stored
 
     def keys_among(self, stored: Iterable[bytes]) -> list[bytes]:
         """Return the clients' keys for those stored keys that belong to this part."""
@@ -268,7 +269,7 @@ class Database:
             return None
         space = self.strings
         data = space.bytes_of(slot, outcome)
-        if self.is_exact and kind_in(data) is not None:
+        if (kind_in(data) is not None) if self.is_exact else is_root(outcome.salted):
             return None
         if data[:4] != MAGIC:
             return data
@@ -280,7 +281,9 @@ class Database:
 
     def other_kind_in(self, outcome: Outcome) -> str | None:
         """Return the type that the read of a string's slot found, or None for a short string or a miss."""
-        return kind_in(outcome.salted[SALT_BYTES:]) if self.is_exact and type(outcome) is Found else None
+        if type(outcome) is Found and (self.is_exact or is_root(outcome.salted)):
+            return kind_in(outcome.salted[SALT_BYTES:])
+        return None
 
     def is_there(self, outcome: Outcome) -> TypeGuard[Found]:
         """Return whether the read of a hash or set, or of a part of it, found the key.

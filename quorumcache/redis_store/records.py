@@ -12,6 +12,7 @@ from __future__ import annotations
 import struct
 from typing import Final, NamedTuple
 
+from quorumcache.driver.namespace.paging import PAGE_PREFIX as PAGE_PREFIX
 from quorumcache.driver.values.envelope import ROOT_KINDS, ROOT_MARK, is_long_string
 from quorumcache.redis_store import whole_values
 from quorumcache.redis_store.errors import DAMAGED, Fault
@@ -20,7 +21,6 @@ STRING: Final = "string"
 #: Clients see no stored key with one of these beginnings. The first is for messages and function libraries.
 HIDDEN: Final = (b"\0\xfe", b"\0\xff")
 FUNCTIONS_PREFIX: Final = b"\0\xfefunctions"
-PAGE_PREFIX: Final = b"\0\xffp"
 TICKETS_PREFIX: Final = b"\0\xfft"
 PRIORITY_KEY: Final = b"\0\xff!"
 #: The page with this number names the key that the value belongs to.

@@ -15,6 +15,7 @@ from typing import Final
 
 from quorumcache.core.config import Configuration
 from quorumcache.core.model import SALT_BYTES
+from quorumcache.driver.namespace.paging import CLIENT_ID_MARK
 from quorumcache.driver.values.envelope import ROOT_MARK
 
 #: The `losses_of` a cluster that has never dropped entries.
@@ -70,7 +71,7 @@ def names_generation(salt: bytes, generation: bytes) -> bool:
 def is_evictable(salted: bytes) -> bool:
     """Return whether a gateway may evict a value. Exact values that Python programs wrote must stay."""
     if salted.startswith(ROOT_MARK, SALT_BYTES):
-        return stage_of(salted) != MERGED
+        return stage_of(salted) != MERGED and not salted.startswith(CLIENT_ID_MARK, SALT_BYTES + len(ROOT_MARK) + 1)
     return salted.startswith(_EVICTABLE)
 
 

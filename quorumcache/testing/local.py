@@ -16,9 +16,10 @@ from collections import Counter
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from pathlib import Path
 from types import MappingProxyType, TracebackType
-from typing import Any, Final, Self, TypeVar
+from typing import Any, Final, Self, TypeVar, Unpack
 
 from quorumcache.client import Client
+from quorumcache.client.options import ClientOptions
 from quorumcache.client.sync.client import SyncClient
 from quorumcache.client.sync.loop_thread import LoopThread
 from quorumcache.core.config import (
@@ -224,7 +225,7 @@ class LocalCluster:
             raise Misuse("run works inside `with LocalCluster()`. Inside `async with`, await the call")
         return self._thread.run(call)
 
-    def sync_client(self, writer: str | None = "default", **options: Any) -> SyncClient:
+    def sync_client(self, writer: str | None = "default", **options: Unpack[ClientOptions]) -> SyncClient:
         """Return a connected blocking client inside a plain `with`. The arguments are those of `client`."""
         if self._thread is None:
             raise Misuse("sync_client works inside `with LocalCluster()`. Inside `async with`, await cluster.client()")
@@ -232,7 +233,7 @@ class LocalCluster:
         self._sync_clients.append(client)
         return client.__enter__()
 
-    async def client(self, writer: str | None = "default", **options: Any) -> Client:
+    async def client(self, writer: str | None = "default", **options: Unpack[ClientOptions]) -> Client:
         """Return a connected client that writes with the key of `writer`. With None, it can only read.
 
         "default" means the first writer if no writer has that name. `options` are those of `Client.connect`. The

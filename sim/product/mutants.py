@@ -26,7 +26,7 @@ from quorumcache.gateway.redis.commands import transactions
 from quorumcache.ops import backup, revocation, rewrite
 from quorumcache.ops.restore import Restorer, revoked_in
 from quorumcache.ops.revocation import Keeper
-from quorumcache.redis_store import homes
+from quorumcache.redis_store import homes, large_sweep, large_values
 from quorumcache.redis_store.database import Database
 from quorumcache.redis_store.executor import batch, checks, commits, moves, sweeper, victims
 from quorumcache.redis_store.executor.store import read_record
@@ -306,6 +306,16 @@ def _loader_without_lease(patches: Patches) -> None:
             await self._operations.write_many([(slot, data)], PUT, expires_at_us)
 
     patches.set(Lease, "store", store)
+
+
+@_mutant("redis-storage, large values 2: a client frees the pages of a root that is current", workload="large")
+def _large_value_freed_unread(patches: Patches) -> None:
+    patches.set(large_values, "_is_replaced", lambda *_: True)
+
+
+@_mutant("redis-storage, large values 3: a client's sweep does not wait for slow writers", workload="large")
+def _large_value_swept_early(patches: Patches) -> None:
+    patches.set(large_sweep, "_may_be_staging", lambda *_: False)
 
 
 @_mutant("frameworks: `touch` takes no lock", workload="backends")

@@ -68,7 +68,10 @@ class History:
         self.clock.now_s += after_s
         return Missed(4) if value is None else Found(bytes(200), value)
 
-    async def read_many(self, slots: list[bytes]) -> list[Outcome]:
+    async def whole(self, slot: bytes, outcome: Outcome) -> Outcome:
+        return outcome
+
+    async def read_values(self, slots: list[bytes]) -> list[Outcome]:
         return [await self.read(slot) for slot in slots]
 
 

@@ -107,9 +107,9 @@ def test_any_bytes_go_in_by_standard_input_and_come_out_the_same(up: Up) -> None
     value = bytes(range(256)) + b"\n"
     assert up.run("set", "bytes", "-", given=value)[0] == exit_codes.EXIT_OK
     assert up.run("get", "bytes")[:2] == (exit_codes.EXIT_OK, value)
-    code, _, said = up.run("set", "bytes", "-", given=bytes((1 << 20) + 1))
+    code, _, said = up.run("set", "bytes", "-", given=bytes((64 << 20) + 1))
     assert code == exit_codes.EXIT_MISUSE
-    assert "1048576" in said
+    assert "67108864" in said
     assert up.run("get", "bytes")[1] == value
 
 

@@ -23,5 +23,5 @@ async def test_a_hit_comes_with_a_valid_proof_and_a_miss_without_one() -> None:
 async def test_a_namespace_without_a_size_limit_has_the_limit_of_the_protocol() -> None:
     async with LocalCluster(value_bytes_max=0, tls=False) as cluster, await cluster.client() as client:
         await client.set("k", bytes(1 << 20))
-        with pytest.raises(InvalidValue, match="1048576"):
-            await client.set("k", bytes((1 << 20) + 1))
+        with pytest.raises(InvalidValue, match="67108864"):
+            await client.set("k", bytes((64 << 20) + 1))

@@ -104,7 +104,7 @@ async def test_a_key_is_any_bytes(port: int, client: Client) -> None:
 
 
 async def test_a_compressed_body_is_stored_decompressed(port: int) -> None:
-    value = random.Random(1).randbytes(MIB)  # As gzip, these random bytes are larger than any value may be.
+    value = random.Random(1).randbytes(MIB)  # As gzip, these random bytes grow.
     bare = zlib.compressobj(wbits=-15)
     for encoding, body, expected in (
         ("gzip", gzip.compress(value), value),
@@ -124,7 +124,7 @@ GZIP = "Content-Encoding: gzip"
 @pytest.mark.parametrize(
     ("data", "status", "name"),
     [
-        (request("PUT", "/v1/default/k", gzip.compress(bytes(MIB + 1)), GZIP), 413, "too_large"),
+        (request("PUT", "/v1/default/k", gzip.compress(bytes(2 * MIB)) * 33, GZIP), 413, "too_large"),
         (request("PUT", "/v1/default/k", gzip.compress(b"") * 1000, GZIP), 400, "invalid_value"),
         (request("PUT", "/v1/default/k", gzip.compress(b"cut short")[:-4], GZIP), 400, "invalid_value"),
         (request("PUT", "/v1/default/k", b"plain", GZIP), 400, "invalid_value"),

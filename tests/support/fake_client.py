@@ -152,7 +152,7 @@ class FakeOperations:
         self.connection = SimpleNamespace(loader_limit=LoaderLimit(OUTAGE_LOADERS_MAX))
         self.engine = SimpleNamespace(is_open=True, core=SimpleNamespace(read=lambda slot, slots: slots.append(slot)))
         self.untraced = self
-        self.slot, self.read, self.encode = key_bytes, client.read, client.serializer.dumps
+        self.slot, self.read, self.encode_whole = key_bytes, client.read, client.serializer.dumps
 
     def cluster_us(self) -> int:
         return self._client.cache.clock_us
@@ -173,16 +173,25 @@ class FakeOperations:
     def value_of(self, data: bytes) -> Any:
         return STALE_VALUE if data == DELETED else data
 
-    async def read_many(self, slots: Sequence[bytes]) -> list[Outcome]:
+    def is_large(self, stored: bytes) -> bool:
+        return False
+
+    async def release(self, slots: Iterable[bytes]) -> None:
+        """No value has pages here."""
+
+    async def whole(self, slot: bytes, outcome: Outcome) -> Outcome:
+        return outcome
+
+    async def read_values(self, slots: Sequence[bytes]) -> list[Outcome]:
         return [await self.read(slot) for slot in slots]
 
     async def many(self, count: int, begin: Callable[[list[bytes], int], None], *, is_write: bool) -> list[Outcome]:
         slots: list[bytes] = []
         for i in range(count):
             begin(slots, i)
-        return await self.read_many(slots)
+        return await self.read_values(slots)
 
-    async def write_many(self, writes: Sequence[tuple[bytes, bytes]], kind: int, expires_at_us: int) -> list[Outcome]:
+    async def write_values(self, writes: Sequence[tuple[bytes, bytes]], kind: int, expires_at_us: int) -> list[Outcome]:
         await self._client._write(dict(writes))
         return [Written(b"")] * len(writes)
 

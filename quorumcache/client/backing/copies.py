@@ -37,7 +37,11 @@ class Copies:
         """Return the copy of each key. Raises as `Client.get` does, except for values that cannot be decoded."""
         operations = self._operations
         slots = [operations.slot(key) for key in keys]
-        outcomes = [await operations.read(slots[0])] if len(slots) == 1 else await operations.read_many(slots)
+        outcomes = (
+            [await operations.whole(slots[0], await operations.read(slots[0]))]
+            if len(slots) == 1
+            else await operations.read_values(slots)
+        )
         return [self._copy_of(slot, outcome) for slot, outcome in zip(slots, outcomes, strict=True)]
 
     def lease(self, copies: Mapping[Key, Copy]) -> Lease:
@@ -49,7 +53,7 @@ class Copies:
         operations = self._operations
         expires_at_us = operations.expires_at(self._ttl)
         await lease.store(
-            {operations.slot(key): (operations.encode(value), expires_at_us) for key, value in values.items()}
+            {operations.slot(key): (operations.encode_whole(value), expires_at_us) for key, value in values.items()}
         )
 
     async def show(self, writes: Mapping[Key, bytes | None]) -> None:
@@ -62,7 +66,7 @@ class Copies:
             (operations.slot(key), envelope.DELETED if data is None else envelope.escape(data))
             for key, data in writes.items()
         ]
-        check_all_written(list(writes), await operations.write_many(stored, PUT, await operations.expiry(self._ttl)))
+        check_all_written(list(writes), await operations.write_values(stored, PUT, await operations.expiry(self._ttl)))
 
     def _copy_of(self, slot: bytes, outcome: Outcome) -> Copy:
         operations = self._operations

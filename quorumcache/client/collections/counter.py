@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import ClassVar, Final
 
 from quorumcache.client.collections.handle import Handle, Snapshot, generation_text
+from quorumcache.client.collections.strictness import always_strict
 from quorumcache.core.types import FIELD_TYPES
 from quorumcache.driver.runtime.increments import Adder
 from quorumcache.driver.values.arguments import integer_of
@@ -46,12 +47,14 @@ class CounterHandle(Handle):
 
     increment = add
 
-    async def value(self, default: int = 0, *, strict: bool = False) -> int:
+    @always_strict
+    async def value(self, default: int = 0, *, strict: bool = True) -> int:
         """Return the sum, or `default` if the key does not exist."""
         found = await self._found()
         return default if found is None else int(_COUNTER.value_of(found.fields or []))
 
-    async def snapshot(self, *, strict: bool = False) -> Snapshot | None:
+    @always_strict
+    async def snapshot(self, *, strict: bool = True) -> Snapshot | None:
         """Return the sum with the key's generation, or None if the key does not exist."""
         found = await self._found()
         return None if found is None else Snapshot(_COUNTER.value_of(found.fields or []), generation_text(found))

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any, ClassVar, Final, NamedTuple
 
+from quorumcache.client.collections.strictness import always_strict
 from quorumcache.core.client.outcome import Found, Missed, Outcome
 from quorumcache.core.model import DELETE, KIND_AT, PUT, header_expires_at
 from quorumcache.core.types.base import (
@@ -55,7 +56,7 @@ class Handle:
     """One key with fields. If a write through this handle creates the key, the key lives for `ttl`.
 
     Only `expire` changes the time to live later. If too few nodes confirm that the key is missing, a read always raises
-    Unavailable. So the argument `strict` has no effect.
+    Unavailable. So the argument `strict` is deprecated.
     """
 
     type: ClassVar[str]
@@ -73,7 +74,8 @@ class Handle:
 
     # --- the whole key ---
 
-    async def exists(self, *, strict: bool = False) -> bool:
+    @always_strict
+    async def exists(self, *, strict: bool = True) -> bool:
         """Return whether the key exists."""
         return await self._base_found() is not None
 

@@ -7,6 +7,7 @@ from typing import Any, ClassVar
 
 from quorumcache.client.collections.handle import PAGE, FieldsPage, Name, Snapshot, generation_text, name_of
 from quorumcache.client.collections.shared import SharedHandle
+from quorumcache.client.collections.strictness import always_strict
 from quorumcache.core.model import DELETE, KIND_AT, PUT, header_slot
 from quorumcache.core.types.base import field_slot, name_field
 from quorumcache.driver.runtime.outcomes import values_of
@@ -21,34 +22,40 @@ class MapHandle(SharedHandle):
 
     type: ClassVar[str] = "map"
 
-    async def get(self, name: Name, default: Any = None, *, strict: bool = False) -> Any:
+    @always_strict
+    async def get(self, name: Name, default: Any = None, *, strict: bool = True) -> Any:
         """Return the value of `name`, or `default` if it has none."""
         entry = await self._field(self._name(name))
         return default if entry is None else self._load(entry)
 
-    async def get_many(self, names: Iterable[Name], *, strict: bool = False) -> dict[Name, Any]:
+    @always_strict
+    async def get_many(self, names: Iterable[Name], *, strict: bool = True) -> dict[Name, Any]:
         """Return the values of `names` in one round trip, as a dict without the missing names."""
         wanted = distinct_keys(names)
         entries = await self._read_fields([self._name(name) for name in wanted]) if wanted else []
         found = [(name, entry) for name, entry in zip(wanted, entries, strict=True) if entry is not None]
         return values_of(found, self._load)
 
-    async def contains(self, name: Name, *, strict: bool = False) -> bool:
+    @always_strict
+    async def contains(self, name: Name, *, strict: bool = True) -> bool:
         """Return whether `name` has a value."""
         return await self._field(self._name(name)) is not None
 
-    async def items(self, *, strict: bool = False) -> dict[str, Any]:
+    @always_strict
+    async def items(self, *, strict: bool = True) -> dict[str, Any]:
         """Return all names with their values.
 
         If 2f+1 nodes agree, the result is a snapshot. Otherwise it has the latest value of each name.
         """
         return self._items(await self._fields())
 
-    async def names(self, *, strict: bool = False) -> list[str]:
+    @always_strict
+    async def names(self, *, strict: bool = True) -> list[str]:
         """Return all names, sorted."""
-        return list(await self.items())
+        return sorted(name_of(header_slot(header)) for header, _ in await self._fields() if header[KIND_AT] != DELETE)
 
-    async def size(self, *, strict: bool = False) -> int:
+    @always_strict
+    async def size(self, *, strict: bool = True) -> int:
         """Return the number of names. The nodes count them, so no values are transferred."""
         return await self._count()
 
@@ -60,7 +67,8 @@ class MapHandle(SharedHandle):
         fields, following = await self._page(limit, cursor)
         return FieldsPage(self._items(fields), following)
 
-    async def snapshot(self, *, strict: bool = False) -> Snapshot | None:
+    @always_strict
+    async def snapshot(self, *, strict: bool = True) -> Snapshot | None:
         """Return all items with the key's generation, or None if the key does not exist."""
         found = await self._found()
         return None if found is None else Snapshot(self._items(found.fields or []), generation_text(found))

@@ -6,6 +6,7 @@ from typing import ClassVar
 
 from quorumcache.client.collections.handle import PAGE, FieldsPage, Name, Snapshot, generation_text, name_of
 from quorumcache.client.collections.shared import SharedHandle
+from quorumcache.client.collections.strictness import always_strict
 from quorumcache.core.model import DELETE, KIND_AT, PUT, header_slot
 from quorumcache.core.types.base import field_slot, name_field
 
@@ -26,15 +27,18 @@ class SetHandle(SharedHandle):
         """Remove elements, whether they are there or not. A removed one still counts among the key's 65,536 fields."""
         await self._put(DELETE, elements)
 
-    async def contains(self, element: Name, *, strict: bool = False) -> bool:
+    @always_strict
+    async def contains(self, element: Name, *, strict: bool = True) -> bool:
         """Return whether `element` is in the set."""
         return await self._field(self._name(element)) is not None
 
-    async def members(self, *, strict: bool = False) -> set[str]:
+    @always_strict
+    async def members(self, *, strict: bool = True) -> set[str]:
         """Return all elements. A missing key gives an empty set."""
         return _members(await self._fields())
 
-    async def size(self, *, strict: bool = False) -> int:
+    @always_strict
+    async def size(self, *, strict: bool = True) -> int:
         """Return the number of elements. The nodes count them, so no elements are transferred."""
         return await self._count()
 
@@ -46,7 +50,8 @@ class SetHandle(SharedHandle):
         fields, following = await self._page(limit, cursor)
         return FieldsPage(_members(fields), following)
 
-    async def snapshot(self, *, strict: bool = False) -> Snapshot | None:
+    @always_strict
+    async def snapshot(self, *, strict: bool = True) -> Snapshot | None:
         """Return all elements with the key's generation, or None if the key does not exist."""
         found = await self._found()
         return None if found is None else Snapshot(_members(found.fields or []), generation_text(found))

@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterable
 from typing import Any, ClassVar, Final, NamedTuple, cast
 
 from quorumcache.client.collections.handle import Handle, Snapshot, generation_text
+from quorumcache.client.collections.strictness import always_strict
 from quorumcache.core.model import PUT, header_slot, header_time, header_writer
 from quorumcache.core.types import FIELD_TYPES
 from quorumcache.core.types.base import FieldEntry, field_slot, highest
@@ -106,7 +107,8 @@ class SiblingsHandle(Handle):
                 else:
                     return new
 
-    async def read(self, *, strict: bool = False, skip_unreadable: bool = False) -> Found:
+    @always_strict
+    async def read(self, *, strict: bool = True, skip_unreadable: bool = False) -> Found:
         """Return the current values, and the context for `write`. A missing key has no values.
 
         If the serializer cannot decode a value, this raises InvalidValue with the name of its writer. With
@@ -120,11 +122,13 @@ class SiblingsHandle(Handle):
             self._values_in(fields, skip_unreadable), Context(_SIBLINGS.seen_in(fields), generation_text(found))
         )
 
-    async def values(self, *, strict: bool = False) -> Values:
+    @always_strict
+    async def values(self, *, strict: bool = True) -> Values:
         """Return the current values, oldest first."""
         return (await self.read()).values
 
-    async def snapshot(self, *, strict: bool = False) -> Snapshot | None:
+    @always_strict
+    async def snapshot(self, *, strict: bool = True) -> Snapshot | None:
         """Return the current values with the key's generation, or None if the key does not exist."""
         found = await self.read()
         return Snapshot(found.values, found.context.generation) if found.context.generation else None

@@ -172,6 +172,7 @@ async def read_cached(operations: Operations, slot: bytes, policy: Policy) -> tu
     try:
         async with operations.limit(policy.cache_timeout):
             outcome = await operations.read(slot)
+        outcome = await operations.whole(slot, outcome)
         if type(outcome) is not Found:
             operations.check_miss(outcome)
             return None, header_of(outcome)
@@ -259,17 +260,22 @@ async def _load_and_store(
         if call.is_overtaken or not operations.engine.is_open or (data is None and not policy.keep_none):
             return data
         stored = envelope.wrap(data, compute_us, operations.expires_at(policy.ttl))
-        if len(stored) > operations.value_bytes_max:
+        is_large = operations.is_large(stored)
+        if len(stored) > (operations.whole_bytes_max + envelope.BYTES if is_large else operations.value_bytes_max):
             operations.connection.counts["results_too_large"] += 1
             return data
         expires_at_us = 0 if policy.ttl is None else operations.expires_at(policy.ttl + policy.stale)
-        await call.answer_when(data, _store(lease, {slot: (stored, expires_at_us)}, policy))
+        values = {slot: (stored, expires_at_us)}
+        if is_large:  # The caller waits, because its program might otherwise end before the last page every time.
+            await _store(lease, values, policy, None)
+        else:
+            await call.answer_when(data, _store(lease, values, policy, policy.cache_timeout + lease.floor_wait_s))
     return data
 
 
-async def _store(lease: Lease, values: dict[bytes, tuple[bytes, int]], policy: Policy) -> None:
+async def _store(lease: Lease, values: dict[bytes, tuple[bytes, int]], policy: Policy, limit_s: float | None) -> None:
     try:
-        async with asyncio.timeout(policy.cache_timeout + lease.floor_wait_s):
+        async with asyncio.timeout(limit_s):
             await (policy.store or Lease.store)(lease, values)
     except (Unavailable, OutcomeUnknown, TimeoutError):
         pass  # The value is served; the next call tries again.

@@ -8,17 +8,19 @@ from __future__ import annotations
 
 import copy
 import os
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from types import TracebackType
-from typing import Any, Literal, ParamSpec, Self, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, Generic, Literal, ParamSpec, Self, TypeVar, Unpack, overload
 
-from quorumcache.client.client import Client
+from quorumcache.client.client import Client, K
 from quorumcache.client.collections.siblings import Merge
 from quorumcache.client.loaders.cached import CachedOptions
 from quorumcache.client.loaders.function_keys import KeyMaker
 from quorumcache.client.loaders.get_or_set import CACHE_TIMEOUT_S, policy_of
 from quorumcache.client.loaders.loader_lock import LOCK_TTL_S
 from quorumcache.client.near_cache import NEAR_BYTES_MAX, NEAR_ENTRIES_MAX
+from quorumcache.client.options import ClusterSource, ConnectionOptions, KeySource, NamespaceOptions, V
+from quorumcache.client.patterns import Selection
 from quorumcache.client.sync.dispatcher import Dispatcher
 from quorumcache.client.sync.handles import (
     SyncCounter,
@@ -42,7 +44,7 @@ from quorumcache.driver.namespace.tracing import Trace
 from quorumcache.driver.runtime.loader_limit import OUTAGE_LOADERS_MAX
 from quorumcache.driver.values.arguments import Duration, Key
 from quorumcache.driver.values.keyring import DataKeysSource
-from quorumcache.driver.values.serializers import Serializer
+from quorumcache.driver.values.serializers import Serializer, SerializerName
 from quorumcache.wire.keys import SigningKey
 
 P = ParamSpec("P")
@@ -51,7 +53,7 @@ T = TypeVar("T")
 
 
 @documented_as(Client)
-class SyncClient:
+class SyncClient(Generic[V]):
     """A blocking client of a cluster; its methods are those of `Client`, and may be called from any thread.
 
     It connects at the first call, so it can be made at import and before the nodes are up; in a forked process it
@@ -61,14 +63,45 @@ class SyncClient:
             client.set("greeting", b"hello")
     """
 
+    @overload
+    def __init__(
+        self: SyncClient[bytes],
+        cluster: ClusterSource,
+        *,
+        key: KeySource = None,
+        serializer: Literal["bytes"] = "bytes",
+        **options: Unpack[ConnectionOptions],
+    ) -> None: ...
+
+    @overload
+    def __init__(
+        self: SyncClient[str],
+        cluster: ClusterSource,
+        *,
+        key: KeySource = None,
+        serializer: Literal["str"],
+        **options: Unpack[ConnectionOptions],
+    ) -> None: ...
+
+    @overload
+    def __init__(
+        self,
+        cluster: ClusterSource,
+        *,
+        key: KeySource = None,
+        serializer: SerializerName | Serializer,
+        **options: Unpack[ConnectionOptions],
+    ) -> None: ...
+
     def __init__(
         self,
         cluster: str | os.PathLike[str] | SignedConfiguration,
         *,
         key: str | os.PathLike[str] | SigningKey | None = None,
         namespace: str | None = None,
-        serializer: str | Serializer = "bytes",
+        serializer: SerializerName | Serializer = "bytes",
         timeout: Duration = 10.0,
+        call_timeout: Duration | None = None,
         compress: bool = False,
         data_keys: DataKeysSource | None = None,
         strict: bool = False,
@@ -82,6 +115,7 @@ class SyncClient:
                 namespace=namespace,
                 serializer=serializer,
                 timeout=timeout,
+                call_timeout=call_timeout,
                 compress=compress,
                 data_keys=data_keys,
                 strict=strict,
@@ -141,19 +175,30 @@ class SyncClient:
     def within(self, namespace: str) -> Self:
         return self.namespace(namespace)
 
-    get_many = short(Client.get_many)
+    if TYPE_CHECKING:  # The wrappers cannot pass the type of the values on.
+
+        def get_many(self, keys: Iterable[Key], *, strict: bool | None = None) -> dict[Key, V]: ...
+        def set(self, key: Key, value: V, *, ttl: Duration | None = None) -> None: ...
+        def set_many(self, items: Mapping[K, V], *, ttl: Duration | None = None) -> None: ...
+        def add(self, key: Key, value: V, *, ttl: Duration | None = None) -> int | None: ...
+        def cas(self, key: Key, expected: V, new: V, *, ttl: Duration | None = None) -> int | None: ...
+    else:
+        get_many = short(Client.get_many)
+        set = short(Client.set)
+        set_many = blocking(Client.set_many)
+        add = short(Client.add)
+        cas = short(Client.cas)
+
     exists = short(Client.exists)
     ttl = short(Client.ttl)
-    set = short(Client.set)
-    set_many = blocking(Client.set_many)
     delete = short(Client.delete)
     delete_many = short(Client.delete_many)
     touch = blocking(Client.touch)
     scan = blocking(Client.scan)
     delete_prefix = blocking(Client.delete_prefix)
+    delete_pattern = blocking(Client.delete_pattern)
     clear = blocking(Client.clear)
-    add = short(Client.add)
-    cas = short(Client.cas)
+    sweep = blocking(Client.sweep)
     incr = short(Client.incr)
     append = short(Client.append)
     update = blocking(Client.update, "`function` runs in the client's own thread, so it must not call the client.")
@@ -164,20 +209,18 @@ class SyncClient:
         return self.exists(key)
 
     @overload
-    def get(
-        self, key: Key, default: T, *, strict: bool | None = None, with_proof: Literal[False] = False
-    ) -> Any | T: ...
+    def get(self, key: Key, default: T, *, strict: bool | None = None, with_proof: Literal[False] = False) -> V | T: ...
 
     @overload
     def get(
         self, key: Key, default: T, *, strict: bool | None = None, with_proof: Literal[True]
-    ) -> tuple[Any, bytes] | T: ...
+    ) -> tuple[V, bytes] | T: ...
 
     @overload
-    def get(self, key: Key, *, strict: bool | None = None, with_proof: Literal[False] = False) -> Any | None: ...
+    def get(self, key: Key, *, strict: bool | None = None, with_proof: Literal[False] = False) -> V | None: ...
 
     @overload
-    def get(self, key: Key, *, strict: bool | None = None, with_proof: Literal[True]) -> tuple[Any, bytes] | None: ...
+    def get(self, key: Key, *, strict: bool | None = None, with_proof: Literal[True]) -> tuple[V, bytes] | None: ...
 
     def get(self, key: Key, default: Any = None, *, strict: bool | None = None, with_proof: bool = False) -> Any:
         if with_proof:
@@ -196,10 +239,12 @@ class SyncClient:
     def siblings(self, key: Key, *, ttl: Duration | None = None, merge: Merge | None = None) -> SyncSiblings:
         return SyncSiblings(self._twin.siblings(key, ttl=ttl, merge=merge), self._run)
 
-    def keys(self, prefix: Key = "") -> Iterator[Key]:
-        pages = Pages(self._twin._operations, prefix)
+    def keys(self, prefix: Key = "", *, pattern: Key | None = None) -> Iterator[Key]:
+        selection = Selection(prefix, pattern)
+        pages = Pages(self._twin._operations, selection.prefix)
         while (keys := self._run(pages.next())) is not None:
-            yield from keys
+            yield from selection.among(keys)
+        selection.warn_if_mistaken()
 
     def watch(
         self,
@@ -216,7 +261,7 @@ class SyncClient:
     def get_or_set(
         self,
         key: Key,
-        loader: Callable[[], Any],
+        loader: Callable[[], V],
         ttl: Duration | None = None,
         *,
         eagerness: float = 1.0,
@@ -227,11 +272,12 @@ class SyncClient:
         lock: str | None = None,
         lock_ttl: Duration = LOCK_TTL_S,
         keep_none: bool = True,
-    ) -> Any:
+    ) -> V:
         """The loader runs in the thread of one caller, and cannot be interrupted. So `timeout` applies only to the
         other callers. Nothing runs in the background: the caller that reloads a value early waits for the loader."""
         policy = policy_of(ttl, eagerness, stale, timeout, cache_timeout, on_unavailable, lock, lock_ttl, keep_none)
-        return blocking_get_or_set(self._twin._operations, self._dispatcher, key, loader, policy)
+        value: V = blocking_get_or_set(self._twin._operations, self._dispatcher, key, loader, policy)
+        return value
 
     @overload
     def cached(self, function: Callable[P, R], /, **options: Unpack[CachedOptions]) -> SyncCachedFunction[P, R]: ...
@@ -260,17 +306,27 @@ class SyncClient:
         decorator = SyncDecorator(self._twin._decorator(policy, key), self._dispatcher)
         return decorator if function is None else decorator(function)
 
+    @overload
+    def namespace(
+        self, name: str | None = None, *, serializer: None = None, **options: Unpack[NamespaceOptions]
+    ) -> Self: ...
+
+    @overload
+    def namespace(
+        self, name: str | None = None, *, serializer: SerializerName | Serializer, **options: Unpack[NamespaceOptions]
+    ) -> SyncClient[Any]: ...
+
     def namespace(
         self,
         name: str | None = None,
         *,
-        serializer: str | Serializer | None = None,
+        serializer: SerializerName | Serializer | None = None,
         ttl: Duration | None = None,
         timeout: Duration | None = None,
         attempts: int | None = None,
         trace: Trace | None = None,
         strict: bool | None = None,
-    ) -> Self:
+    ) -> SyncClient[Any]:
         other = copy.copy(self)
         other._twin = self._twin.namespace(
             name, serializer=serializer, ttl=ttl, timeout=timeout, attempts=attempts, trace=trace, strict=strict

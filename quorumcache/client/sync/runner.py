@@ -5,9 +5,9 @@ from __future__ import annotations
 import copy
 import math
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from contextlib import AbstractAsyncContextManager
-from typing import Any
+from typing import Any, TypeVar
 
 from quorumcache.client.client import Client
 from quorumcache.client.sync.driver import BlockingDriver, LimitReached
@@ -17,6 +17,8 @@ from quorumcache.driver.namespace.runners import DirectRunner
 from quorumcache.driver.runtime.bulk import Begin
 from quorumcache.driver.runtime.connection import Connection
 from quorumcache.driver.runtime.engine import Engine, Token, now_us
+
+T = TypeVar("T")
 
 
 class Interrupted(BaseException):
@@ -68,6 +70,9 @@ class BlockingRunner(DirectRunner):
 
     def limit(self, seconds: float | None) -> AbstractAsyncContextManager[object]:
         return _Limit(self._driver, math.inf if seconds is None else now_us() + seconds * 1e6)
+
+    async def in_loop(self, work: Coroutine[Any, Any, T]) -> T:
+        return self._in_loop(work)
 
     async def pause(self, seconds: float) -> None:
         left_s = (self._driver.limit_us - now_us()) / 1e6

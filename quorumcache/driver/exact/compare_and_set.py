@@ -13,10 +13,12 @@ from typing import Any, Final, TypeVar, cast
 
 from quorumcache.core.client.exact.combined import DIGITS_MAX, Addition, Joining
 from quorumcache.core.client.exact.draft import Change, Changer, Creating
-from quorumcache.core.client.outcome import Decided, Found, Outcome, Unchanged
-from quorumcache.core.model import PUT, SALT_BYTES, header_expires_at, header_stamp, stamp_time
+from quorumcache.core.client.outcome import Decided, Found, Outcome, Unchanged, Written
+from quorumcache.core.model import PUT, SALT_BYTES, encode_header, header_expires_at, header_stamp, stamp_time
 from quorumcache.driver.exact.locks import CONTENTION_PAUSE_S, CONTENTION_PAUSE_S_MAX
 from quorumcache.driver.namespace.operations import Operations
+from quorumcache.driver.namespace.paging import is_root
+from quorumcache.driver.runtime.backoff import backoff_s
 from quorumcache.driver.runtime.outcomes import error_of
 from quorumcache.driver.values.arguments import Duration, Key, integer_of
 from quorumcache.driver.values.envelope import ROOT_MARK, parse, parse_value
@@ -28,19 +30,21 @@ T = TypeVar("T")
 ABSENT: Final[Any] = type("Absent", (), {"__repr__": lambda self: "ABSENT", "__slots__": ()})()
 #: How often `update` calls an async function before it gives up.
 UPDATE_TRIES: Final = 64
+#: How often the change of a large value begins again because others wrote the key.
+LARGE_CHANGE_TRIES: Final = 16
 
 
 async def add(operations: Operations, key: Key, value: Any, ttl: Duration | None) -> int | None:
-    slot, data, expires_at_us = operations.exact_slot(key), operations.encode(value), await operations.expiry(ttl)
-    outcome = await operations.compare_and_set(
-        slot, Creating(lambda header, salted, cluster_us: None if header else Change(PUT, data, expires_at_us))
-    )
-    return _token(outcome)
+    slot, data, expires_at_us = operations.exact_slot(key), operations.encode_whole(value), await operations.expiry(ttl)
+    change = _in_place_of(b"", Change(PUT, data, expires_at_us))
+    if operations.is_large(data):
+        return _token(await change_value(operations, slot, change))
+    return _token(await operations.compare_and_set(slot, Creating(change)))
 
 
 async def cas(operations: Operations, key: Key, expected: Any, new: Any, ttl: Duration | None) -> int | None:
-    slot, data, expires_at_us = operations.exact_slot(key), operations.encode(new), await operations.expiry(ttl)
-    wanted = None if expected is ABSENT else operations.serialize(expected)
+    slot, data, expires_at_us = operations.exact_slot(key), operations.encode_whole(new), await operations.expiry(ttl)
+    wanted = None if expected is ABSENT else operations.serialize_any_size(expected)
 
     def change(header: bytes, salted: bytes, cluster_us: int) -> Change | None:
         if header:
@@ -50,7 +54,7 @@ async def cas(operations: Operations, key: Key, expected: Any, new: Any, ttl: Du
             is_expected = expected is ABSENT
         return Change(PUT, data, expires_at_us) if is_expected else None
 
-    return _token(await operations.compare_and_set(slot, change))
+    return _token(await change_value(operations, slot, change))
 
 
 async def incr(operations: Operations, key: Key, by: int, ttl: Duration | None) -> int:
@@ -65,22 +69,22 @@ async def incr(operations: Operations, key: Key, by: int, ttl: Duration | None) 
 
 
 async def append(operations: Operations, key: Key, data: bytes) -> int:
-    slot, most = operations.exact_slot(key), operations.value_bytes_max
+    slot = operations.exact_slot(key)
     if type(data) is not bytes:
         raise InvalidValue(f"the data to append has to be bytes, not a {type(data).__name__}: encode it")
     wrong: list[str] = []
 
     def change(header: bytes, salted: bytes, cluster_us: int) -> Change | None:
         if header and salted.startswith(ROOT_MARK, SALT_BYTES):
-            wrong.append("the key has a Redis collection or a string above 1 MiB: change it through a Redis gateway")
+            wrong.append("the key has a Redis collection: change it through a Redis gateway")
             return None
         joined = (salted[SALT_BYTES:] if header else b"") + data
-        if len(joined) > most:
+        if len(joined) > operations.value_bytes_max and len(joined) > (most := operations.whole_bytes_max):
             wrong.append(f"the value would have {len(joined)} bytes; the namespace takes at most {most}")
             return None
         return Change(PUT, joined, header_expires_at(header) if header else 0)
 
-    outcome = await operations.compare_and_set(slot, Joining(change))
+    outcome = await change_value(operations, slot, change, Joining)
     if isinstance(outcome, Decided):
         return len(outcome.salted) - SALT_BYTES
     if isinstance(outcome, Unchanged):
@@ -94,18 +98,18 @@ async def update(
     slot, expires_at_us = operations.exact_slot(key), await operations.expiry(ttl)
     if not inspect.iscoroutinefunction(function):
         update = _Update(operations, function, expires_at_us)
-        outcome = await operations.compare_and_set(slot, Joining(update))
+        outcome = await change_value(operations, slot, update, Joining)
         if not update.is_async:
             return cast("T", update.result(outcome))
-    found = await operations.read(slot, full=True)
+    found = await operations.whole(slot, await operations.read(slot, full=True))
     header, salted = (found.header, found.salted) if isinstance(found, Found) else (b"", b"")
     if not isinstance(found, Found):
         operations.check_miss(found)
     pause_s = CONTENTION_PAUSE_S
     for _ in range(UPDATE_TRIES):
         new = await cast("Awaitable[T]", function(_value_of(operations, header, salted)))
-        change = _in_place_of(header, Change(PUT, operations.encode(new), expires_at_us))
-        outcome = await operations.compare_and_set(slot, change)
+        change = _in_place_of(header, Change(PUT, operations.encode_whole(new), expires_at_us))
+        outcome = await change_value(operations, slot, change)
         if isinstance(outcome, Decided):
             return new
         if not isinstance(outcome, Unchanged):
@@ -117,6 +121,45 @@ async def update(
         f"others changed the key {UPDATE_TRIES} times while its new value was computed, and nothing was written: "
         "try again, or compute the value faster"
     )
+
+
+async def change_value(
+    operations: Operations, slot: bytes, change: Changer, wrap: Callable[[Changer], Changer] = lambda change: change
+) -> Outcome:
+    """Do `Operations.compare_and_set` for values of any size. `wrap` tells the core the kind of a small change."""
+    needs_pages = False
+
+    def if_small(header: bytes, salted: bytes, cluster_us: int) -> Change | None:
+        nonlocal needs_pages
+        made = None if (needs_pages := is_root(salted)) else change(header, salted, cluster_us)
+        needs_pages |= made is not None and operations.is_large(made.value)
+        return None if needs_pages else made
+
+    outcome = await operations.compare_and_set(slot, wrap(if_small))
+    if needs_pages and isinstance(outcome, Unchanged):
+        return await operations.in_loop(lambda space: _change_large(space, slot, change))
+    return outcome
+
+
+async def _change_large(operations: Operations, slot: bytes, change: Changer) -> Outcome:
+    for attempt in range(1, LARGE_CHANGE_TRIES + 1):
+        (found,) = await operations.read_values([slot])
+        header, salted = (found.header, found.salted) if isinstance(found, Found) else (b"", b"")
+        if not isinstance(found, Found):
+            operations.check_miss(found, strict=True)
+        if (made := change(header, salted, operations.cluster_us())) is None:
+            return Unchanged(header, salted)
+        if operations.is_large(made.value):
+            outcome = await operations.write_large(slot, made.value, made.expires_at_us, header)
+            if isinstance(outcome, Written):
+                # Callers use only the stamp and the value.
+                return Decided(encode_header(slot, outcome.stamp, PUT, bytes(32), 0, 0), bytes(SALT_BYTES) + made.value)
+        elif isinstance(outcome := await operations.compare_and_set(slot, _in_place_of(header, made)), Decided):
+            await operations.release([slot])
+        if not isinstance(outcome, Unchanged):
+            return outcome
+        await asyncio.sleep(backoff_s(attempt, CONTENTION_PAUSE_S, CONTENTION_PAUSE_S_MAX))
+    raise Unavailable("others kept changing the large value, and nothing was written: try again")
 
 
 def _token(outcome: Outcome) -> int | None:
@@ -150,7 +193,7 @@ class _Update:
                 if inspect.iscoroutine(new):
                     new.close()
                 return None
-            data = self._operations.encode(new)
+            data = self._operations.encode_whole(new)
         except BaseException as error:  # noqa: BLE001 - the caller gets it, and the core must go on
             self._error = error
             return None

@@ -8,8 +8,11 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from types import TracebackType
 from typing import Any, Final, Self, TypeVar
 
+from msgspec.structs import replace
+
 from quorumcache.core.client.exact.draft import Change
-from quorumcache.core.client.outcome import Committed, Conflict, Versioned, Versions
+from quorumcache.core.client.outcome import Committed, Conflict, Found, Versioned, Versions
+from quorumcache.core.client.transaction.marks import version_of
 from quorumcache.core.model import DELETE, PUT, slot_parts
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.runtime.backoff import backoff_s
@@ -17,6 +20,7 @@ from quorumcache.driver.runtime.engine import Token
 from quorumcache.driver.runtime.outcomes import error_of, values_of
 from quorumcache.driver.runtime.window import EXACT_BYTES
 from quorumcache.driver.values.arguments import Duration, Key, distinct_keys, seconds_of
+from quorumcache.driver.values.envelope import is_long_string
 from quorumcache.errors import Misuse, QuorumCacheError, TransactionConflict
 
 T = TypeVar("T")
@@ -95,6 +99,9 @@ class Transaction:
         slots = {key: self._slot(key) for key in distinct_keys(keys)}
         if unread := {slot: None for slot in slots.values() if slot not in self._read and slot not in self._writes}:
             self._read = await read_versions(self._operations, unread) | self._read
+        for slot in slots.values():
+            if slot not in self._writes and is_long_string(self._read[slot].value or b""):
+                self._read[slot] = await self._whole(slot, self._read[slot])
         stored = (
             (key, self._writes[slot][0] if slot in self._writes else self._read[slot].value)
             for key, slot in slots.items()
@@ -102,12 +109,23 @@ class Transaction:
         return values_of(((key, data) for key, data in stored if data is not None), self._operations.value_of)
 
     def set(self, key: Key, value: Any, ttl: Duration | None = None) -> None:
-        """Set the key when the transaction commits. `ttl` counts from then. Raises InvalidKey and InvalidValue."""
+        """Set the key when the transaction commits. `ttl` counts from then. The value has 1 MiB at most.
+
+        Raises InvalidKey and InvalidValue.
+        """
         self._writes[self._slot(key)] = self._operations.encode(value), self._operations.lifetime_us(ttl)
 
     def delete(self, key: Key) -> None:
         """Delete the key when the transaction commits."""
         self._writes[self._slot(key)] = None, 0
+
+    async def _whole(self, slot: bytes, root: Versioned) -> Versioned:
+        """Read the slot of a large value again, and return the whole value."""
+        (outcome,) = await self._operations.read_values([slot])
+        if type(outcome) is Found:
+            return replace(root, value=self._operations.bytes_of(slot, outcome), version=version_of(outcome.header))
+        self._operations.check_miss(outcome, strict=True)
+        return replace(root, value=None)
 
     def _slot(self, key: Key) -> bytes:
         if not self._is_open:
@@ -145,6 +163,7 @@ class Transaction:
             }
             outcome = await commit(operations, expected, writes)
             if isinstance(outcome, Committed):
+                await operations.release(writes)
                 return
             if outcome.current:
                 key = slot_parts(next(iter(outcome.current)))[1].decode(errors="replace")

@@ -6,8 +6,9 @@ from collections.abc import Iterable
 from typing import Any
 
 from quorumcache.core.client.copies import Copies, Copy
-from quorumcache.core.client.outcome import Found, Missed, Outcome
+from quorumcache.core.client.outcome import Found, Missed, Outcome, is_gone
 from quorumcache.driver.namespace.operations import Operations
+from quorumcache.driver.namespace.paging import is_root
 from quorumcache.driver.runtime.engine import Engine, Token
 from quorumcache.driver.runtime.outcomes import values_of
 from quorumcache.driver.values.arguments import Key, distinct_keys
@@ -67,6 +68,7 @@ class CopyReads:
             self._hits += 1
         else:
             self._misses += 1
+            outcome = await operations.whole(slot, outcome)
             if copy is not None:
                 copies.note_failure()
             if copies.wants(slot, outcome):
@@ -87,7 +89,8 @@ class CopyReads:
             _read_through(operations, copies, slots, known) if any(known) else operations.read_many(slots)
         )
         found, hits_count = [], 0
-        for key, slot, copy, outcome in zip(wanted, slots, known, outcomes, strict=True):
+        for key, slot, copy, read in zip(wanted, slots, known, outcomes, strict=True):
+            outcome = await operations.whole(slot, read) if type(read) is Found and is_root(read.salted) else read
             if copy is not None and outcome is copy.data:
                 hits_count += 1
             elif copies.wants(slot, outcome):
@@ -128,5 +131,6 @@ def _keep(operations: Operations, copies: Copies, slot: bytes, outcome: Outcome)
         # After a full read, the outcome holds on to a whole certificate.
         found = outcome if outcome.entry is None else Found(outcome.header, outcome.salted)
         copies.keep(operations.engine.core, slot, found, found, len(found.header) + len(found.salted))
-    elif type(outcome) is Missed:
+    # The miss of a page has the header of a root that still exists.
+    elif type(outcome) is Missed and (not outcome.header or is_gone(outcome.header, operations.cluster_us())):
         copies.keep(operations.engine.core, slot, outcome, outcome, len(outcome.header))

@@ -8,7 +8,8 @@ not see: a compare-and-set in exact namespaces, and otherwise a fenced write (§
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
+from functools import partial
 from types import TracebackType
 from typing import Final, Self
 
@@ -59,6 +60,8 @@ class Lease:
         for slot, header in self._seen.items():
             earliest_us = max(self._checked_us - self._skew_us, time_of(header) + 1)
             self._fences[slot] = Fence(earliest_us, earliest_us, is_moving=True)
+        #: A further condition. The lease of a slot ends if this returns False for the outcome of its last read.
+        self.holds: Callable[[Outcome], bool] = lambda outcome: True
         self._timer: asyncio.TimerHandle | None = None
         self._renewal: asyncio.Task[None] | None = None
 
@@ -86,13 +89,21 @@ class Lease:
 
         Raises as `Client.set` does.
         """
-        found = await self._check([slot for slot in values if slot in self._fences])
+        operations = self._operations
+        large = [slot for slot, (data, _) in values.items() if operations.is_large(data) and slot in self._fences]
+        found = await self._check([slot for slot in values if slot in self._fences and slot not in large])
         writes = [FencedWrite(slot, *values[slot], header, self._fences[slot]) for slot, header in found.items()]
-        outcomes = await self._operations.write_fenced(writes)
+        outcomes = await operations.write_fenced(writes)
+        await operations.release(slot for slot, each in zip(found, outcomes, strict=True) if type(each) is Written)
+        outcomes += [await operations.write_large(slot, *values[slot], partial(self._terms, slot)) for slot in large]
         for outcome in outcomes:
             if type(outcome) is Failed:
                 raise error_of(outcome)
         return sum(type(outcome) is Written for outcome in outcomes)
+
+    async def _terms(self, slot: bytes) -> tuple[bytes, Fence] | None:
+        found = await self._check([slot])
+        return (found[slot], self._fences[slot]) if found else None
 
     async def _check(self, slots: Collection[bytes]) -> dict[bytes, bytes]:
         """Read `slots`, and end the lease of those that were written. Return the present headers of the others."""
@@ -112,7 +123,11 @@ class Lease:
                 failed = outcome
             elif fence is None:
                 continue
-            elif (header and header != self._seen[slot]) or (operations.is_exact and not header and not is_gapless):
+            elif (
+                (header and header != self._seen[slot])
+                or (operations.is_exact and not header and not is_gapless)
+                or not self.holds(outcome)
+            ):
                 self._fences.pop(slot).is_moving = False
             else:
                 found[slot] = header
@@ -154,6 +169,8 @@ async def touch(operations: Operations, key: Key, ttl: Duration | None) -> bool:
     for _ in range(TOUCH_TRIES):
         since_us = operations.cluster_us()
         outcome = await operations.read(slot)
+        # The pages of a large value may expire with it, so they are written again too.
+        outcome = await operations.whole(slot, outcome)
         if type(outcome) is not Found:
             operations.check_miss(outcome)
             return False

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 import copy
 import math
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager
 from functools import cache, partial
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeVar
 
 from quorumcache.core.client.exact.combined import Joining
 from quorumcache.core.client.exact.draft import Change, Changer, Creating, Swap
@@ -21,12 +21,13 @@ from quorumcache.core.config import Configuration, NamespaceInfo
 from quorumcache.core.config.model import EXACT
 from quorumcache.core.model import KEY_BYTES_MAX, PUT, SALT_BYTES, TIME_US_MAX, VALUE_BYTES_MAX, header_stamp
 from quorumcache.core.types import FIELD_TYPES
+from quorumcache.driver.namespace.paging import Joined, LeaseCheck, Paging, is_root
 from quorumcache.driver.namespace.runners import CALL_ATTEMPTS_MAX, DirectRunner, RetryingRunner, Runner, TracingRunner
 from quorumcache.driver.namespace.tracing import Trace
 from quorumcache.driver.runtime.bulk import Begin
 from quorumcache.driver.runtime.connection import Connection
 from quorumcache.driver.runtime.engine import Engine, Token, now_us
-from quorumcache.driver.runtime.outcomes import error_of
+from quorumcache.driver.runtime.outcomes import error_of, failure_of
 from quorumcache.driver.runtime.window import EXACT_BYTES
 from quorumcache.driver.values import envelope
 from quorumcache.driver.values.arguments import Duration, Key, integer_of, key_bytes, seconds_of
@@ -34,7 +35,9 @@ from quorumcache.driver.values.encryption import Encryption, encryption_for
 from quorumcache.driver.values.envelope import STALE_VALUE, Stale
 from quorumcache.driver.values.keyring import Keyring
 from quorumcache.driver.values.serializers import Serializer, serializer_of
-from quorumcache.errors import InvalidKey, InvalidValue, Misuse, Unavailable
+from quorumcache.errors import InvalidKey, InvalidValue, Misuse, QuorumCacheError, Unavailable
+
+T = TypeVar("T")
 
 #: The limit of keys in one call.
 MANY_MAX: Final = 100_000
@@ -67,11 +70,16 @@ class FencedWrite(NamedTuple):
 class Operations:
     """Reads and writes the slots of one namespace, with one set of settings."""
 
-    def __init__(self, connection: Connection, keyring: Keyring | None, settings: Settings) -> None:
+    def __init__(
+        self, connection: Connection, keyring: Keyring | None, settings: Settings, paging: Paging[Operations]
+    ) -> None:
         """Raises Misuse for an invalid setting."""
         # Set this first: pickling a client then fails on the connection, whose error explains why.
         self.connection = connection
         self.settings = settings
+        self.paging = paging
+        #: For the operations of a blocking driver: those of the event loop.
+        self._main: Operations | None = None
         self._keyring = keyring
         info = _namespace_in(self.configuration, settings.name)
         self.namespace = info.name
@@ -107,14 +115,16 @@ class Operations:
     def through(self, connection: Connection, direct: DirectRunner) -> Operations:
         """Return operations with the same settings, over another connection and its runner."""
         other = copy.copy(self)
-        other.connection = connection
+        other.connection, other._main = connection, self
         other._run_with(direct)
         return other
 
     def with_settings(self, **changes: Any) -> Operations:
         """Return operations over the same connection, with other `Settings`. None leaves a setting as it is."""
         given = {name: value for name, value in changes.items() if value is not None}
-        return Operations(self.connection, self._keyring, self.settings._replace(**{"name": self.namespace} | given))
+        return Operations(
+            self.connection, self._keyring, self.settings._replace(**{"name": self.namespace} | given), self.paging
+        )
 
     @property
     def engine(self) -> Engine:
@@ -138,6 +148,91 @@ class Operations:
     def limit(self, seconds: float) -> AbstractAsyncContextManager[object]:
         """Return a context that raises TimeoutError if the operations in it take longer, on either driver."""
         return self._direct.limit(seconds)
+
+    async def in_loop(self, work: Callable[[Operations], Coroutine[Any, Any, T]]) -> T:
+        """Return the result of `work(operations)` in the event loop. Pages need its window, which limits the load."""
+        return await self._direct.in_loop(work(self._main or self))
+
+    # --- values of any size ---
+
+    async def whole(self, slot: bytes, outcome: Outcome) -> Outcome:
+        """Return the outcome of a read, with the whole value in place of the root of a large one."""
+        if type(outcome) is not Found or not is_root(outcome.salted):
+            return outcome
+        return await self.in_loop(lambda space: space.paging.join(space, slot, outcome))
+
+    async def read_values(self, slots: Sequence[bytes]) -> list[Outcome]:
+        """Do `read_many`, and `whole` for each outcome."""
+        outcomes = await self.read_many(slots)
+        for at, outcome in enumerate(outcomes):
+            if type(outcome) is Found and is_root(outcome.salted):
+                outcomes[at] = await self.whole(slots[at], outcome)
+        return outcomes
+
+    def is_large(self, stored: bytes) -> bool:
+        """Return whether stored bytes need pages."""
+        return len(stored) > self._entry_bytes_max and self.whole_bytes_max > self.value_bytes_max
+
+    async def write_large(
+        self, slot: bytes, stored: bytes, expires_at_us: int, only_if: bytes | LeaseCheck | None = None
+    ) -> Outcome:
+        """Do `Paging.write`, but return Failed in place of an error."""
+        if only_if is None:
+            self.engine.loads.overtake(slot)
+        try:
+            return await self.in_loop(lambda space: space.paging.write(space, slot, stored, expires_at_us, only_if))
+        except QuorumCacheError as error:
+            return failure_of(error)
+
+    async def write_value(self, slot: bytes, kind: int, stored: bytes, expires_at_us: int) -> Outcome:
+        """Do `write` for a value of any size, and free the pages of a large value that it replaces."""
+        if self.is_large(stored):
+            return await self.write_large(slot, stored, expires_at_us)
+        outcome = await self.write(slot, kind, stored, expires_at_us)
+        if self.paging.known and type(outcome) is Written:
+            await self.release([slot])
+        return outcome
+
+    async def write_values(self, writes: Sequence[tuple[bytes, bytes]], kind: int, expires_at_us: int) -> list[Outcome]:
+        """Do `write_value` for each pair of slot and value. Small values are written together."""
+        most = self._entry_bytes_max
+        small = [write for write in writes if len(write[1]) <= most]
+        outcomes = await self.write_many(small, kind, expires_at_us)
+        if self.paging.known:
+            await self.release(slot for (slot, _), each in zip(small, outcomes, strict=True) if type(each) is Written)
+        if len(small) == len(writes):
+            return outcomes
+        ended = iter(outcomes)
+        return [
+            next(ended) if len(stored) <= most else await self.write_value(slot, kind, stored, expires_at_us)
+            for slot, stored in writes
+        ]
+
+    async def release(self, slots: Iterable[bytes]) -> None:
+        """Do `Paging.release`. It costs nothing for slots in which the client has seen no large value."""
+        if known := [slot for slot in slots if slot in self.paging.known]:
+            await self.in_loop(lambda space: space.paging.release(space, known))
+
+    def encode_whole(self, value: Any) -> bytes:
+        """Do `encode` for a value that may get pages."""
+        data = self.serialize_any_size(value)
+        if len(data) > self.value_bytes_max:
+            self.check_size(len(data), self.whole_bytes_max)
+        return envelope.escape(data)
+
+    @property
+    def whole_bytes_max(self) -> int:
+        """The size limit of a serialized value that may get pages."""
+        return self.paging.bytes_max(self)
+
+    @property
+    def is_size_lowered(self) -> bool:
+        """Whether an administrator has lowered the size limit of the namespace or the writer."""
+        return self.own_bytes_max + self.is_encrypted * Encryption.bytes_more < VALUE_BYTES_MAX
+
+    def _seal_for(self, value: bytes) -> Callable[[bytes, bytes, bytes], bytes] | None:
+        """Return the function that encrypts `value`. A root stays readable, because backups follow it to its pages."""
+        return None if envelope.is_long_string(value) else self._seal
 
     # --- reads ---
 
@@ -192,7 +287,9 @@ class Operations:
                 engine.window.weigh(token, EXACT_BYTES + len(value))
                 engine.core.exact(slot, Swap(header, Change(PUT, value, expires_at_us)), token)
             else:
-                engine.core.write(slot, PUT, value, expires_at_us, token, seal=self._seal, fence=fence)
+                engine.core.write(
+                    slot, PUT, value, expires_at_us, token, seal=self._seal and self._seal_for(value), fence=fence
+                )
                 engine.window.weigh(token, len(value))
 
         if len(writes) == 1:
@@ -230,9 +327,18 @@ class Operations:
         if self.is_exact:
             token = _AsWritten(token)
             engine.window.weigh(token, EXACT_BYTES + len(value))
-            engine.core.exact(slot, _overwrite(kind, value, expires_at_us), token)
+            engine.core.exact(slot, _overwrite(self.paging, slot, Change(kind, value, expires_at_us)), token)
             return
-        engine.core.write(slot, kind, value, expires_at_us, token, details, base_expires_at_us, seal=self._seal)
+        engine.core.write(
+            slot,
+            kind,
+            value,
+            expires_at_us,
+            token,
+            details,
+            base_expires_at_us,
+            seal=self._seal and self._seal_for(value),
+        )
         engine.window.weigh(token, len(value))
 
     async def run_many(self, count: int, begin: Begin, *, is_write: bool) -> list[Outcome]:
@@ -302,7 +408,9 @@ class Operations:
     def decrypt(self, slot: bytes, header: bytes, salted: bytes) -> bytes:
         """Return the value in `salted` without its salt, decrypted if necessary. Raises CannotOpen."""
         value = salted[SALT_BYTES:]
-        return value if self._encryption is None else self._encryption.open(slot, header_stamp(header), value)
+        if self._encryption is None or type(salted) is Joined or is_root(salted):
+            return value
+        return self._encryption.open(slot, header_stamp(header), value)
 
     def encode(self, value: Any) -> bytes:
         """Return the bytes to store for the value of a plain key. Raises InvalidValue."""
@@ -311,10 +419,13 @@ class Operations:
     def serialize(self, value: Any) -> bytes:
         """Return the serializer's bytes for `value`. Raises InvalidValue, also if the value is too large."""
         data = self.serialize_any_size(value)
-        most = self.value_bytes_max
-        if len(data) > most:
-            raise InvalidValue(f"a value of {len(data)} bytes; the namespace {self.namespace!r} takes at most {most}")
+        self.check_size(len(data), self.value_bytes_max)
         return data
+
+    def check_size(self, size: int, most: int) -> None:
+        """Raise InvalidValue if a value of `size` bytes is above the limit `most`."""
+        if size > most:
+            raise InvalidValue(f"a value of {size} bytes; the namespace {self.namespace!r} takes at most {most}")
 
     def serialize_any_size(self, value: Any) -> bytes:
         """Return the serializer's bytes for `value`, without checking their length."""
@@ -348,6 +459,7 @@ class Operations:
         size_max, self._ttl_s_max = (0, 0) if info is None else (info.value_bytes_max, info.ttl_s_max)
         more = Encryption.bytes_more if self._encryption is not None else 0
         self._value_bytes_max = min(size_max or VALUE_BYTES_MAX, VALUE_BYTES_MAX) - more
+        self._entry_bytes_max = min(self.paging.entry_bytes_max, VALUE_BYTES_MAX - more)
         writer = self._limited_by.writer_by_key(self.writer or b"")
         own_max = 0 if writer is None else writer.limits.value_bytes_max
         self._own_bytes_max = min(self._value_bytes_max, (own_max or VALUE_BYTES_MAX) - more)
@@ -413,11 +525,16 @@ def _namespace_in(configuration: Configuration, name: str | None) -> NamespaceIn
     raise Misuse(f"the cluster has no namespace {name!r}; it has {names or 'none'}")
 
 
-def _overwrite(kind: int, value: bytes, expires_at_us: int) -> Changer:
+def _overwrite(paging: Paging[Operations], slot: bytes, change: Change) -> Changer:
     """Return a plain write or delete as a compare-and-set that accepts any current value."""
+
     # A missing key gets a tombstone too, which tells the running loaders of other clients about the delete.
-    change = Change(kind, value, expires_at_us)
-    return Joining(Creating(lambda header, salted, cluster_us: change))
+    def overwrite(header: bytes, salted: bytes, cluster_us: int) -> Change:
+        if is_root(salted):
+            paging.note(slot, salted[SALT_BYTES:])
+        return change
+
+    return Joining(Creating(overwrite))
 
 
 class _AsWritten:

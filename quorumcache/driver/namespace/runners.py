@@ -6,9 +6,9 @@ A client uses only the runners that its settings need, so a client without setti
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import AbstractAsyncContextManager
-from typing import Any, Final, Protocol
+from typing import Any, Final, Protocol, TypeVar
 
 from quorumcache.core.client.outcome import (
     UNAVAILABLE,
@@ -30,6 +30,8 @@ from quorumcache.driver.runtime.connection import Connection
 from quorumcache.driver.runtime.engine import Engine, Token
 from quorumcache.errors import DeadlineExceeded
 from quorumcache.net.link import printable
+
+T = TypeVar("T")
 
 RETRY_PAUSE_S_MIN: Final = 0.02
 RETRY_PAUSE_S_MAX: Final = 1.0
@@ -93,6 +95,10 @@ class DirectRunner:
     def limit(self, seconds: float | None) -> AbstractAsyncContextManager[object]:
         """Return a context that raises TimeoutError if operations and pauses in it take longer than `seconds`."""
         return asyncio.timeout(seconds)
+
+    async def in_loop(self, work: Coroutine[Any, Any, T]) -> T:
+        """Run `work` in the client's event loop."""
+        return await work
 
     async def pause(self, seconds: float) -> None:
         """Wait before the next attempt."""

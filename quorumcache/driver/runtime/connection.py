@@ -29,6 +29,8 @@ STRAGGLERS_WAIT_S: Final = 0.25
 LOOK_S: Final = 1.0
 #: If the cluster file lacks the writer's key, the client asks the nodes for a later epoch, and waits this long.
 LOOK_S_MAX: Final = 2.0
+#: A client reads so many values in pages at a time. Further reads wait for their turn.
+LARGE_READS_MAX: Final = 4
 
 
 class HeldLock(Protocol):
@@ -60,6 +62,8 @@ class Connection:
         self.locks: WeakValueDictionary[bytes, HeldLock] = WeakValueDictionary()
         #: Held while a sibling is written, by the base slot of its key.
         self.sibling_locks: WeakValueDictionary[bytes, asyncio.Lock] = WeakValueDictionary()
+        #: Limits the memory of large values that are being read.
+        self.large_reads = asyncio.Semaphore(LARGE_READS_MAX)
         self._opening: SingleFlight[None] = SingleFlight()
 
     async def open(self, *, is_patient: bool = False) -> Engine:

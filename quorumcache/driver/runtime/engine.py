@@ -118,6 +118,8 @@ class Engine:
         self.links: dict[int, Link] = {}
         #: The running loaders, by slot.
         self.loads: SingleFlight[bytes | None] = SingleFlight()
+        #: Work in the background, which ends with the engine.
+        self.chores: SingleFlight[None] = SingleFlight()
         #: Each operation takes a place here before it begins.
         self.window = Window()
         #: A token for each call that waits for the core. A bulk call has one for all its operations.
@@ -322,6 +324,7 @@ class Engine:
 
     async def _stop(self) -> None:
         await self.loads.stop()
+        await self.chores.stop()
         await self._finish_releases()
         self._stop_timers()
         self.abandon_operations()

@@ -3,9 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
-from quorumcache.core.client.outcome import MISMATCH, NO_PERMISSION, TOO_LARGE, UNKNOWN, Failed, Outcome, Written
+from quorumcache.core.client.outcome import (
+    MISMATCH,
+    NO_PERMISSION,
+    TOO_LARGE,
+    UNAVAILABLE,
+    UNKNOWN,
+    Failed,
+    Outcome,
+    Written,
+)
 from quorumcache.driver.values.arguments import Key
 from quorumcache.driver.values.envelope import STALE_VALUE
 from quorumcache.errors import (
@@ -22,17 +31,27 @@ from quorumcache.net.link import printable
 K = TypeVar("K", bound=str | bytes)
 S = TypeVar("S")
 
+_ERRORS: Final[dict[str, type[QuorumCacheError]]] = {
+    NO_PERMISSION: PermissionDenied,
+    UNKNOWN: OutcomeUnknown,
+    MISMATCH: ConfigurationMismatch,
+    TOO_LARGE: InvalidValue,
+    UNAVAILABLE: Unavailable,
+}
+
 
 def error_of(outcome: Outcome) -> QuorumCacheError:
     """Return the exception for a failed operation."""
     assert isinstance(outcome, Failed)
-    kind = {
-        NO_PERMISSION: PermissionDenied,
-        UNKNOWN: OutcomeUnknown,
-        MISMATCH: ConfigurationMismatch,
-        TOO_LARGE: InvalidValue,
-    }.get(outcome.kind, Unavailable)
-    return kind(printable(outcome.detail))  # The text may come from a lying node.
+    return _ERRORS.get(outcome.kind, Unavailable)(printable(outcome.detail))  # The text may come from a lying node.
+
+
+def failure_of(error: QuorumCacheError) -> Failed:
+    """Return the outcome that `error_of` turns into `error`. Raises the error if there is none."""
+    for kind, known in _ERRORS.items():
+        if isinstance(error, known):
+            return Failed(kind, str(error))
+    raise error
 
 
 def check_written(outcome: Outcome) -> None:

@@ -83,7 +83,7 @@ def is_long_string(data: bytes) -> bool:
 def parse_value(data: bytes) -> Envelope:
     """Do the same as `parse` for a caller that needs the value. Raises InvalidValue if the value is in pages."""
     if is_long_string(data):
-        raise InvalidValue("the key has a string above 1 MiB, stored in pages: read it through a Redis gateway")
+        raise InvalidValue("a value above 1 MiB is stored in pages, and has no proof: read it with a plain get")
     return parse(data)
 
 

@@ -8,12 +8,14 @@ from __future__ import annotations
 
 import json
 import pickle
-from typing import Any, Final, Protocol
+from typing import Any, Final, Literal, Protocol
 
 import msgspec
 
 from quorumcache.driver.values.interrupts import is_interrupt
 from quorumcache.errors import InvalidValue, Misuse
+
+SerializerName = Literal["bytes", "str", "json", "msgpack", "pickle"]
 
 
 class Serializer(Protocol):

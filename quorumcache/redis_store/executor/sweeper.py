@@ -40,7 +40,7 @@ PAGE_SWEEP_S: Final = 300.0
 #: The limit of pages, and of values, that a gateway remembers. The sweep finds the others.
 _REMEMBERED_MAX: Final = 100_000
 #: A listing examines all keys of the nodes. The pause after it is this many times as long as the listing.
-_LISTING_PAUSE: Final = 20
+LISTING_PAUSE: Final = 20
 _LOG: Final = logging.getLogger(__name__)
 
 #: The id of a value -> the slots of its pages.
@@ -119,7 +119,7 @@ class Sweeper:
             for database, value_ids in (await self._ended()).items():
                 listed = await _pages_by_value(database)
                 unused.setdefault(database, []).extend(slot for each in value_ids for slot in listed.get(each, ()))
-            self._next_listing_s = began_s + min(PAGE_SWEEP_S, _LISTING_PAUSE * (time.monotonic() - began_s))
+            self._next_listing_s = began_s + min(PAGE_SWEEP_S, LISTING_PAUSE * (time.monotonic() - began_s))
         for database, slots in unused.items():
             await _delete(database, slots)
         return sum(map(len, unused.values()))
@@ -140,17 +140,7 @@ class Sweeper:
         return ended
 
     async def _fence(self, database: Database, slot: bytes, *, only_if_absent: bool = False) -> Record:
-        """Write `slot` without changing its value, and return its record.
-
-        A commit that expects an earlier version of the slot has then taken effect, or never will.
-        """
-
-        def again(now: Record) -> Change | None:
-            if now.data is None:
-                return database.removal(slot)
-            return None if only_if_absent else Change(PUT, now.data, now.expires_at_us, renewed(now.salt))
-
-        record = await change_record(database, slot, again)
+        record = await fence(database, slot, only_if_absent=only_if_absent)
         self._committed([], {slot: record.version})  # Subscribers get no event for a write that a gateway has named.
         return record
 
@@ -198,7 +188,7 @@ class Sweeper:
         before, rootless = self._rootless.pop(namespace, set()), set(ownerless)
         if not ownerless and losses == self._losses[namespace]:
             return
-        async for slot, root in _roots_with_pages(database):
+        async for slot, root in roots_with_pages(database):
             if id_in(root) in rootless:
                 rootless.remove(id_in(root))
                 await keep_owner(database, slot, id_in(root))
@@ -219,6 +209,20 @@ class Sweeper:
         if name := next((Name(part, key) for part in parts for key in part.keys_among([stored])), None):
             with closing(Loader(space, Snapshot(lambda slot: None), self._new_limit(), self._checks)) as loader:
                 await loader.load_roots({slot: name})
+
+
+async def fence(database: Database, slot: bytes, *, only_if_absent: bool = False) -> Record:
+    """Write `slot` without changing its value, and return its record.
+
+    A commit that expects an earlier version of the slot has then taken effect, or never will.
+    """
+
+    def again(now: Record) -> Change | None:
+        if now.data is None:
+            return database.removal(slot)
+        return None if only_if_absent else Change(PUT, now.data, now.expires_at_us, renewed(now.salt))
+
+    return await change_record(database, slot, again)
 
 
 async def _unnamed(database: Database, value_id: bytes, root: Record, slots: set[bytes]) -> set[bytes]:
@@ -248,7 +252,8 @@ async def _pages_by_value(database: Database) -> _Listed:
     return found
 
 
-async def _roots_with_pages(database: Database) -> AsyncIterator[tuple[bytes, Record]]:
+async def roots_with_pages(database: Database) -> AsyncIterator[tuple[bytes, Record]]:
+    """Yield the slot and root of each value that has pages. This reads all keys."""
     async for keys in stored_keys(database.strings, b""):
         slots = [database.hidden_slot(key) for key in keys if not key.startswith(HIDDEN)]
         async for slot, record in read_records(database, slots):

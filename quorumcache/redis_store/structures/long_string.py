@@ -24,7 +24,7 @@ from quorumcache.driver.values.envelope import LONG_STRING_MARK
 from quorumcache.redis_store.errors import DAMAGED, Fault
 from quorumcache.redis_store.structures.tree import Pages, decoded
 
-#: A string of up to this size is one record, which all clients can read.
+#: A string of up to this size is one record.
 SHORT_BYTES_MAX = VALUE_BYTES_MAX
 #: The limit of a string. To replace one, the nodes need room for two.
 STRING_BYTES_MAX: Final = 64 << 20
@@ -49,6 +49,16 @@ class _Body(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
 
 
 _BODY_DECODER: Final = msgspec.msgpack.Decoder(_Body)
+
+
+def in_pages(data: bytes) -> tuple[bytes, list[bytes]]:
+    """Return the body of a new string, and its pages from number 1 on.
+
+    Zeros are stored, and there are no patches. So the body tells only the length of a value that is encrypted.
+    """
+    pages = [_PAGE_MARK + data[at : at + STRING_PAGE_BYTES] for at in range(0, len(data), STRING_PAGE_BYTES)]
+    body = _Body(len(data), STRING_PAGE_BYTES, list(range(1, len(pages) + 1)), {})
+    return LONG_STRING_MARK + msgspec.msgpack.encode(body), pages
 
 
 class LongString:

@@ -16,6 +16,7 @@ from sim.product.workloads import (
     expiries,
     full,
     journal,
+    large,
     lasting,
     leak,
     lifetimes,
@@ -47,5 +48,6 @@ WORKLOADS: Final[dict[str, Callable[[Stage], Coroutine[Any, Any, None]]]] = {
     "expiries": expiries.run,
     "journal": journal.run,
     "backends": backends.run,
+    "large": large.run,
     "lasting": lasting.run,
 }

@@ -126,9 +126,9 @@ async def test_a_failing_source_is_the_callers_error_and_nothing_is_cached(clien
 
 async def test_a_value_that_the_cache_cannot_hold_is_served_and_counted(client: Client) -> None:
     store = FakeStore()
-    store.rows = {b"large": (1, bytes(2 << 20)), b"small": (1, b"v")}
+    store.rows = {b"large": (1, bytes(65 << 20)), b"small": (1, b"v")}
     async with ReadThrough(client, store) as cache:
-        assert len(await cache.get("large")) == 2 << 20
+        assert len(await cache.get("large")) == 65 << 20
         assert set(await cache.get_many(["large", "small"])) == {"large", "small"}
         assert cache.counts["cache_failures"] == 2
         assert "at most" in cache.problem
@@ -253,7 +253,7 @@ async def test_a_failed_write_deletes_the_cached_value_and_a_refused_one_keeps_i
                 await cache.set("k", b"2")
             await _until(lambda: not cache.unrepaired)
             assert await client.get("k") is None
-        for key, value in (("k", None), ("k", "no bytes"), ("", b"v"), ("k", bytes(2 << 20))):
+        for key, value in (("k", None), ("k", "no bytes"), ("", b"v"), ("k", bytes(65 << 20))):
             with pytest.raises((InvalidKey, InvalidValue)):
                 await cache.set(key, value)
         assert len(store.saves) == 5

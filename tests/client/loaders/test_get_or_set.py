@@ -139,7 +139,7 @@ async def test_a_result_that_the_serializer_would_change_is_refused(client: Clie
 async def test_a_result_too_large_for_the_cache_is_returned_and_counted(client: Client) -> None:
     assert client.counts["results_too_large"] == 0
     for count in (1, 2):
-        assert len(await client.get_or_set("large", lambda: bytes(2 << 20), 60)) == 2 << 20
+        assert len(await client.get_or_set("large", lambda: bytes(65 << 20), 60)) == 65 << 20
         await _quiet(client)
         assert client.counts["results_too_large"] == count
     assert await client.get("large") is None

@@ -30,6 +30,7 @@ CHECKERS = {
     "locks": {"locks"},
     "cached": {"cached"},
     "backends": {"backends"},
+    "large": {"large-values", "pages-freed"},
     "behind": {"write-behind"},
     "leak": {"leaked-key", "pages-whole"},
     "commands": {"linearizable", "listings"},

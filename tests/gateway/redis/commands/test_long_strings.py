@@ -14,7 +14,6 @@ from quorumcache.core.config import NamespaceInfo, amend, to_toml
 from quorumcache.core.model import DELETE
 from quorumcache.driver.pipeline import WriteSlot, run_pipeline
 from quorumcache.driver.values.envelope import ROOT_KINDS
-from quorumcache.errors import InvalidValue
 from quorumcache.files.key_files import write_key_file
 from quorumcache.gateway.redis import RedisGateway
 from quorumcache.gateway.redis.commands import bitmaps
@@ -161,9 +160,7 @@ async def test_a_long_string_comes_back_by_every_way_and_python_refuses_it(
         assert (await r.mget("long", *["none"] * 5, *map(str, range(4096))))[:2] == [LONG, None]
         assert [key async for key in r.scan_iter("long", count=10_000, _type="string")] == [b"long"]
         exact = client.namespace("exact")
-        for call in (exact.get("long"), exact.update("long", lambda value: value), exact.append("long", b"x")):
-            with pytest.raises(InvalidValue, match="Redis gateway"):
-                await call
+        assert await exact.get("long") == LONG
         assert await r.strlen("long") == len(LONG)
         assert await r.set("long", "short")
         assert await exact.get("long") == b"short"

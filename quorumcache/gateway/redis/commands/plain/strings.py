@@ -61,6 +61,8 @@ def _read_long_string(call: Call, slot: bytes, outcome: Outcome) -> Steps:
     A key whose pages are gone counts as missing. The executor or the next sweep deletes it.
     """
     database, counted_bytes = call.database, 0
+    if not database.is_exact:
+        raise Fault("ERR a value above 1 MiB in a plain database: read it with the Python client or over HTTP")
     pages: dict[bytes, bytes] = {}
     for _ in range(_STRING_READS_MAX):
         if not isinstance(outcome, Found) or database.other_kind_in(outcome) != STRING:

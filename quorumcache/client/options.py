@@ -1,0 +1,55 @@
+"""The types by which a type checker knows a client's options and values."""
+
+from __future__ import annotations
+
+import os
+from typing import TYPE_CHECKING, Any, TypedDict
+
+from quorumcache.core.config import SignedConfiguration
+from quorumcache.driver.namespace.tracing import Trace
+from quorumcache.driver.values.arguments import Duration
+from quorumcache.driver.values.keyring import DataKeysSource
+from quorumcache.driver.values.serializers import Serializer, SerializerName
+from quorumcache.wire.keys import SigningKey
+
+if TYPE_CHECKING:
+    from typing_extensions import TypeVar
+
+    #: The type of a client's values. A plain `Client` is a `Client[Any]`.
+    V = TypeVar("V", default=Any)
+else:  # Before Python 3.13, type variables have no default.
+    from typing import TypeVar
+
+    V = TypeVar("V")
+
+
+ClusterSource = str | os.PathLike[str] | SignedConfiguration
+KeySource = str | os.PathLike[str] | SigningKey | None
+
+
+class ConnectionOptions(TypedDict, total=False):
+    """The options of `Client`, except `key` and `serializer`."""
+
+    namespace: str | None
+    timeout: Duration
+    call_timeout: Duration | None
+    compress: bool
+    data_keys: DataKeysSource | None
+    strict: bool
+    outage_loaders_max: int
+
+
+class ClientOptions(ConnectionOptions, total=False):
+    """The options of `Client`, except `key`."""
+
+    serializer: SerializerName | Serializer
+
+
+class NamespaceOptions(TypedDict, total=False):
+    """The options of `Client.namespace`, except `serializer`."""
+
+    ttl: Duration | None
+    timeout: Duration | None
+    attempts: int | None
+    trace: Trace | None
+    strict: bool | None

@@ -1,0 +1,65 @@
+"""The interface through which operations store large values. redis_store/large_values.py implements it."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from typing import Final, Protocol, TypeVar
+
+from quorumcache.core.client.outcome import Found, Outcome
+from quorumcache.core.client.pending_write import Fence
+from quorumcache.core.model import SALT_BYTES
+from quorumcache.driver.values.envelope import ROOT_MARK, is_long_string
+
+Space_contra = TypeVar("Space_contra", contravariant=True)
+
+#: Returns the header that a leased write may replace, and its fence. Returns None if the lease has ended.
+LeaseCheck = Callable[[], Awaitable[tuple[bytes, Fence] | None]]
+
+PAGE_PREFIX: Final = b"\0\xffp"
+#: The id of a large value begins with this, unless a Redis gateway wrote it. So no binary key is a page by chance.
+CLIENT_ID_MARK: Final = b"\xc1qpg"
+CLIENT_PAGE_PREFIX: Final = PAGE_PREFIX + CLIENT_ID_MARK
+
+
+class Joined(bytes):
+    """A salt, and then a large value as it would be stored in one entry. It is not encrypted."""
+
+
+def is_root(salted: bytes) -> bool:
+    """Return whether a salted value is the root of a large value."""
+    return salted.startswith(ROOT_MARK, SALT_BYTES) and is_long_string(salted[SALT_BYTES:])
+
+
+class Paging(Protocol[Space_contra]):
+    """The large values of one connection. `space` is the `Operations` of a namespace."""
+
+    @property
+    def known(self) -> Mapping[bytes, bytes]:
+        """The last root that the client saw in each of some slots."""
+
+    @property
+    def entry_bytes_max(self) -> int:
+        """Stored bytes above this size need pages in any namespace."""
+
+    def bytes_max(self, space: Space_contra) -> int:
+        """Return the size limit of a value."""
+
+    def note(self, slot: bytes, root: bytes) -> None:
+        """Add a root to `known`."""
+
+    async def join(self, space: Space_contra, slot: bytes, root: Found) -> Outcome:
+        """Return the outcome of a read that found `root`, with the whole value. It may be that of a later entry."""
+
+    async def write(
+        self, space: Space_contra, slot: bytes, stored: bytes, expires_at_us: int, only_if: bytes | LeaseCheck | None
+    ) -> Outcome:
+        """Store a value in pages, and return Written or Unchanged. Raises the client's errors.
+
+        For an exact slot, `only_if` may be the header of the value to replace, which is empty for no value.
+        """
+
+    async def release(self, space: Space_contra, slots: Iterable[bytes]) -> None:
+        """Free the pages of the known roots that confirmed writes of `slots` have replaced."""
+
+    async def sweep(self, space: Space_contra) -> int:
+        """Free the pages that belong to no key, and return their number."""

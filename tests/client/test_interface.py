@@ -1,0 +1,81 @@
+"""Mistakes in calls are noticed: by a warning, or by a type checker."""
+
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from quorumcache.client import Client
+from quorumcache.errors import DeadlineExceeded, Misuse
+from quorumcache.testing import LocalCluster
+
+PROGRAM = """
+import quorumcache
+from quorumcache import Client, SyncClient
+from quorumcache.testing import LocalCluster
+
+quorumcache.Cleint  # wrong
+LocalCluster().sync_client(serialiser="json")  # wrong
+names = SyncClient("cluster", serializer="str", call_timeout=1)
+names.set("k", 7)  # wrong
+names.get("k", "") + 1  # wrong
+names.touch("k", tll=1)  # wrong
+names.map_("k").get("a", defualt=1)  # wrong
+names.cached(tll=1)  # wrong
+quorumcache.cached(Client("cluster"), tll=1)  # wrong
+quorumcache.SyncWriteThrough(names, quorumcache.SqliteStore("file"), tll=1)  # wrong
+items = {"a": "b"}
+names.set_many(items)
+SyncClient("cluster").set("k", 7)  # wrong
+SyncClient("cluster", serializer="jsno")  # wrong
+SyncClient[int]("cluster", serializer="json").set("k", "7")  # wrong
+SyncClient[int]("cluster", serializer="json").set("k", 7)
+SyncClient("cluster", serializer="json").set("k", 7)
+names.namespace(serializer="json").set("k", 7)
+names.namespace("other").set("k", 7)  # wrong
+
+async def main(typed: Client[bytes], plain: Client) -> None:
+    await typed.set("k", "text")  # wrong
+    await plain.set_many(items)
+"""
+
+
+async def test_a_pattern_lists_and_deletes_and_a_star_in_a_prefix_warns(client: Client) -> None:
+    await client.set_many(dict.fromkeys(["user:1:name", "user:1:city", "star*"], b""))
+    with pytest.warns(UserWarning, match="star in a prefix"):
+        assert [key async for key in client.keys("user:*")] == []
+    with pytest.warns(UserWarning, match="star in a prefix"):
+        assert await client.delete_prefix("user:*") == 0
+    with pytest.raises(Misuse, match="not both"):
+        await client.scan("user:", pattern="*")
+    assert [key async for key in client.keys(pattern="user:?:n*")] == ["user:1:name"]
+    assert (await client.delete_prefix("star*"), await client.delete_pattern("*:name")) == (1, 1)
+    assert (await client.scan(pattern=b"*")).keys == [b"user:1:city"]
+
+
+async def test_call_timeout_limits_each_call() -> None:
+    async with LocalCluster(f=0, tls=False, byzantine={0: "silent"}) as cluster:
+        with pytest.raises(DeadlineExceeded, match=r"within 0\.5 s"):
+            await (await cluster.client(call_timeout=0.5)).get("k")
+
+
+async def test_a_read_that_is_always_strict_warns_about_strict_false(client: Client) -> None:
+    with pytest.deprecated_call():
+        assert await client.counter("k").value(strict=False) == 0
+
+
+async def test_the_names_of_a_map_do_not_depend_on_its_values(client: Client) -> None:
+    await client.map_("user").set_many({"name": b'"Ada"', "photo": b"\xff"})
+    assert await client.namespace(serializer="json").map_("user").names() == ["name", "photo"]
+
+
+@pytest.mark.slow
+def test_mypy_finds_misspelt_options_and_wrong_values(tmp_path: Path) -> None:
+    (program := tmp_path / "program.py").write_text(PROGRAM)
+    done = subprocess.run(
+        [sys.executable, "-m", "mypy", "--strict", program], capture_output=True, text=True, check=False
+    )
+    wrong = {number for number, line in enumerate(PROGRAM.split("\n"), 1) if line.endswith("# wrong")}
+    assert set(map(int, re.findall(r"program.py:(\d+): error", done.stdout))) == wrong, done.stdout
