@@ -34,7 +34,8 @@ def check_options(options: Mapping[str, Any]) -> None:
     """Raise Misuse for an unknown option."""
     for name in options:
         if name not in CLIENT_OPTIONS:
-            raise Misuse(f"the cache has no option {name!r}; it has {', '.join(CLIENT_OPTIONS)} and serializer")
+            known = ", ".join(CLIENT_OPTIONS)
+            raise Misuse(f"the cache has no option {name!r}; it has {known}, serializer and ignore_exceptions")
 
 
 def entries_for(options: Mapping[str, Any]) -> Entries:

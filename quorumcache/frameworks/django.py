@@ -8,23 +8,38 @@ from __future__ import annotations
 import asyncio
 import inspect
 import math
-from collections.abc import Coroutine, Iterable, Mapping
+import re
+from collections.abc import Coroutine, Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from contextvars import ContextVar
 from typing import Any, Final, NoReturn
 
 from asgiref.sync import sync_to_async
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache, default_key_func
 from django.core.exceptions import ImproperlyConfigured, SynchronousOnlyOperation
 
-from quorumcache.driver.values.arguments import seconds_of
+from quorumcache.driver.values.arguments import key_bytes, seconds_of
 from quorumcache.errors import Misuse
 from quorumcache.frameworks.backend import Backend
 from quorumcache.frameworks.entries import key_of, value_of
+from quorumcache.frameworks.lock import CacheLock
 
 #: All keys begin with this, so that `clear` leaves the other keys of the namespace alone.
 DJANGO_PREFIX: Final = "django:"
 #: Django's options for backends that evict by themselves. Here the nodes do that.
 _IGNORED: Final = ("MAX_ENTRIES", "CULL_FREQUENCY")
 _MISSING: Final = object()
+#: The keys whose functions of `get_or_set` have led to the running code.
+_computing: Final[ContextVar[tuple[bytes, ...]]] = ContextVar("quorumcache get_or_set", default=())
+
+
+@contextmanager
+def _computes(name: bytes) -> Iterator[None]:
+    token = _computing.set((*_computing.get(), name))
+    try:
+        yield
+    finally:
+        _computing.reset(token)
 
 
 class QuorumCache(Backend, BaseCache):  # type: ignore[misc]
@@ -41,41 +56,63 @@ class QuorumCache(Backend, BaseCache):  # type: ignore[misc]
     # --- reading ---
 
     def get(self, key: Any, default: Any = None, version: int | None = None) -> Any:
-        return value_of(self._entries.client.get(self._key(key, version)), self.serializer.loads, default)
+        with self._guard(is_read=True):
+            return value_of(self._live.client.get(self._key(key, version)), self.serializer.loads, default)
+        return default
 
     async def aget(self, key: Any, default: Any = None, version: int | None = None) -> Any:
-        entries = self._entries
-        return value_of(
-            await entries.wait_for(entries.twin.get(self._key(key, version))), self.serializer.loads, default
-        )
+        with self._guard(is_read=True):
+            entries = self._live
+            return value_of(
+                await entries.wait_for(entries.twin.get(self._key(key, version))), self.serializer.loads, default
+            )
+        return default
 
     def get_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
         names = self._keys(keys, version)
-        return self._values(names, self._entries.client.get_many(names))
+        with self._guard(is_read=True):
+            return self._values(names, self._live.client.get_many(names))
+        return {}
 
     async def aget_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
         names = self._keys(keys, version)
-        return self._values(names, await self._entries.wait_for(self._entries.twin.get_many(names)))
+        with self._guard(is_read=True):
+            return self._values(names, await self._live.wait_for(self._entries.twin.get_many(names)))
+        return {}
 
     def has_key(self, key: Any, version: int | None = None) -> bool:
-        return self._entries.client.exists(self._key(key, version))
+        with self._guard(is_read=True):
+            return self._live.client.exists(self._key(key, version))
+        return False
 
     async def ahas_key(self, key: Any, version: int | None = None) -> bool:
-        return await self._entries.wait_for(self._entries.twin.exists(self._key(key, version)))
+        with self._guard(is_read=True):
+            return await self._live.wait_for(self._entries.twin.exists(self._key(key, version)))
+        return False
 
     def get_or_set(self, key: Any, default: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> Any:
         """The result of a function is not stored if somebody sets or deletes the key while the function runs."""
         ttl = self._ttl(timeout)
         if not callable(default) or ttl <= 0:
             return super().get_or_set(key, default, timeout, version)
-        client, name = self._entries.client, self._key(key, version)
-        data = client.get(name)
-        if (value := value_of(data, self.serializer.loads, _MISSING)) is not _MISSING:
-            return value
-        if data is not None:
-            client.delete(name)  # It cannot be read.
-        loaded = self._entries.get_or_set(name, lambda: self.serializer.dumps(default()), ttl)
-        return self.serializer.loads(client.get(name, loaded))
+        name = self._key(key, version)
+        with self._guard(is_read=True):
+            data = self._live.client.get(name)
+            if (value := value_of(data, self.serializer.loads, _MISSING)) is not _MISSING:
+                return value
+            if data is not None:
+                self._live.client.delete(name)  # It cannot be read.
+        if name in _computing.get():
+            return default()  # The outer call stores its result.
+
+        def load() -> bytes:
+            with _computes(name):
+                return self.serializer.dumps(default())
+
+        loaded = self._entries.get_or_set(name, load, ttl)
+        with self._guard(is_read=True):
+            loaded = self._live.client.get(name, loaded)
+        return self.serializer.loads(loaded)
 
     async def aget_or_set(
         self, key: Any, default: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
@@ -85,28 +122,32 @@ class QuorumCache(Backend, BaseCache):  # type: ignore[misc]
         if not callable(default):
             return await super().aget_or_set(key, default, timeout, version)
         entries, name, loop = self._entries, self._key(key, version), asyncio.get_running_loop()
-        data = await entries.wait_for(entries.twin.get(name))
-        if (value := value_of(data, self.serializer.loads, _MISSING)) is not _MISSING:
-            return value
+        with self._guard(is_read=True):
+            data = await self._live.wait_for(entries.twin.get(name))
+            if (value := value_of(data, self.serializer.loads, _MISSING)) is not _MISSING:
+                return value
+            if data is not None:
+                await self._live.wait_for(entries.twin.delete(name))  # It cannot be read.
 
         async def load() -> bytes:
-            value = default()
-            return await self._adumps(await value if inspect.isawaitable(value) else value)
+            with _computes(name):
+                value = default()
+                return await self._adumps(await value if inspect.isawaitable(value) else value)
 
-        async def store() -> Any:
-            if data is not None:
-                await entries.twin.delete(name)  # It cannot be read.
-            loaded = await entries.aget_or_set(
-                name, lambda: asyncio.wrap_future(asyncio.run_coroutine_threadsafe(load(), loop)), ttl
-            )
-            return await entries.twin.get(name, loaded)
-
-        return self.serializer.loads(await (entries.wait_for(store()) if ttl > 0 else load()))
+        if ttl <= 0 or name in _computing.get():
+            return self.serializer.loads(await load())
+        loaded = await entries.wait_for(
+            entries.aget_or_set(name, lambda: asyncio.wrap_future(asyncio.run_coroutine_threadsafe(load(), loop)), ttl)
+        )
+        with self._guard(is_read=True):
+            loaded = await self._live.wait_for(entries.twin.get(name, loaded))
+        return self.serializer.loads(loaded)
 
     # --- writing ---
 
     def set(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> None:
-        self._entries.set(self._key(key, version), self.serializer.dumps(value), self._ttl(timeout))
+        with self._guard():
+            self._live.set(self._key(key, version), self.serializer.dumps(value), self._ttl(timeout))
 
     async def aset(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> None:
         await self.aset_many({key: value}, timeout, version)
@@ -116,55 +157,136 @@ class QuorumCache(Backend, BaseCache):  # type: ignore[misc]
     ) -> list[Any]:
         names = self._keys(data, version)
         items = {name: self.serializer.dumps(data[key]) for name, key in names.items()}
-        return [names[name] for name in self._entries.run(self._entries.set_many(items, self._ttl(timeout)))]
+        with self._guard():
+            return [names[name] for name in self._live.run(self._entries.set_many(items, self._ttl(timeout)))]
+        return list(data)
 
     async def aset_many(
         self, data: Mapping[Any, Any], timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
     ) -> list[Any]:
         names = self._keys(data, version)
         items = {name: await self._adumps(data[key]) for name, key in names.items()}
-        return [names[name] for name in await self._entries.wait_for(self._entries.set_many(items, self._ttl(timeout)))]
+        with self._guard():
+            return [
+                names[name] for name in await self._live.wait_for(self._entries.set_many(items, self._ttl(timeout)))
+            ]
+        return list(data)
 
     def add(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         name, data = self._key(key, version), self.serializer.dumps(value)
-        return self._entries.run(self._entries.add(name, data, self._ttl(timeout)))
+        with self._guard():
+            return self._live.run(self._entries.add(name, data, self._ttl(timeout)))
+        return False
 
     async def aadd(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         name, data = self._key(key, version), await self._adumps(value)
-        return await self._entries.wait_for(self._entries.add(name, data, self._ttl(timeout)))
+        with self._guard():
+            return await self._live.wait_for(self._entries.add(name, data, self._ttl(timeout)))
+        return False
 
     def touch(self, key: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
-        return self._entries.run(self._entries.touch(self._key(key, version), self._ttl(timeout)))
+        with self._guard():
+            return self._live.run(self._entries.touch(self._key(key, version), self._ttl(timeout)))
+        return False
 
     async def atouch(self, key: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
-        return await self._entries.wait_for(self._entries.touch(self._key(key, version), self._ttl(timeout)))
+        with self._guard():
+            return await self._live.wait_for(self._entries.touch(self._key(key, version), self._ttl(timeout)))
+        return False
 
     def incr(self, key: Any, delta: Any = 1, version: int | None = None) -> Any:
-        return self._entries.run(self._incr(key, delta, version))
+        with self._guard():
+            return self._live.run(self._incr(key, delta, version))
+        return None
 
     async def aincr(self, key: Any, delta: Any = 1, version: int | None = None) -> Any:
-        return await self._entries.wait_for(self._incr(key, delta, version))
+        with self._guard():
+            return await self._live.wait_for(self._incr(key, delta, version))
+        return None
 
     def delete(self, key: Any, version: int | None = None) -> bool:
-        return self._entries.run(self._entries.delete(self._key(key, version)))
+        with self._guard():
+            return self._live.run(self._entries.delete(self._key(key, version)))
+        return False
 
     async def adelete(self, key: Any, version: int | None = None) -> bool:
-        return await self._entries.wait_for(self._entries.delete(self._key(key, version)))
+        with self._guard():
+            return await self._live.wait_for(self._entries.delete(self._key(key, version)))
+        return False
 
     def delete_many(self, keys: Iterable[Any], version: int | None = None) -> None:
-        self._entries.client.delete_many(self._keys(keys, version))
+        with self._guard():
+            self._live.client.delete_many(self._keys(keys, version))
 
     async def adelete_many(self, keys: Iterable[Any], version: int | None = None) -> None:
-        await self._entries.wait_for(self._entries.twin.delete_many(self._keys(keys, version)))
+        with self._guard():
+            await self._live.wait_for(self._entries.twin.delete_many(self._keys(keys, version)))
 
     def clear(self) -> None:
         """Delete the keys with this cache's KEY_PREFIX. With a KEY_FUNCTION, delete all of Django's keys."""
-        self._entries.run(self._entries.clear(self._prefix))
+        with self._guard():
+            self._live.run(self._entries.clear(self._prefix, self._is_own))
 
     async def aclear(self) -> None:
-        await self._entries.wait_for(self._entries.clear(self._prefix))
+        with self._guard():
+            await self._live.wait_for(self._entries.clear(self._prefix, self._is_own))
+
+    # --- as in django-redis ---
+
+    def keys(self, search: str, version: int | None = None) -> list[str]:
+        """Return the keys that match a pattern, such as "user:*"."""
+        return list(self.iter_keys(search, version=version))
+
+    def iter_keys(self, search: str, itersize: int | None = None, *, version: int | None = None) -> Iterator[str]:
+        """Do `keys` page by page. `itersize` is ignored."""
+        start, pattern = self._pattern(search, version)
+        with self._guard():
+            for name in self._live.client.keys(pattern=pattern):
+                yield key_bytes(name)[len(start) :].decode(errors="replace")
+
+    def delete_pattern(self, pattern: str, version: int | None = None, *, itersize: int | None = None) -> int:
+        """Delete the keys that match a pattern, and return their number. `itersize` is ignored."""
+        with self._guard():
+            return self._live.client.delete_pattern(self._pattern(pattern, version)[1])
+        return 0
+
+    def ttl(self, key: Any, version: int | None = None) -> int | None:
+        """Return the seconds until the key expires, None if it never does, or 0 if it does not exist."""
+        with self._guard(is_read=True):
+            left_s = self._live.client.ttl(self._key(key, version))
+            return None if left_s == math.inf else math.ceil(left_s or 0)
+        return 0
+
+    def lock(
+        self,
+        key: Any,
+        version: int | None = None,
+        timeout: float | None = None,
+        sleep: float | None = None,
+        *,
+        blocking: bool = True,
+        blocking_timeout: float | None = None,
+        thread_local: bool = True,
+    ) -> CacheLock:
+        """Return a lock that ends after `timeout` seconds, or with its process. `sleep` is ignored."""
+        name = self._key(key, version)
+        return CacheLock(self._entries, name, timeout, blocking_timeout, blocking=blocking, thread_local=thread_local)
 
     # --- internals ---
+
+    def _pattern(self, search: str, version: int | None) -> tuple[bytes, bytes]:
+        """Return the bytes before each key of a version, and the pattern for the stored keys."""
+        start = self.make_key("", version)
+        if self.make_key(search, version) != start + search:
+            raise Misuse("patterns need a KEY_FUNCTION that puts each key unchanged at the end")
+        stored = key_of(DJANGO_PREFIX + start)
+        return stored, re.sub(rb"[*?[\\]", rb"\\\g<0>", stored) + key_bytes(search)
+
+    def _is_own(self, name: bytes) -> bool:
+        """Return whether a version follows `_prefix` in a key. Otherwise its KEY_PREFIX is longer, as "shop:eu" is."""
+        version = name[len(self._prefix) :].partition(b":")[0]
+        is_version = version.lstrip(b"-").isdigit() or name.startswith(key_of(DJANGO_PREFIX + self.make_key("")))
+        return is_version or self.key_func is not default_key_func
 
     @property
     def _prefix(self) -> bytes:

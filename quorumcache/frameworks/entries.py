@@ -7,43 +7,49 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping
-from contextlib import asynccontextmanager
+import time
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from contextlib import suppress
 from functools import partial
 from hashlib import blake2b
+from itertools import count
 from typing import Any, Final, TypeVar
-from weakref import WeakValueDictionary
 
 from quorumcache.client import SyncClient
 from quorumcache.client.loaders.get_or_set import CACHE_TIMEOUT_S, Loader, Policy, get_or_set
-from quorumcache.client.loaders.loader_lock import LOCK_TTL_S, check_lock, release_or_expire
+from quorumcache.client.loaders.loader_lock import LOCK_TTL_S, check_lock
 from quorumcache.client.sync.loaders import blocking_get_or_set
 from quorumcache.core.client.exact.combined import Joining
 from quorumcache.core.client.exact.draft import Change
-from quorumcache.core.client.outcome import Failed, Found
+from quorumcache.core.client.outcome import Failed, Found, Outcome
 from quorumcache.core.config.model import EXACT
-from quorumcache.core.model import KEY_BYTES_MAX, PUT, SALT_BYTES, header_expires_at
-from quorumcache.driver.exact.locks import Lock
+from quorumcache.core.model import DELETE, KEY_BYTES_MAX, PUT, SALT_BYTES, header_expires_at
+from quorumcache.driver.exact.compare_and_set import change_value
+from quorumcache.driver.exact.locks import CONTENTION_PAUSE_S
+from quorumcache.driver.listing import delete_listed
 from quorumcache.driver.namespace.lease import Lease, header_of
+from quorumcache.driver.namespace.operations import Operations
+from quorumcache.driver.namespace.paging import is_root
+from quorumcache.driver.runtime.backoff import backoff_s
 from quorumcache.driver.runtime.outcomes import error_of
-from quorumcache.driver.runtime.process import this_process
 from quorumcache.driver.values import envelope
+from quorumcache.driver.values.arguments import seconds_of
 from quorumcache.driver.values.interrupts import is_interrupt
-from quorumcache.errors import DeadlineExceeded, Misuse, OutcomeUnknown, PermissionDenied, QueueFull, Unavailable
+from quorumcache.errors import Misuse, OutcomeUnknown, PermissionDenied, Unavailable
+from quorumcache.frameworks.claims import Claim, Claims, claim_s, may_claim, name_for, too_busy
+from quorumcache.frameworks.outage import NodesSilent, Outage
 
 T = TypeVar("T")
 #: Takes the present value, or None for no value. Returns the new one, or None to change nothing.
 Changer = Callable[[bytes | None], bytes | None]
 #: The same for the header and the stored bytes of an entry.
 _EntryChanger = Callable[[bytes, bytes], Change | None]
-#: Writes a key under its lock, and returns whether it did.
-_LockedWork = Callable[[Lock], Awaitable[bool]]
+#: Stores a change under a claim, given the header of the key's entry. Returns whether it did.
+_Store = Callable[[Claim, bytes, Change], Awaitable[bool]]
 
-#: How often a change in a plain namespace begins again because others wrote the key.
-CHANGE_TRIES: Final = 16
-#: So many callers of one process may line up for the lock of one key, each for so many times a lock's duration.
-LINE_CALLERS_MAX: Final = 4096
-LINE_LOCK_TIMES_MAX: Final = 4
+#: Without a timeout, a change waits for its turn for so many times a claim's duration.
+TURN_CLAIM_TIMES_MAX: Final = 4
+_TURN_POLL_S_MAX: Final = 0.1
 _HASH_BYTES: Final = 16
 #: Django runs a function only for a missing key.
 _LOADING: Final = Policy(
@@ -82,58 +88,8 @@ def value_of(data: bytes | None, loads: Callable[[bytes], Any], default: Any) ->
         return default
 
 
-def _check_held(lock: Lock) -> None:
-    """Raise OutcomeUnknown if `lock` may have ended before a write. Its next holder may have read the old value."""
-    if not lock.left:
-        raise OutcomeUnknown(
-            "the change took longer than its lock lasts, so another change may replace it. "
-            "Read the key before you try again"
-        )
-
-
-async def _work_and_release(work: _LockedWork, lock: Lock) -> bool:
-    try:
-        is_changed = await work(lock)
-    except OutcomeUnknown:
-        raise  # The lock is left to expire. Until then, the write could win against that of the next holder.
-    except Exception:
-        await release_or_expire(lock)
-        raise
-    await release_or_expire(lock)
-    return is_changed
-
-
-def _log_failure(changing: asyncio.Task[bool]) -> None:
-    if not changing.cancelled() and (error := changing.exception()) is not None:
-        _log.warning("a change failed after its caller was cancelled: %r", error)
-
-
-class _Line:
-    """The callers of one process that want the lock of one key. They take turns, so that only one of them polls."""
-
-    def __init__(self) -> None:
-        self._first = asyncio.Lock()
-        self._count = 0
-
-    @asynccontextmanager
-    async def turn(self, wait_s: float) -> AsyncIterator[None]:
-        """Wait for the earlier callers. Raises QueueFull, or DeadlineExceeded after `wait_s`."""
-        advice = "and nothing was changed: try again, or keep busy keys in an exact namespace"
-        if self._count >= LINE_CALLERS_MAX:
-            raise QueueFull(f"{self._count} calls wait for the lock of this key, {advice}")
-        self._count += 1
-        try:
-            try:
-                async with asyncio.timeout(wait_s):
-                    await self._first.acquire()
-            except TimeoutError:
-                raise DeadlineExceeded(f"earlier calls used the lock of this key for {wait_s:g} s, {advice}") from None
-            try:
-                yield
-            finally:
-                self._first.release()
-        finally:
-            self._count -= 1
+async def _store_nothing(lease: Lease, values: dict[bytes, tuple[bytes, int]]) -> None:
+    """Drop a loader's result, because the nodes are silent."""
 
 
 class Entries:
@@ -150,13 +106,26 @@ class Entries:
         self._operations = operations = self.twin._operations
         operations.slot(b"key")  # Refuse a namespace of counters, sets or maps at once.
         configuration = operations.configuration
-        self._lock = lock or next((info.name for info in configuration.namespaces if info.type == EXACT), None)
-        # Long enough for a read and a write. Others wait for so long if the holder dies.
-        self._lock_s = (2 * configuration.op_time_us + 4 * configuration.max_skew_us) / 1e6
-        self._turns: WeakValueDictionary[tuple[int, bytes], _Line] = WeakValueDictionary()
-        self._changing: set[asyncio.Task[bool]] = set()
-        if self._lock is not None:
-            check_lock(operations, self._lock, self._lock_s)
+        lock = lock or next((info.name for info in configuration.namespaces if info.type == EXACT), None)
+        if lock is not None:
+            check_lock(operations, lock, claim_s(operations))
+        self._locks = None if lock is None else operations.with_settings(name=lock)
+        self._claims: Claims | None = None
+        self.outage = Outage(operations)
+
+    def check_nodes(self) -> None:
+        """Raise NodesSilent during an outage."""
+        if self.outage.is_on:
+            raise NodesSilent("too few nodes have answered lately, so nothing was sent: check `quorumcache status`")
+
+    def doubt_nodes(self) -> None:
+        """Find out in the background whether the nodes are silent."""
+        with suppress(Misuse):  # The client is closed.
+            self.client._thread.submit(self.outage.probe())
+
+    def place_of_lock(self, key: bytes) -> tuple[SyncClient, bytes]:
+        """Return the client and the key for a program's lock. Raises Misuse."""
+        return self.client.namespace(self._lock_space().namespace), name_for(b"lock ", self._operations.slot(key))
 
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Block until `coroutine` has run in the client's loop, and return its result."""
@@ -169,6 +138,8 @@ class Entries:
     def close(self) -> None:
         """Close the client."""
         self.is_closed = True
+        if self._claims is not None and not self._claims.engine.is_copied and not self.outage.is_on:
+            self.run(self._claims.delete_spent())
         self.client.close()
 
     def set(self, key: bytes, data: bytes, ttl: float) -> bool:
@@ -183,7 +154,8 @@ class Entries:
         if ttl <= 0:
             await self.twin.delete_many(items)
             return []
-        most = self._operations.own_bytes_max
+        operations = self._operations
+        most = operations.own_bytes_max if operations.is_size_lowered else operations.whole_bytes_max
         large = [key for key, data in items.items() if len(data) > most]
         if large:
             _log.warning("%d values are not cached, because they have more than %d bytes", len(large), most)
@@ -192,9 +164,21 @@ class Entries:
         return large
 
     async def delete(self, key: bytes) -> bool:
-        """Delete the key, and return whether it had a value just before."""
-        existed = await self.twin.exists(key)
-        await self.twin.delete(key)  # Also if it had none, because a loader may be running.
+        """Delete the key, and return whether it had a value. Only one of several concurrent calls returns True."""
+        operations, slot, existed = self._operations, self._operations.slot(key), False
+        await operations.open()
+        operations.engine.loads.overtake(slot)
+        if operations.is_exact:
+            return await self._delete_exact(slot)
+        if not self._has_claims:
+            existed = await self.twin.exists(key)
+        else:
+            try:
+                if await self._under_claim(slot, self._deleted, partial(self._delete_claimed, key), is_whole=False):
+                    return True
+            except Unavailable as fault:  # An invalidation must not depend on the claims.
+                _log.warning("a delete returns False, because it cannot tell whether it came first: %s", fault)
+        await self.twin.delete(key)  # Also if it had no value, because a loader may be running.
         return existed
 
     async def touch(self, key: bytes, ttl: float) -> bool:
@@ -204,13 +188,14 @@ class Entries:
         # This writes the value again, so it could undo a change unless it takes turns with them.
         return await self.twin.exists(key) and await self.change(key, lambda present: present, ttl, renews=True)
 
-    async def clear(self, prefix: bytes) -> None:
-        """Delete all keys that begin with `prefix`."""
-        await (self.twin.delete_prefix(prefix) if prefix else self.twin.clear())
+    async def clear(self, prefix: bytes, is_wanted: Callable[[bytes], object] = bool) -> int:
+        """Delete the keys that begin with `prefix` and that `is_wanted` accepts. Return their number."""
+        return await delete_listed(self._operations, prefix, is_wanted)
 
     async def add(self, key: bytes, data: bytes, ttl: float) -> bool:
         """Store the value unless the key has one, atomically. Return whether the key had none."""
-        if await self.twin.exists(key):
+        may_change = ttl > 0 and (self._operations.is_exact or self._has_claims)
+        if not may_change and await self.twin.exists(key):
             return False
         return ttl <= 0 or await self.change(key, lambda present: data if present is None else None, ttl)
 
@@ -226,85 +211,139 @@ class Entries:
                 "add, incr, decr and touch could undo other writes in mode primary, where reads may be stale: "
                 "give the cache a namespace in mode quorum"
             )
-        if self._lock is None:
-            raise Misuse(
-                "add, incr, decr and touch need a namespace of type exact for their locks, and the cluster has none. "
-                "Add one, and restart this program: quorumcache admin add-namespace exact --type exact"
-            )
         slot, changed = operations.slot(key), partial(self._changed, change, ttl, renews)
         await operations.open()
         if operations.is_exact:
             return await self._compare_and_set(slot, changed)
-        return await self._under_lock(slot, partial(self._change_under, slot, changed))
+        return await self._under_claim(slot, changed, partial(self._put_claimed, slot))
 
     def get_or_set(self, key: bytes, loader: Callable[[], bytes], ttl: float) -> Any:
         """Do `SyncClient.get_or_set`, but never replace the result of a change."""
-        return blocking_get_or_set(self._operations, self.client._dispatcher, key, loader, self._policy(ttl))
+        return blocking_get_or_set(self._operations, self.client._dispatcher, key, loader, *self._loading(ttl))
 
     async def aget_or_set(self, key: bytes, loader: Loader, ttl: float) -> Any:
         """Do `get_or_set` in the client's loop."""
-        return await get_or_set(self._operations, key, loader, self._policy(ttl).checked(self._operations))
+        policy, read = self._loading(ttl)
+        return await get_or_set(self._operations, key, loader, policy.checked(self._operations), read)
 
-    def _policy(self, ttl: float) -> Policy:
+    def _loading(self, ttl: float) -> tuple[Policy, tuple[None, bytes] | None]:
+        """Return the policy for a loader, and during an outage a miss that stands for its read."""
         operations = self._operations
-        has_locks = self._lock is not None and not operations.is_exact and not operations.is_primary
-        return _LOADING._replace(ttl=ttl, store=self._store_loaded if has_locks else None)
+        if self.outage.is_on:
+            operations.connection.loader_limit.note_outage()
+            return _LOADING._replace(ttl=ttl, store=_store_nothing), (None, b"")
+        needs_claim = self._locks is not None and not operations.is_exact and not operations.is_primary
+        return _LOADING._replace(ttl=ttl, store=self._store_loaded if needs_claim else None), None
+
+    # --- plain namespaces ---
+
+    @property
+    def _has_claims(self) -> bool:
+        return self._locks is not None and not self._operations.is_primary and may_claim(self._locks)
+
+    def _lock_space(self) -> Operations:
+        if self._locks is None:
+            raise Misuse(
+                "add, incr, decr, touch and lock need a namespace of type exact, and the cluster has none. "
+                "Add one, and restart this program: quorumcache admin add-namespace exact --type exact"
+            )
+        return self._locks
+
+    async def _under_claim(self, slot: bytes, changed: _EntryChanger, store: _Store, *, is_whole: bool = True) -> bool:
+        """Store the result of `changed`, unless that is None. With `is_whole`, it gets the pages of a large value."""
+        operations, timeout = self._operations, self._operations.settings.timeout
+        if self._claims is None or self._claims.engine is not operations.engine:
+            self._claims = Claims(self._lock_space())
+        wait_s = TURN_CLAIM_TIMES_MAX * claim_s(operations) if timeout is None else seconds_of(timeout, "timeout")
+        end_s = time.monotonic() + wait_s
+        async with self._claims.turn(slot, wait_s) as claim:
+            for attempt in count(1):
+                self.check_nodes()
+                seen = await operations.read(slot)
+                seen = await operations.whole(slot, seen) if is_whole else seen
+                if (made := changed(*self._entry_in(slot, seen))) is None:
+                    return False
+                if await claim.take(seen) and await self._write_claimed(claim, header_of(seen), made, store):
+                    return True
+                await asyncio.sleep(backoff_s(min(attempt, 16), CONTENTION_PAUSE_S, _TURN_POLL_S_MAX))
+                if time.monotonic() > end_s:
+                    break
+            raise too_busy(wait_s)
+
+    async def _write_claimed(self, claim: Claim, header: bytes, made: Change, store: _Store) -> bool:
+        try:
+            is_written = await store(claim, header, made)
+        except (Unavailable, Misuse, PermissionDenied):
+            claim.is_writing = False
+            raise
+        claim.is_writing = False
+        if is_written and not claim.is_held:
+            raise OutcomeUnknown(
+                "the change took longer than its claim lasts, so another change may replace it. "
+                "Repeat it only if that does no harm"
+            )
+        lives_s = self._operations.left_s(made.expires_at_us) or 0
+        claim.is_released_by_value = is_written and made.kind == PUT and lives_s > claim_s(self._operations)
+        return is_written
+
+    async def _put_claimed(self, slot: bytes, claim: Claim, header: bytes, made: Change) -> bool:
+        # The claim keeps other changes away, and the lease gives way to a `set` or `delete_many`.
+        async with Lease(self._operations, {slot: header}) as lease:
+            lease.holds = claim.allows_write
+            return bool(await lease.store({slot: (made.value, made.expires_at_us)}))
+
+    async def _delete_claimed(self, key: bytes, claim: Claim, header: bytes, made: Change) -> bool:
+        if is_allowed := claim.allows_write(await self._operations.read(self._operations.slot(key))):
+            await self.twin.delete(key)
+        return is_allowed
 
     async def _store_loaded(self, lease: Lease, values: dict[bytes, tuple[bytes, int]]) -> None:
         """Store a loader's result if the key certainly has no value. A lease alone may win against a change."""
-        (slot,) = values
+        ((slot, (data, expires_at_us)),), is_tried = values.items(), False
 
-        async def store(lock: Lock) -> bool:
-            _, stored = await self._read(slot)
-            is_free = stored is None or not isinstance(self._operations.value_of(stored), bytes)
-            return bool(is_free and lock.left and await lease.store(values))
+        def if_missing(header: bytes, stored: bytes) -> Change | None:
+            return None if is_tried or self._is_value(header, stored) else Change(PUT, data, expires_at_us)
+
+        async def store(claim: Claim, header: bytes, made: Change) -> bool:
+            nonlocal is_tried
+            is_tried, lease.holds = True, claim.allows_write
+            return bool(await lease.store(values))
 
         try:
-            await self._under_lock(slot, store)
+            await self._under_claim(slot, if_missing, store, is_whole=False)
         except PermissionDenied as fault:
             _log.warning("the result of get_or_set is not cached: %s", fault)
 
-    async def _read(self, slot: bytes) -> tuple[bytes, bytes | None]:
-        """Return the slot's header, and its stored bytes or None. Raises Unavailable for an uncertain miss."""
-        outcome = await self._operations.read(slot)
-        if type(outcome) is Found:
-            return outcome.header, self._operations.bytes_of(slot, outcome)
-        self._operations.check_miss(outcome, True)
-        return header_of(outcome), None
-
-    async def _under_lock(self, slot: bytes, work: _LockedWork) -> bool:
+    def _entry_in(self, slot: bytes, seen: Outcome) -> tuple[bytes, bytes]:
+        """Return the header and stored bytes that a read found, or no bytes. Raises Unavailable if it is uncertain."""
         operations = self._operations
-        async with self._turns.setdefault((this_process(), slot), _Line()).turn(LINE_LOCK_TIMES_MAX * self._lock_s):
-            name = b"changing " + blake2b(slot, digest_size=_HASH_BYTES).hexdigest().encode()
-            lock = Lock(operations.with_settings(name=self._lock), name, self._lock_s, wait=2 * self._lock_s)
-            await lock.acquire()
-            # A write goes on if its caller is cancelled, so the release has to wait for it in a task of its own.
-            changing = asyncio.create_task(_work_and_release(work, lock))
-            self._changing.add(changing)
-            changing.add_done_callback(self._changing.discard)
-            try:
-                await asyncio.wait([changing])
-            except asyncio.CancelledError:
-                changing.add_done_callback(_log_failure)
-                raise
-            return changing.result()
+        if type(seen) is not Found:
+            operations.check_miss(seen, True)
+            return b"", b""
+        if is_root(seen.salted):
+            operations.paging.note(slot, seen.salted[SALT_BYTES:])
+        return seen.header, operations.bytes_of(slot, seen)
 
-    async def _change_under(self, slot: bytes, changed: _EntryChanger, lock: Lock) -> bool:
-        operations = self._operations
-        for _ in range(CHANGE_TRIES):
-            since_us = operations.cluster_us()
-            header, stored = await self._read(slot)
-            made = changed(b"", b"") if stored is None else changed(header, stored)
-            if made is None:
-                return False
-            if not lock.left:
-                break
-            # The lock keeps other changes away, and the lease gives way to a `set` or `delete`.
-            async with Lease(operations, {slot: header}, since_us) as lease:
-                if await lease.store({slot: (made.value, made.expires_at_us)}):
-                    _check_held(lock)
-                    return True
-        raise Unavailable("others kept writing the key, or the cluster is slow, and nothing was changed: try again")
+    def _is_value(self, header: bytes, stored: bytes) -> bool:
+        return bool(header) and self._operations.left_s(envelope.parse(stored).fresh_until_us) is not None
+
+    def _deleted(self, header: bytes, stored: bytes) -> Change | None:
+        return Change(DELETE) if self._is_value(header, stored) else None
+
+    # --- exact namespaces ---
+
+    async def _delete_exact(self, slot: bytes) -> bool:
+        existed = False
+
+        def delete(header: bytes, salted: bytes, cluster_us: int) -> Change:
+            nonlocal existed
+            existed = self._is_value(*self._entry_in(slot, Found(header, salted)))
+            return Change(DELETE)
+
+        if isinstance(outcome := await self._operations.compare_and_set(slot, Joining(delete)), Failed):
+            raise error_of(outcome)
+        await self._operations.release([slot])
+        return existed
 
     async def _compare_and_set(self, slot: bytes, changed: _EntryChanger) -> bool:
         last: list[Change | Exception | None] = [None]
@@ -316,7 +355,7 @@ class Entries:
                 made, last[0] = None, fault
             return made
 
-        outcome = await self._operations.compare_and_set(slot, Joining(changer))
+        outcome = await change_value(self._operations, slot, changer, Joining)
         if isinstance(outcome, Failed):
             raise error_of(outcome)
         if isinstance(last[0], Exception):
@@ -333,4 +372,4 @@ class Entries:
             return None
         fresh_until_us = envelope.parse(stored).fresh_until_us
         expires_at_us = (fresh_until_us or header_expires_at(header)) if keeps_ttl else operations.expires_at(ttl)
-        return Change(PUT, operations.encode(data), expires_at_us)
+        return Change(PUT, operations.encode_whole(data), expires_at_us)

@@ -32,7 +32,7 @@ class QuorumCache(Backend, BaseCache):
         ignore_delete_many_errors: bool = False,
         **options: Any,
     ) -> None:
-        """Raises Misuse for an unknown option. `ignore_delete_many_errors` has no effect: an outage always raises."""
+        """Raises Misuse for an unknown option. `ignore_delete_many_errors` has no effect: see `ignore_exceptions`."""
         BaseCache.__init__(self, default_timeout)
         self.key_prefix = key_prefix or ""
         self._configure({"cluster": cluster} | options)
@@ -43,45 +43,65 @@ class QuorumCache(Backend, BaseCache):
         return cls(*args, **{"key_prefix": config["CACHE_KEY_PREFIX"]} | kwargs)
 
     def get(self, key: str) -> Any:
-        return value_of(self._entries.client.get(self._key(key)), self.serializer.loads, None)
+        with self._guard(is_read=True):
+            return value_of(self._live.client.get(self._key(key)), self.serializer.loads, None)
+        return None
 
     def get_many(self, *keys: str) -> list[Any]:
         names = [self._key(key) for key in keys]
-        found = self._entries.client.get_many(names)
-        return [value_of(found.get(name), self.serializer.loads, None) for name in names]
+        with self._guard(is_read=True):
+            found = self._live.client.get_many(names)
+            return [value_of(found.get(name), self.serializer.loads, None) for name in names]
+        return [None] * len(keys)
 
     def has(self, key: str) -> bool:
-        return self._entries.client.exists(self._key(key))
+        with self._guard(is_read=True):
+            return self._live.client.exists(self._key(key))
+        return False
 
     def set(self, key: str, value: Any, timeout: Timeout = None) -> bool:
-        return self._entries.set(self._key(key), self._dumps(value), self._ttl(timeout))
+        with self._guard():
+            return self._live.set(self._key(key), self._dumps(value), self._ttl(timeout))
+        return False
 
     def set_many(self, mapping: dict[str, Any], timeout: Timeout = None) -> list[Any]:
         items = {self._key(key): self._dumps(value) for key, value in mapping.items()}
-        refused = set(self._entries.run(self._entries.set_many(items, self._ttl(timeout))))
-        return [key for key in mapping if self._key(key) not in refused]
+        with self._guard():
+            refused = set(self._live.run(self._entries.set_many(items, self._ttl(timeout))))
+            return [key for key in mapping if self._key(key) not in refused]
+        return []
 
     def add(self, key: str, value: Any, timeout: Timeout = None) -> bool:
-        return self._entries.run(self._entries.add(self._key(key), self._dumps(value), self._ttl(timeout)))
+        with self._guard():
+            return self._live.run(self._entries.add(self._key(key), self._dumps(value), self._ttl(timeout)))
+        return False
 
-    def inc(self, key: str, delta: int = 1) -> int:
-        total: int = self._entries.run(self._add_to(self._key(key), delta, self._ttl(None), int))
-        return total
+    def inc(self, key: str, delta: int = 1) -> int | None:
+        with self._guard():
+            total: int = self._live.run(self._add_to(self._key(key), delta, self._ttl(None), int))
+            return total
+        return None
 
-    def dec(self, key: str, delta: int = 1) -> int:
+    def dec(self, key: str, delta: int = 1) -> int | None:
         return self.inc(key, -delta)
 
     def delete(self, key: str) -> bool:
-        return self._entries.run(self._entries.delete(self._key(key)))
+        with self._guard():
+            return self._live.run(self._entries.delete(self._key(key)))
+        return False
 
     def delete_many(self, *keys: str) -> list[Any]:
-        self._entries.client.delete_many([self._key(key) for key in keys])
-        return list(keys)
+        with self._guard():
+            self._live.client.delete_many([self._key(key) for key in keys])
+            return list(keys)
+        return []
 
     def clear(self) -> bool:
         """Delete the keys with this cache's prefix."""
-        self._entries.run(self._entries.clear(key_of(self.key_prefix)))
-        return True
+        with self._guard():
+            self._live.run(self._entries.clear(key_of(self.key_prefix)))
+            return True
+        return False
 
     def _key(self, key: str) -> bytes:
         return key_of(f"{self.key_prefix}{key}")

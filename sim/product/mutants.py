@@ -21,6 +21,7 @@ from quorumcache.core.node.upkeep.disputes import Disputes
 from quorumcache.driver.exact import transaction
 from quorumcache.driver.exact.locks import Lock
 from quorumcache.driver.namespace.lease import Lease
+from quorumcache.frameworks import claims
 from quorumcache.frameworks.entries import Entries
 from quorumcache.gateway.redis.commands import transactions
 from quorumcache.ops import backup, revocation, rewrite
@@ -330,10 +331,12 @@ def _backend_loads_without_lock(patches: Patches) -> None:
 
 @_mutant("frameworks: changes take turns only within one process", workload="backends")
 def _backend_locks_one_process(patches: Patches) -> None:
-    def make(init: Any) -> Any:
-        return lambda self, operations, key, ttl, wait: init(self, operations, key + current().name.encode(), ttl, wait)
+    patches.wrap(claims, "name_for", lambda name_for: lambda *given: name_for(*given) + current().name.encode())
 
-    patches.wrap(Lock, "__init__", make)
+
+@_mutant("frameworks: a claim is taken over before its holder has written", workload="backends")
+def _backend_takes_any_claim(patches: Patches) -> None:
+    patches.set(claims, "_is_outdated", lambda held, seen: True)
 
 
 @_mutant("18, rule 3: a transaction does not validate the keys that it only read", workload="skew")

@@ -17,16 +17,19 @@ import pytest
 from django.core.exceptions import ImproperlyConfigured
 
 from quorumcache.core.config import NamespaceInfo
-from quorumcache.errors import Misuse
+from quorumcache.driver.listing import scan
+from quorumcache.errors import Misuse, Unavailable
 from quorumcache.frameworks.clients import close_all
 from quorumcache.frameworks.django import QuorumCache
 from quorumcache.testing import LocalCluster
+from tests.support.monitoring import until
 from tests.support.user_program import run_program, write_cluster_files
 
 
 @pytest.fixture
 async def cluster() -> AsyncIterator[LocalCluster]:
-    async with LocalCluster(tls=False, op_time=30.0, namespaces=[NamespaceInfo("exact", "exact")]) as cluster:
+    spaces = [NamespaceInfo("exact", "exact", value_bytes_max=2000)]
+    async with LocalCluster(tls=False, op_time=30.0, value_bytes_max=2000, namespaces=spaces) as cluster:
         yield cluster
         await asyncio.to_thread(close_all)
 
@@ -51,7 +54,7 @@ async def test_the_interface_of_django(cluster: LocalCluster, options: dict[str,
     cache, other = (way(QuorumCache("", {"OPTIONS": options, "KEY_PREFIX": prefix})) for prefix in "ab")
     client = await cluster.client(namespace=options["namespace"])
     assert await cache.aset_many({"n": 1, "none": None, "large": 1}, None) == []
-    assert await cache.aset_many({"large": bytes(2 << 20)}) == ["large"]
+    assert await cache.aset_many({"large": bytes(2 << 10)}) == ["large"]
     assert await cache.aget_many(iter(["n", "none", "large"])) == {"n": 1, "none": None}
     assert (await cache.aget("none", 5), await cache.aget("large", 5), await cache.ahas_key("none")) == (None, 5, True)
     assert (await cache.aadd("n", 2), await other.aadd("n", 2), await cache.aadd("gone", 2, 0)) == (False, True, True)
@@ -121,6 +124,71 @@ async def test_get_or_set_does_not_undo_a_delete(options: dict[str, Any]) -> Non
     assert not await other.ahas_key("k")
 
 
+async def test_only_one_of_two_deletes_returns_true(options: dict[str, Any]) -> None:
+    caches = [QuorumCache("", {"OPTIONS": options | {"timeout": seconds}}) for seconds in (60, 61)]
+    for cache in caches * 2:
+        assert await cache.aadd("token", 1)
+        assert sum(await asyncio.gather(*(each.adelete("token") for each in caches))) == 1
+
+
+async def test_get_or_set_may_be_nested_for_one_key(options: dict[str, Any]) -> None:
+    cache = QuorumCache("", {"OPTIONS": options})
+    assert await cache.aget_or_set("a", lambda: cache.aget_or_set("a", lambda: 1)) == await cache.aget("a") == 1
+    assert await asyncio.to_thread(cache.get_or_set, "b", lambda: cache.get_or_set("b", lambda: 2)) == 2
+
+
+async def test_the_methods_of_django_redis_keep_to_their_prefix(options: dict[str, Any]) -> None:
+    cache, other = (QuorumCache("", {"OPTIONS": options, "KEY_PREFIX": prefix}) for prefix in ("s[*", "s[*:eu"))
+
+    def work() -> None:
+        cache.set_many({"user:1:name": 1, "user:1:city": 2, "page": 3}, None)
+        other.set("user:2:name", 4, 600)
+        assert sorted(cache.keys("user:*")) == ["user:1:city", "user:1:name"]
+        assert (cache.delete_pattern("*:name"), cache.ttl("page"), cache.ttl("user:1:name")) == (1, None, 0)
+        cache.clear()
+        assert (cache.keys("*"), other.ttl("user:2:name") > 300) == ([], True)
+        with cache.lock("job", timeout=60) as lock:
+            assert (lock.extend(5), lock.reacquire(), lock.owned(), lock.locked()) == (True,) * 4
+            assert not cache.lock("job").acquire(blocking=False)
+        lock = cache.lock("job")
+        assert lock.acquire(blocking=False)
+        lock.release()
+        assert (lock.owned(), lock.locked()) == (False, False)
+
+    await asyncio.to_thread(work)
+
+
+@pytest.mark.parametrize("namespace", ["default", "exact"])
+def test_a_backend_keeps_and_frees_a_large_value(namespace: str) -> None:
+    with LocalCluster(f=0, tls=False, op_time=30) as cluster:
+        options = {"cluster": cluster.signed, "key": cluster.writers["default"], "namespace": namespace}
+        cache, large = QuorumCache("", {"OPTIONS": options}), bytes(1 << 20)
+        cache.set("a", large)
+        assert (cache.add("b", large), cache.touch("b"), len(cache.get_or_set("c", lambda: large))) == (1, 1, 1 << 20)
+        assert [len(cache.get(key)) for key in "abc"] == [1 << 20] * 3
+        close_all()
+        assert all(map(cache.delete, "abc"))
+        close_all()
+        client = cluster.sync_client(namespace=namespace)
+        assert not client._run(scan(client._twin._operations, b"", 100, None)).keys
+
+
+@pytest.mark.thorough
+async def test_during_an_outage_calls_fail_unsent_or_see_an_empty_cache() -> None:
+    async with LocalCluster(f=0, tls=False, byzantine={0: "silent"}) as cluster:
+        options = {"cluster": cluster.signed, "key": cluster.writers["default"], "timeout": 1}
+        cache, lenient = (QuorumCache("", {"OPTIONS": options | {"IGNORE_EXCEPTIONS": x}}) for x in (False, True))
+        assert await asyncio.gather(lenient.aget("k", 5), lenient.aincr("k"), lenient.aincr("k")) == [5, None, None]
+        await until(lambda: cache._entries.outage.is_on)
+        with pytest.raises(Unavailable, match="lately, so nothing was sent"):
+            cache.get("k")
+        assert (lenient.add("k", 1), lenient.set_many({"k": 1}), lenient.keys("*")) == (False, ["k"], [])
+        assert (lenient.get_or_set("k", lambda: 7), await lenient.aget_or_set("j", lambda: 8)) == (7, 8)
+        await cluster.make_byzantine(0, "honest")
+        await until(lambda: not cache._entries.outage.is_on)
+        await asyncio.to_thread(close_all)
+
+
 async def test_the_interface_of_flask(options: dict[str, Any]) -> None:
     app, calls = flask.Flask("site"), []
     settings = {"CACHE_TYPE": "quorumcache.frameworks.flask.QuorumCache", "CACHE_OPTIONS": options}
@@ -136,7 +204,7 @@ async def test_the_interface_of_flask(options: dict[str, Any]) -> None:
         assert [app.test_client().get("/").text for _ in range(2)] == ["hello", "hello"]
         assert len(calls) == 1
         cache, long = app.extensions["cache"][extension], "k" * 2000
-        assert cache.set_many({"a": 1, long: 2, long + "x": 3, "large": bytes(2 << 20)}, 0) == ["a", long, long + "x"]
+        assert cache.set_many({"a": 1, long: 2, long + "x": 3, "large": bytes(2 << 10)}, 0) == ["a", long, long + "x"]
         assert cache.get_many("a", long, "large") == [1, 2, None]
         assert (cache.add("a", 2), cache.add("b", 2, timedelta(hours=1)), cache.has("b")) == (False, True, True)
         with ThreadPoolExecutor(4) as threads:

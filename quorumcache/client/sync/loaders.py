@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import Any, Generic, ParamSpec, TypeVar
 
 from quorumcache.client.loaders.cached import CachedFunction, Decorator
-from quorumcache.client.loaders.get_or_set import Policy, check_loader, get_or_set, read_cached
+from quorumcache.client.loaders.get_or_set import Cached, Policy, check_loader, get_or_set, read_cached
 from quorumcache.client.sync.caller_thread import run_with_blocking_loader
 from quorumcache.client.sync.dispatcher import Dispatcher
 from quorumcache.client.sync.wrappers import documented_as
@@ -21,7 +21,12 @@ R = TypeVar("R")
 
 
 def blocking_get_or_set(
-    operations: Operations, dispatcher: Dispatcher, key: Key, loader: Callable[[], Any], policy: Policy
+    operations: Operations,
+    dispatcher: Dispatcher,
+    key: Key,
+    loader: Callable[[], Any],
+    policy: Policy,
+    read: tuple[Cached | None, bytes] | None = None,
 ) -> Any:
     """Run `get_or_set` in the client's loop, and its `loader` in the caller's thread."""
     check_loader(loader)
@@ -38,8 +43,7 @@ def blocking_get_or_set(
 
     # The loader needs its caller's thread, so it cannot run in the background.
     policy = policy._replace(in_background=False).checked(operations)
-    read = None
-    if policy.timeout is None:  # A hit is a short call. A timeout for the whole call needs the loop.
+    if read is None and policy.timeout is None:  # A hit is a short call. A timeout for the whole call needs the loop.
         slot = operations.slot(key)
         cached, _ = read = dispatcher.run(lambda client: read_cached(client._operations, slot, policy))
         if cached is not None and not cached.is_due:

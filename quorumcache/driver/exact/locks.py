@@ -32,6 +32,10 @@ _HOLDER_BYTES: Final = 16
 _UNKNOWN_MAX: Final = 3
 
 
+class LockBusy(Unavailable):
+    """Others held a lock for the whole wait."""
+
+
 class Hold:
     """One acquisition of a lock, from `acquire` to the release. `owner` is the task or thread that called."""
 
@@ -230,7 +234,7 @@ class Lock:
             if end_s is not None and loop.time() + pause_s > end_s:
                 if unknown is not None:
                     raise error_of(unknown)
-                raise Unavailable(f"others held the lock during all of the {self._wait:g} s of waiting")
+                raise LockBusy(f"others held the lock during all of the {self._wait:g} s of waiting")
             await asyncio.sleep(random.uniform(pause_s / 2, pause_s))
             pause_s = min(2 * pause_s, CONTENTION_PAUSE_S_MAX)
 

@@ -1,4 +1,4 @@
-"""The `add`, `incr`, `touch` and loaders of the backends for Django and Flask, in a plain or an exact namespace.
+"""The `add`, `incr`, `touch`, `delete` and loaders of the backends for Django and Flask, in any namespace.
 
 A counter is a list, and each increment appends a number of its own. So a value shows which increments it contains.
 """
@@ -24,7 +24,7 @@ from sim.product.stage import Stage
 
 #: Longer than any run.
 _KEPT_S: Final = 3600.0
-#: A change under a lock takes about as long as this many messages.
+#: A change under a claim takes about as long as this many messages.
 _MESSAGES_PER_CHANGE: Final = 30
 
 
@@ -118,9 +118,27 @@ async def run(stage: Stage) -> None:
             await asyncio.gather(*(programs.call(partial(request, call)) for call in calls))
             await stage.think()
 
+    async def redeem(token: bytes, winners: list[str], backend: Backend) -> None:
+        if await backend._entries.delete(token):
+            winners.append(current().name)
+        stage.report.verdict("backends", f"{winners} have all deleted {token.decode()}" * (len(winners) > 1))
+
+    async def issue(token: bytes, issued: list[bytes], backend: Backend) -> None:
+        await backend._entries.twin.set(token, b"1")
+        issued.append(token)
+
+    async def use_tokens() -> None:
+        for number in count():
+            if not stage.is_faulty:
+                return
+            issued, winners = list[bytes](), list[str]()
+            await programs.call(partial(issue, b"token%d" % number, issued))
+            await asyncio.gather(*(programs.call(partial(redeem, token, winners)) for token in issued * 2))
+            await stage.think()
+
     stage.start_faults()
     cluster.start_faults()
-    await asyncio.gather(*(use() for _ in range(3)))
+    await asyncio.gather(*(use() for _ in range(3)), use_tokens())
     await stage.healed()
     for tally in tallies:
         await programs.insist(tally.incr)

@@ -13,8 +13,8 @@ from quorumcache.client import Client
 from quorumcache.core import messages as m
 from quorumcache.core.client.outcome import Missed
 from quorumcache.core.config import NamespaceInfo
-from quorumcache.driver.exact.locks import Lock
 from quorumcache.errors import DeadlineExceeded, OutcomeUnknown, QueueFull
+from quorumcache.frameworks.claims import Claim, name_for
 from quorumcache.frameworks.entries import Entries
 from quorumcache.testing import LocalCluster
 from tests.support.monitoring import until
@@ -63,6 +63,7 @@ async def test_a_cancelled_change_keeps_its_lock_until_its_write_has_ended(clien
     assert await is_locked(client)
     write.resume()
     assert await write.entries.change(b"n", lambda value: value + b"+1", 600)
+    await asyncio.sleep(1)
     assert (await client.get("n"), await is_locked(client)) == (b"1+1", False)
 
 
@@ -79,9 +80,9 @@ async def test_a_change_that_outlasts_its_lock_is_not_acknowledged(
 ) -> None:
     write = SlowWrite(client)
     await until(lambda: write.grants)
-    monkeypatch.setattr(Lock, "left", 0.0)
+    monkeypatch.setattr(Claim, "is_held", False)
     write.resume()
-    with pytest.raises(OutcomeUnknown, match="longer than its lock"):
+    with pytest.raises(OutcomeUnknown, match="longer than its claim"):
         await write.call
 
 
@@ -97,24 +98,27 @@ async def test_a_loader_that_ran_after_an_uncertain_miss_does_not_reset_a_counte
     assert await client.get("n") == b"0"
 
 
-async def test_the_error_of_a_cancelled_change_is_logged(
-    client: Client, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
-    write = SlowWrite(client)
-    await until(lambda: write.grants)
-    write.call.cancel()
-    await asyncio.wait([write.call])
-    monkeypatch.setattr(Lock, "left", 0.0)
-    write.resume()
-    await until(lambda: not write.entries._changing)
-    assert "longer than its lock" in caplog.text
+async def test_the_write_of_a_holder_releases_its_claim(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("quorumcache.frameworks.claims.SPENT_CLAIMS_S", 1000)
+    for _ in range(2):
+        entries = Entries(SimpleNamespace(_twin=client.namespace(timeout=1)), None)
+        assert await entries.change(b"n", lambda value: value + b"+1", 600)
+        assert await is_locked(client)
+
+
+async def test_the_lock_of_an_earlier_version_stops_a_change_but_no_delete(client: Client) -> None:
+    entries = Entries(SimpleNamespace(_twin=client.namespace(timeout=1)), None)
+    async with client.namespace("exact").lock(name_for(b"changing ", client._operations.slot("n")), 60):
+        with pytest.raises(DeadlineExceeded, match="took 1 s"):
+            await entries.change(b"n", lambda value: b"1", 600)
+        assert (await entries.delete(b"n"), await client.get("n")) == (False, None)
 
 
 async def test_the_line_for_a_lock_is_bounded_in_length_and_time(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("quorumcache.frameworks.entries.LINE_CALLERS_MAX", 2)
-    monkeypatch.setattr("quorumcache.frameworks.entries.LINE_LOCK_TIMES_MAX", 0.001)
+    monkeypatch.setattr("quorumcache.frameworks.claims.LINE_CALLERS_MAX", 1)
+    monkeypatch.setattr("quorumcache.frameworks.entries.TURN_CLAIM_TIMES_MAX", 0.001)
     write = SlowWrite(client)
     await until(lambda: write.grants)
     calls = [write.entries.change(b"n", lambda value: b"refused", 600) for _ in range(2)]

@@ -1,0 +1,79 @@
+"""Lets the calls of a backend fail at once while the nodes are known to be silent.
+
+After a call that failed or was slow, a task reads a few keys. If none of the reads gets a certain answer, the nodes
+count as silent until one does. So no request of the site has to find out when they are back.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from typing import Final
+
+from quorumcache.core.client.outcome import UNAVAILABLE, Failed, Missed, Outcome
+from quorumcache.driver.namespace.operations import Operations
+from quorumcache.driver.runtime.process import this_process
+from quorumcache.errors import Unavailable
+
+#: A call that takes this long begins a probe, even if it ends without an error.
+SLOW_CALL_S: Final = 1.0
+PROBE_PAUSE_S: Final = 0.25
+#: Several keys, so that one silent group of a large cluster does not stop the calls to the others.
+_PROBE_KEYS: Final = tuple(b"quorumcache:probe:%d" % number for number in range(16))
+
+_log = logging.getLogger("quorumcache.frameworks")
+
+
+class NodesSilent(Unavailable):
+    """The error of a call that was not sent."""
+
+
+class Outage:
+    """Knows whether the nodes of a namespace are silent. Any thread may ask."""
+
+    def __init__(self, space: Operations) -> None:
+        self._space = space.with_settings(attempts=1)
+        #: The process that runs a probe, and the one that has found silence. A forked one has to look for itself.
+        self._probing_in: int | None = None
+        self._silent_in: int | None = None
+        #: Whether reads that were sent would end as uncertain misses, and not with an error.
+        self.are_reads_missing = False
+
+    @property
+    def is_on(self) -> bool:
+        """Whether the nodes count as silent."""
+        return self._silent_in is not None and self._silent_in == this_process()
+
+    async def probe(self) -> None:
+        """Return when the nodes answer, or at once if another probe runs. This belongs in the client's loop."""
+        if self._probing_in == this_process():
+            return
+        self._probing_in = this_process()
+        try:
+            while await self._are_silent():
+                if not self.is_on:
+                    _log.warning("too few nodes answer, so calls fail at once: check `quorumcache status`")
+                self._silent_in = this_process()
+                await asyncio.sleep(PROBE_PAUSE_S)
+            if self.is_on:
+                _log.warning("the nodes answer again")
+        finally:
+            self._probing_in = self._silent_in = None
+
+    async def _are_silent(self) -> bool:
+        space = self._space
+        try:
+            outcomes = await space.read_many([space.slot(key) for key in _PROBE_KEYS])
+        except Unavailable:
+            self.are_reads_missing = False
+            return True
+        self.are_reads_missing = all(map(self._counts_as_miss, outcomes))
+        return all(map(self._lacks_quorum, outcomes))
+
+    def _counts_as_miss(self, outcome: Outcome) -> bool:
+        return type(outcome) is Missed and not self._space.settings.strict
+
+    def _lacks_quorum(self, outcome: Outcome) -> bool:
+        if type(outcome) is Missed:
+            return outcome.vouchers < self._space.configuration.q and not self._space.is_primary
+        return type(outcome) is Failed and outcome.kind == UNAVAILABLE
