@@ -28,8 +28,10 @@ from quorumcache.ops.transfer.follower import Follower
 from quorumcache.ops.transfer.functions import libraries_of
 from quorumcache.ops.transfer.pair import Pair, Selection, check_source
 from quorumcache.ops.transfer.rdb_file import loaded
+from quorumcache.ops.transfer.redis_cluster import RedisCluster
 from quorumcache.ops.transfer.report import Report
 from quorumcache.ops.transfer.server import Server
+from quorumcache.ops.transfer.source import Source
 
 _MIRROR_ADVICE: Final = "To make the cluster equal to the source, repeat with --overwrite --delete-extra"
 
@@ -44,7 +46,14 @@ async def opened(
             address = await stack.enter_async_context(loaded(origin, program, report.show))
         else:
             address = origin
-        source = await stack.enter_context(Server(address, str(origin))).open()
+        source: Server = await stack.enter_context(Source(address, str(origin))).open()
+        if source.facts.get("cluster_enabled") == "1":
+            source = await stack.enter_context(RedisCluster(source)).open()
+        if not source.has_info:
+            report.say(
+                f"{source.name} refuses INFO, so evictions and an outdated replica go unnoticed. The import reads "
+                f"only {bytes_text(source.asked_bytes)} at a time. If you can, give the user +info."
+            )
         await check_source(source)
         for database, count in (await source.key_counts()).items():
             if selection.chosen and database not in selection.chosen:
@@ -56,6 +65,7 @@ async def dry_run(source: Server, selection: Selection, report: Report) -> None:
     """Say how much would be copied. Raise an error if any key cannot move."""
     libraries = await libraries_of(source) if selection.has_functions else {}
     kinds, size_bytes = await survey(source, selection, report)
+    await check_source(source)
     by_kind = "".join(f", {count:,} of type {kind}" for kind, count in kinds.most_common())
     report.say(f"Keys that can move: {kinds.total():,} with {bytes_text(size_bytes)}{by_kind}")
     if libraries:
@@ -67,6 +77,7 @@ async def dry_run(source: Server, selection: Selection, report: Report) -> None:
 async def compare(pair: Pair) -> None:
     """Compare both sides. Raise an error if the cluster lacks anything."""
     await compare_all(pair)
+    await check_source(pair.source)
     _conclude(pair.report, "the cluster differs from the source", "")
 
 

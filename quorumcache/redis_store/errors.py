@@ -27,6 +27,11 @@ _MOVING_DATA: Final = frozenset(b"dump restore restore-asking migrate replicaof 
 class Fault(Exception):
     """An error reply. `str` returns the whole line."""
 
+    def as_reply(self) -> Fault:
+        """Return this error without its frames. They hold the command's arguments, often in a cycle with the reply."""
+        self.__traceback__ = self.__context__ = self.__cause__ = None
+        return self
+
 
 class TooLarge(Fault):
     """The reply of a job that does not fit into one commit. Nothing was changed."""

@@ -72,14 +72,14 @@ class Connection(contextlib.ExitStack):
 
 
 @contextlib.contextmanager
-def real_redis() -> Iterator[str]:
-    """Run an empty server, and yield the path of its socket."""
+def real_redis(*more: str) -> Iterator[str]:
+    """Run an empty server with `more` options, and yield the path of its socket."""
     assert SERVER
     with tempfile.TemporaryDirectory() as folder:
         path = f"{folder}/socket"
         options = ("--port", "0", "--unixsocket", path, "--save", "", "--dir", folder, "--hz", "500")
         with subprocess.Popen(
-            [SERVER, *options], stdout=subprocess.DEVNULL, env=os.environ | {"LC_ALL": "C"}
+            [SERVER, *options, *more], stdout=subprocess.DEVNULL, env=os.environ | {"LC_ALL": "C"}
         ) as server:
             try:
                 deadline = time.monotonic() + _WAIT_S

@@ -82,6 +82,10 @@ class Interpreter:
         """Free the interpreter's memory at once, by breaking the cycles of references."""
         vars(self).clear()
 
+    def seed(self, number: int) -> None:
+        """Seed `math.random`. Its state belongs to the process, and outlives this interpreter."""
+        self._lua.execute(b"math.randomseed(%d)" % number)
+
     def obey(self, order: Compile | Run) -> Done | Failed | None:
         """Compile or run a script, and return the message for the gateway. Return None if the gateway stopped it."""
         try:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import errno
 import os
+import random
 import socket
 import sys
 import threading
@@ -56,9 +57,15 @@ def main() -> None:
         assert type(answer) is Reply
         return answer.value
 
+    needs_seed = True
     while True:
         with closing(interpreter.Interpreter(ask)) as fresh:  # Made in advance, so that the gateway need not wait.
-            report = fresh.obey(decode_order(take()))
+            if needs_seed:
+                fresh.seed(random.getrandbits(31))
+            order = decode_order(take())
+            # After the same script's seed, all workers would give later scripts the same numbers.
+            needs_seed, report = b"randomseed" in order.source, fresh.obey(order)
+            del order  # Its arguments may be large.
         if report is not None:
             link.sendall(framed(report))
 

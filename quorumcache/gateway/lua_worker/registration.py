@@ -86,7 +86,7 @@ for name, value in globals.pairs(globals.redis) do
 end
 
 return function()
-    scope.__index = setmetatable({redis = setmetatable(redis, strict)}, strict)
+    scope.__index = setmetatable({redis = setmetatable(redis, strict), server = redis}, strict)
     library()
     scope.__index, is_loading = globals, false
     if not wanted then return described end

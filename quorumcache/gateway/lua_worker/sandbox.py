@@ -212,6 +212,7 @@ return function(bytecode, is_padded, lines, keys, argv, version, version_number,
     unused_lines = lines
     globals.redis.REDIS_VERSION, globals.redis.REDIS_VERSION_NUM = version, version_number
     globals.redis = readonly(globals.redis)
+    globals.server = globals.redis  -- Its name in Valkey.
     if not registration then globals.KEYS, globals.ARGV = keys, argv end
     setmetatable(globals, {__index = library, __newindex = refuse, __metatable = readonly({})})
     -- The script's environment stays empty, so that an assignment to an existing global is refused too.

@@ -57,7 +57,7 @@ def with_marked_statements(bytecode: bytes) -> bytes:
         for at, instruction in enumerate(function.code):
             operation, register = instruction & 63, instruction >> 6 & 255
             name = holds.pop(register, None)
-            if operation == _GETGLOBAL and function.strings.get(instruction >> 14) == b"redis":
+            if operation == _GETGLOBAL and function.strings.get(instruction >> 14) in (b"redis", b"server"):
                 holds[register] = b"redis"
             elif operation == _GETTABLE and name == b"redis" and instruction >> 23 == register:
                 holds[register] = function.strings.get((instruction >> 14 & 511) - _FIRST_CONSTANT)

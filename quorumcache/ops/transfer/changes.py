@@ -22,7 +22,7 @@ class Changes:
 
     def __init__(self, source: Server) -> None:
         self._link = Server(source.address, source.name)
-        self._link.facts = source.facts
+        self._link.facts, self._link.has_info = source.facts, source.has_info
         self._reader: asyncio.Task[None] | None = None
         self._pong = asyncio.Event()
         self._keys: set[bytes] = set()

@@ -33,7 +33,7 @@ class Follower:
         self._pair = pair
         self._ledger = Ledger()
         self.copier = Copier(pair, self._ledger, overwrite=overwrite)
-        self._changes = Changes(pair.source)
+        self._changes = [Changes(part) for part in pair.source.parts]
         self._large: set[bytes] = set()
         self._large_changed: set[bytes] = set()
         self._slow_due_s = 0.0
@@ -42,14 +42,16 @@ class Follower:
     async def __aenter__(self) -> Self:
         async with contextlib.AsyncExitStack() as on_error:
             on_error.push_async_exit(self)
-            await self._changes.start()
+            for changes in self._changes:
+                await changes.start()
             self._swaps = await self._count_swaps()
             on_error.pop_all()
         return self
 
     async def __aexit__(self, *_: object) -> None:
         self._ledger.close()
-        await self._changes.stop()
+        for changes in self._changes:
+            await changes.stop()
 
     async def run(self, end: asyncio.Event) -> None:
         """Copy changes until `end` is set, and then the last ones."""
@@ -98,9 +100,9 @@ class Follower:
                 await compare(self._pair, database, batch)
 
     async def _take(self) -> set[bytes] | None:
-        keys = await self._changes.take()
+        taken = [await changes.take() for changes in self._changes]
         before, self._swaps = self._swaps, await self._count_swaps()
-        return keys if before == self._swaps else None
+        return set[bytes]().union(*filter(None, taken)) if before == self._swaps and None not in taken else None
 
     async def _count_swaps(self) -> str:
         """Return how often SWAPDB has run. It changes all keys of two databases, and Redis reports none."""
@@ -158,7 +160,7 @@ class Follower:
 
     def _state(self, began_s: float) -> str:
         now_s, copier = time.monotonic(), self.copier
-        waiting = len(self._changes) + len(self._large_changed)
+        waiting = sum(map(len, self._changes)) + len(self._large_changed)
         return (
             f"Following: {copier.written_count + copier.deleted_count:,} keys copied, the last "
             f"{now_s - copier.written_s:.0f} s ago. {waiting:,} wait, {now_s - began_s:.1f} s behind"

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from quorumcache.errors import Misuse, QuorumCacheError
+from quorumcache.ops.transfer.redis_cluster import RedisCluster
 from quorumcache.ops.transfer.report import Report
 from quorumcache.ops.transfer.server import Server
 
@@ -77,12 +78,12 @@ class Pair:
 
 async def check_source(source: Server) -> None:
     """Raise an error unless the server has all keys of its data set, and can be read."""
+    if isinstance(source, RedisCluster):
+        await source.check_slots()
+        for part in source.parts:
+            await check_source(part)
+        return
     facts, name = await source.info(), source.name
-    if facts.get("cluster_enabled") == "1":
-        raise Misuse(
-            f"{name} is a node of a Redis Cluster, and has only some of its keys. Save each primary with "
-            "redis-cli --rdb FILE, and import the files one after the other"
-        )
     if facts.get("role") == "slave" and facts.get("master_link_status") != "up":
         raise QuorumCacheError(f"{name} is a replica that has lost its primary, so its keys may be old")
     if int(facts.get("redis_version", "7").partition(".")[0]) < 7:

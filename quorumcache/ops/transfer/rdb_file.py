@@ -15,8 +15,9 @@ from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 from typing import Final
 
-from quorumcache.errors import InvalidProof, Misuse
+from quorumcache.errors import DiskFailed, InvalidProof, Misuse
 from quorumcache.ops.transfer.address import Address
+from quorumcache.ops.transfer.module_notes import copy_without_notes
 from quorumcache.ops.transfer.server import Disturbed, Server
 
 #: Runs a server, and kills it when standard input ends. That also happens if this process is killed.
@@ -28,6 +29,8 @@ _SERVER_OPTIONS: Final = (
 )
 #: A server has this long for each MiB of the file, and for one more.
 _LOAD_S_PER_MIB: Final = 30.0
+#: The path of a socket has at most 103 bytes on macOS. This leaves room for the names below the directory.
+_SOCKET_DIRECTORY_BYTES_MAX: Final = 70
 _LOAD_POLL_S: Final = 0.02
 #: The last bytes of a file: the end mark and the checksum. `redis-cli --rdb -` leaves 40 digits after them.
 _RDB_END: Final = re.compile(rb"\xff.{8}([0-9a-f]{40})?\Z", re.DOTALL)
@@ -46,6 +49,10 @@ class _TooNew(Exception):
     """The server does not know the file's format."""
 
 
+class _NeedsModule(Misuse):
+    """The server lacks a module that the file names."""
+
+
 @contextlib.asynccontextmanager
 async def loaded(file: Path, program: str | None, show: Callable[[str], None]) -> AsyncIterator[Address]:
     """Yield the address of a private server with the keys of `file`. Raises InvalidProof and Misuse.
@@ -61,12 +68,16 @@ async def loaded(file: Path, program: str | None, show: Callable[[str], None]) -
             "Install Redis or Valkey, or name its server with --redis-server"
         )
     for each in programs:
-        with tempfile.TemporaryDirectory(prefix="quorumcache-") as name, contextlib.ExitStack() as stack:
-            directory = Path(name)
-            process = _start(each, file, directory)
-            stack.callback(process.communicate)  # This closes the server's input, and waits for its end.
+        with contextlib.ExitStack() as stack:
             try:
-                address = await _wait_until_loaded(process, file, directory, show)
+                try:
+                    address = await _serve(each, file, file, stack, show)
+                except _NeedsModule:
+                    copy = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="quorumcache-"))) / "copy.rdb"
+                    show(f"Copying {file} without the notes of modules")
+                    if not await asyncio.to_thread(_copy_checked, each, file, copy):
+                        raise
+                    address = await _serve(each, file, copy, stack, show)
             except _TooNew:
                 continue
             yield address
@@ -75,6 +86,39 @@ async def loaded(file: Path, program: str | None, show: Callable[[str], None]) -
         f"{file} has the format {version}, which {' and '.join(programs)} cannot read. Install the version of Redis "
         "or Valkey that wrote the file, and name its server with --redis-server"
     )
+
+
+async def _serve(
+    program: str, file: Path, content: Path, stack: contextlib.ExitStack, show: Callable[[str], None]
+) -> Address:
+    """Run a server with the file `content` until `stack` ends. Messages call that file `file`."""
+    parent = None if len(tempfile.gettempdirb()) <= _SOCKET_DIRECTORY_BYTES_MAX else "/tmp"
+    try:
+        directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="quorumcache-", dir=parent)))
+    except OSError as problem:
+        raise DiskFailed(f"no directory for a socket: {problem.strerror}. Name a short one in TMPDIR") from None
+    process = _start(program, content, directory)
+    stack.callback(process.communicate)  # This closes the server's input, and waits for its end.
+    return await _wait_until_loaded(process, file, directory, show)
+
+
+def _copy_checked(program: str, file: Path, copy: Path) -> bool:
+    """Do `copy_without_notes`, and verify the checksum that the copy lacks. Raises InvalidProof and DiskFailed."""
+    try:
+        if not copy_without_notes(file, copy):
+            return False
+        # Under this name, the program of Redis or Valkey only checks a file, and needs no modules.
+        words = ["valkey-check-rdb redis-check-rdb", str(file.absolute())]
+        check = subprocess.run(words, executable=program, capture_output=True, check=False, timeout=_load_s(file))
+    except (OSError, subprocess.TimeoutExpired) as problem:
+        raise DiskFailed(f"{file} cannot be copied and checked: {problem}. Name another directory in TMPDIR") from None
+    if check.returncode:
+        raise InvalidProof(f"{file} is damaged. redis-check-rdb says where")
+    return True
+
+
+def _load_s(file: Path) -> float:
+    return _LOAD_S_PER_MIB * (2 + (file.stat().st_size >> 20))
 
 
 def _version_of(file: Path) -> str:
@@ -122,7 +166,7 @@ async def _wait_until_loaded(
     process: subprocess.Popen[bytes], file: Path, directory: Path, show: Callable[[str], None]
 ) -> Address:
     address, loop = Address(str(directory / "socket")), asyncio.get_running_loop()
-    end_s = loop.time() + _LOAD_S_PER_MIB * (2 + (os.path.getsize(file) >> 20))  # noqa: ASYNC240
+    end_s = loop.time() + _load_s(file)
     with Server(address, str(file)) as server:
         while process.poll() is None:
             if loop.time() > end_s:
@@ -145,7 +189,9 @@ def _error_in(log: str, file: Path, status: int) -> Exception:
     causes = [line for line in lines if line and not line.startswith("WARNING")]
     cause = "".join(letter for letter in " ".join(causes[:2])[:400] if letter.isprintable())
     if "module" in cause:
-        return Misuse(f"{file} has data of a Redis module. Import from a server that has the module. It says: {cause}")
+        return _NeedsModule(
+            f"{file} has data of a Redis module. Import from a server that has the module. It says: {cause}"
+        )
     if "Server initialized" not in log:
         return Misuse(f"the server for {file} does not start: {' '.join(log.split())[-300:]}")
     if status == -9 and not cause:

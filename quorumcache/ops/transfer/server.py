@@ -21,10 +21,14 @@ packed: Final = cast("Callable[[Command], bytes]", hiredis.pack_command)
 
 #: How long a server may stay silent, or answer with temporary errors.
 SILENCE_S_MAX: Final = 60.0
+#: The limit for the replies of one round trip.
+ASKED_BYTES_MAX: Final = 4 << 20
+#: Without INFO, keys are looked for in so many databases.
+_PROBED_DATABASES: Final = 1024
 _DIAL_S_MAX: Final = 10.0
 _REPEAT_PAUSE_S: Final = 0.5
 _KEYS_PER_SCAN: Final = 1000
-_TEMPORARY: Final = ("UNAVAILABLE", "OUTCOMEUNKNOWN", "LOADING", "BUSY ", "TRYAGAIN", "MASTERDOWN")
+_TEMPORARY: Final = ("UNAVAILABLE", "OUTCOMEUNKNOWN", "LOADING", "BUSY ", "TRYAGAIN", "MASTERDOWN", "CLUSTERDOWN")
 
 
 class Refusal(Exception):
@@ -44,6 +48,11 @@ class Server(contextlib.AbstractContextManager["Server"]):
         #: The server's INFO when it was opened.
         self.facts: dict[str, str] = {}
         self.has_field_expiry = False
+        #: Whether the user may send INFO, which counts as dangerous.
+        self.has_info = True
+        #: The goal for the replies of one round trip, and the memory that is left before the server evicts keys.
+        self.asked_bytes = ASKED_BYTES_MAX
+        self.room_bytes: int | None = None
         #: How often the socket was opened. WATCH holds only as long as this stays the same.
         self.connection_count = 0
         self._streams: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
@@ -57,6 +66,11 @@ class Server(contextlib.AbstractContextManager["Server"]):
     @property
     def is_open(self) -> bool:
         return self._streams is not None and not self._streams[1].is_closing()
+
+    @property
+    def parts(self) -> list[Server]:
+        """The servers that have the keys."""
+        return [self]
 
     @property
     def is_gateway(self) -> bool:
@@ -110,9 +124,12 @@ class Server(contextlib.AbstractContextManager["Server"]):
                 f"{self.name} refuses the login: {str(first)[:200]}\n"
                 "Give the password with --password-file, and a user as in redis://USER@HOST"
             )
-        if self.facts and not self.is_gateway:
+        if self.facts and not self.is_gateway and (self.has_info or self.connection_count > 1):
             (text,) = await self._exchange([("INFO", "server")])
-            if isinstance(text, Refusal) or _facts_in(text).get("run_id") != self.facts.get("run_id"):
+            if not self.has_info:
+                self.close()
+                raise QuorumCacheError(f"the connection to {self.name} broke, and only INFO could rule out a restart")
+            if isinstance(text, Refusal) or facts_in(text).get("run_id") != self.facts.get("run_id"):
                 self.close()
                 raise QuorumCacheError(f"{self.name} has restarted, or another server has taken its place")
 
@@ -157,25 +174,43 @@ class Server(contextlib.AbstractContextManager["Server"]):
         return reply
 
     async def info(self, *sections: str) -> dict[str, str]:
-        """Return the lines of INFO by their names."""
-        return _facts_in(await self.one(0, "INFO", *sections))
+        """Return the lines of INFO by their names. If the server refuses INFO, return the few that HELLO has."""
+        if self.has_info:
+            (text,) = await self.ask(0, [("INFO", *sections)])
+            if not isinstance(text, Refusal):
+                return facts_in(text)
+            self.has_info = False
+        hello = dict(pairs_in(await self.one(0, "HELLO", 2)))
+        return {"redis_version": hello[b"version"].decode(), "cluster_enabled": str(int(hello[b"mode"] == b"cluster"))}
 
     async def key_counts(self) -> dict[int, int]:
         """Return the number of keys in each database that has any."""
+        if not self.has_info:
+            return await self._probed_key_counts()
         lines = (await self.info("keyspace")).items()
         return {
             int(name[2:]): int(text.split(",")[0].removeprefix("keys=")) for name, text in lines if name[:2] == "db"
         }
 
+    async def _probed_key_counts(self) -> dict[int, int]:
+        counts = {0: await self.one(0, "DBSIZE")}
+        for database in range(1, _PROBED_DATABASES):
+            selected, count, _ = await self.ask(0, [("SELECT", database), ("DBSIZE",), ("SELECT", 0)])
+            if isinstance(selected, Refusal):
+                break
+            counts[database] = count
+        return {database: count for database, count in counts.items() if count}
+
     async def has_database(self, database: int) -> bool:
         reply, _ = await self.ask(0, [("SELECT", database), ("SELECT", 0)])
-        return "out of range" not in str(reply)
+        return "out of range" not in str(reply) and "in cluster mode" not in str(reply)
 
     async def scan(self, database: int) -> AsyncIterator[list[bytes]]:
         """Yield the keys of a database in batches. A key may come twice if the database changes."""
         cursor, batch = b"", dict[bytes, None]()
         while cursor != b"0":
-            cursor, keys = await self.one(database, "SCAN", cursor or b"0", "COUNT", _KEYS_PER_SCAN)
+            count = min(_KEYS_PER_SCAN, self.asked_bytes >> 8)
+            cursor, keys = await self.one(database, "SCAN", cursor or b"0", "COUNT", count)
             for key in keys:
                 batch[key] = None
                 if len(batch) == _KEYS_PER_SCAN:
@@ -257,7 +292,8 @@ def pairs_in(words: list[Any]) -> list[tuple[Any, Any]]:
     return list(zip(words[::2], words[1::2], strict=True))
 
 
-def _facts_in(text: bytes) -> dict[str, str]:
+def facts_in(text: bytes) -> dict[str, str]:
+    """Return the lines of a reply to INFO by their names."""
     lines = (line.partition(":") for line in text.decode(errors="replace").splitlines())
     return {name: value for name, colon, value in lines if colon}
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Any, Final, TypeAlias
 
 from quorumcache.core.model import VALUE_BYTES_MAX
-from quorumcache.ops.transfer.server import Command, Refusal, Server, checked, pairs_in
+from quorumcache.ops.transfer.server import ASKED_BYTES_MAX, Command, Refusal, Server, checked, pairs_in
 from quorumcache.ops.transfer.streams import stream_pages
 
 #: A part of a string, a list's item, a member, (score, member), (field, value, expiry in ms or 0), or a command that
@@ -18,8 +18,6 @@ Item: TypeAlias = tuple[Any, ...]
 #: as a whole, and their longest one fits.
 READ_BYTES: Final = VALUE_BYTES_MAX
 PAGE_ITEMS: Final = 1000
-#: The limit for the first pages of all keys that are read together.
-_GROUP_BYTES: Final = 4 << 20
 #: The size that is assumed if a server refuses MEMORY USAGE.
 _GUESSED_BYTES: Final = 64 << 10
 _READ_ATTEMPTS: Final = 3
@@ -53,6 +51,8 @@ class Value:
     #: Why the key cannot be read, or "".
     problem: str = ""
     page_items: int = PAGE_ITEMS
+    #: The size of a string's pages. It is chosen when the first one is read.
+    page_bytes: int = 0
     first: Sequence[Item] = ()
     #: The cursor of the second page, or 0 if there is no second page.
     cursor: int = 0
@@ -97,10 +97,10 @@ class Value:
 
 
 async def read_groups(server: Server, database: int, keys: Sequence[bytes]) -> AsyncIterator[list[Value]]:
-    """Yield the values of `keys` in their order, as many at a time as fit into a few MiB."""
+    """Yield the values of `keys` in their order, as many at a time as the server has room for."""
     group, size_bytes = list[Value](), 0
     for value in await _describe(server, database, keys):
-        if group and size_bytes + min(value.size_bytes, READ_BYTES) > _GROUP_BYTES:
+        if group and size_bytes + min(value.size_bytes, READ_BYTES) > server.asked_bytes:
             yield await _load(group)
             group, size_bytes = [], 0
         group.append(value)
@@ -127,7 +127,10 @@ def bytes_in(words: Item) -> int:
 
 async def _describe(server: Server, database: int, keys: Sequence[bytes]) -> list[Value]:
     """Return values that lack their first page and expiry time."""
-    replies = await server.ask(database, [each for key in keys for each in (("TYPE", key), ("MEMORY", "USAGE", key))])
+    # Redis looks at five items by default, and could miss a large one.
+    samples = ("SAMPLES", PAGE_ITEMS) if server.asked_bytes < ASKED_BYTES_MAX else ()
+    questions: list[Command] = [each for key in keys for each in (("TYPE", key), ("MEMORY", "USAGE", key, *samples))]
+    replies = await server.ask(database, questions)
     values = []
     for key, (kind, size_bytes) in zip(keys, pairs_in(replies), strict=True):
         if isinstance(kind, Refusal):
@@ -138,13 +141,17 @@ async def _describe(server: Server, database: int, keys: Sequence[bytes]) -> lis
         if value.kind not in _COPIED_KINDS and value.kind != "none":
             value.problem = f"the type {value.kind} does not exist here"
     # The length of a string decides how it is read, so an estimate is not enough.
-    measured = [x for x in values if x.kind == "string" or (x.size_bytes > READ_BYTES and x.kind in _COPIED_KINDS)]
+    page_bytes = min(READ_BYTES, server.asked_bytes)
+    measured = [x for x in values if x.kind == "string" or (x.size_bytes > page_bytes and x.kind in _COPIED_KINDS)]
     lengths = await server.ask(database, [(_LENGTH_COMMANDS[value.kind], value.key) for value in measured])
     for value, length in zip(measured, lengths, strict=True):
         if isinstance(length, int) and value.kind == "string":
             value.size_bytes = length
         elif isinstance(length, int):
-            value.page_items = max(1, min(PAGE_ITEMS, length * READ_BYTES // value.size_bytes))
+            value.page_items = max(1, min(PAGE_ITEMS, length * page_bytes // value.size_bytes))
+            # A reply about a stream has its first and its last entry.
+            if length and server.room_bytes is not None and 3 * value.size_bytes // length > server.room_bytes:
+                value.problem = f"one of its items could make {server.name} evict keys. Raise its maxmemory"
     return values
 
 
@@ -153,7 +160,11 @@ async def _load(values: list[Value], attempts: int = _READ_ATTEMPTS) -> list[Val
     if not values:
         return values
     server, database = values[0].server, values[0].database
-    wanted = [(number, value) for number, value in enumerate(values) if value.kind in _COPIED_KINDS]
+    wanted = [
+        (number, value) for number, value in enumerate(values) if value.kind in _COPIED_KINDS and not value.problem
+    ]
+    for _, value in wanted:
+        value.page_bytes = min(READ_BYTES, server.asked_bytes)
     reads = [each for _, value in wanted for each in (("PEXPIRETIME", value.key), _read_command(value, 0))]
     refused: dict[int, Refusal] = {}
     for (number, value), (expires_ms, reply) in zip(wanted, pairs_in(await server.ask(database, reads)), strict=True):
@@ -164,6 +175,12 @@ async def _load(values: list[Value], attempts: int = _READ_ATTEMPTS) -> list[Val
         else:
             value.expires_ms = max(0, expires_ms)
             value.first, value.cursor = _page_in(reply, value, 0)
+    for number, value in wanted:
+        if value.kind == "string" and value.cursor and value.size_bytes <= READ_BYTES:
+            try:  # The source has no room for this string, but it has to be written in one piece.
+                value.first, value.cursor = [(b"".join([page[0][0] async for page in value.pages()]),)], 0
+            except Refusal as refusal:
+                refused[number] = refusal
     hashes = {n: command for n, value in wanted if (command := _expiry_command(value, value.first))}
     for number, times in zip(hashes, await server.ask(database, list(hashes.values())), strict=True):
         try:
@@ -182,10 +199,10 @@ async def _load(values: list[Value], attempts: int = _READ_ATTEMPTS) -> list[Val
 
 def _read_command(value: Value, cursor: int) -> Command:
     match value.kind:
-        case "string" if value.size_bytes <= READ_BYTES:
+        case "string" if value.size_bytes <= value.page_bytes:
             return ("GET", value.key)  # Unlike GETRANGE, it tells an empty string from a key that has just expired.
         case "string":
-            return ("GETRANGE", value.key, cursor, cursor + READ_BYTES - 1)
+            return ("GETRANGE", value.key, cursor, cursor + value.page_bytes - 1)
         case "list":
             return ("LRANGE", value.key, cursor, cursor + value.page_items - 1)
         case "stream":
@@ -197,8 +214,8 @@ def _page_in(reply: Any, value: Value, cursor: int) -> tuple[Sequence[Item], int
     """Return the items in the reply to `_read_command`, and the next cursor."""
     match value.kind:
         case "string":
-            has_more = value.size_bytes > READ_BYTES and len(reply) == READ_BYTES
-            return [(reply,)], cursor + READ_BYTES if has_more else 0
+            has_more = value.size_bytes > value.page_bytes and len(reply) == value.page_bytes
+            return [(reply,)], cursor + value.page_bytes if has_more else 0
         case "list":
             return [(item,) for item in reply], cursor + len(reply) if len(reply) == value.page_items else 0
         case "set":

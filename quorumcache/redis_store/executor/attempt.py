@@ -64,7 +64,7 @@ class Attempt:
         except TooLarge:
             raise
         except Fault as fault:
-            return fault
+            return fault.as_reply()
         except NotLoaded:
             return None  # The view notes what is missing. Later jobs still run, so that all is loaded together.
 

@@ -151,7 +151,7 @@ async def _commit(session: Session, calls: list[Call | Fault], watched: _Watched
             try:
                 replies[number] = run_inside(call, Keys(view, call.database, session.id, seed + number))
             except Fault as fault:
-                replies[number] = fault
+                replies[number] = fault.as_reply()
             except NotLoaded:
                 continue  # The job has to run again. First let the later commands note their missing pages.
         return replies

@@ -231,7 +231,7 @@ def _result_of(call: Call) -> Any:
     try:
         return call.command.run(call)
     except Fault as fault:
-        return fault
+        return fault.as_reply()
     except QuorumCacheError as error:
         return fault_of(error)
 
@@ -242,7 +242,7 @@ async def _reply_of(call: Call) -> Any:
     try:
         return await call.command.run(call)
     except Fault as fault:
-        return fault
+        return fault.as_reply()
     except QuorumCacheError as error:
         return fault_of(error)
 
@@ -269,7 +269,7 @@ def call_of(session: Session, database: int, command: Command, arguments: list[b
     try:
         return routed(call)
     except Fault as fault:
-        return fault
+        return fault.as_reply()
 
 
 def _checked(session: Session, arguments: list[bytes], queues: bool) -> Command | Fault | str:

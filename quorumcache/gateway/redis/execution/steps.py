@@ -266,7 +266,7 @@ class RunningSteps:
                 replies[number] = end.value
                 return
             except Fault as fault:
-                replies[number] = fault
+                replies[number] = fault.as_reply()
                 return
             except QuorumCacheError as error:
                 replies[number] = fault_of(error)

@@ -219,7 +219,7 @@ def _reply_to(words: list[bytes], ask: Ask) -> Any:
     try:
         return ask(words)
     except Fault as fault:
-        return fault
+        return fault.as_reply()
 
 
 def _end_run(process: LuaProcess, last: Command | Done | Failed) -> None:

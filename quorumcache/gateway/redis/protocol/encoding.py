@@ -98,7 +98,7 @@ def encode(out: list[bytes], value: Any, resp3: bool) -> None:
         for item in sorted(value):
             encode(out, item, resp3)
     elif isinstance(value, Fault):
-        out.append(b"-%b\r\n" % _line(str(value)))
+        out.append(b"-%b\r\n" % _line(str(value.as_reply())))
     elif kind is Several:
         for item in value:
             encode(out, item, resp3)

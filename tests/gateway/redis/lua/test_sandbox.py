@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import closing
 from typing import Any
 
 import pytest
@@ -11,7 +12,7 @@ from quorumcache.gateway.lua_worker.unused import lines_with_unused_results
 from quorumcache.gateway.lua_worker.varargs import padded
 from quorumcache.gateway.redis.lua.scripting import SCRIPTS_MAX, Scripts
 from quorumcache.redis_store.errors import Fault
-from tests.support.lua import plainly, run
+from tests.support.lua import plainly, run, runner
 
 
 @pytest.mark.parametrize(
@@ -29,6 +30,17 @@ def test_nothing_of_this_machine_is_in_reach(name: str) -> None:
 def test_a_script_leaves_nothing_for_the_next() -> None:
     plainly("string.rep = nil; redis.setresp(3); _G.redis = nil; rawset(_G, 'leak', 1); getmetatable('').__index = nil")
     assert plainly("return {rawget(_G, 'leak') == nil, ('x'):rep(2), redis ~= nil, false}") == [1, b"xx", 1, None]
+
+
+def test_workers_draw_the_same_numbers_only_in_a_script_that_seeds_them() -> None:
+    draw = "return {math.random(1e9), math.random(1e9)}"
+    with closing(runner()) as one, closing(runner()) as two:
+        for source in (draw, "math.randomseed(7) " + draw, draw):
+            assert (plainly(source, on=one) == plainly(source, on=two)) == (source != draw)
+
+
+def test_server_is_another_name_for_redis() -> None:
+    assert plainly("server.call('ping') return server == redis") == 1
 
 
 def test_bytecode_is_refused() -> None:
