@@ -25,7 +25,7 @@ def png_of(cluster: LiveCluster) -> bytes:
     data = io.BytesIO()
     with style.context("default"):
         figure = Figure((8, 2.3), layout="constrained")
-        left, right = figure.subplots(1, 2)
+        left, right = figure.subplots(1, 2, width_ratios=(5, 4))
         _draw_nodes(cluster, left)
         _draw_latencies(cluster, right)
         figure.savefig(data, format="png")
@@ -33,9 +33,14 @@ def png_of(cluster: LiveCluster) -> bytes:
 
 
 def _draw_nodes(cluster: LiveCluster, ax: Axes) -> None:
-    rows = [[name, state_of(node), f"holds {node.holds}"] for name, node in cluster.nodes.items()]
+    rows = [
+        [name, state_of(node).replace(", ", ",\n", 1), f"holds {node.holds}"] for name, node in cluster.nodes.items()
+    ]
     rows.append(["reader", f"{cluster.calls[-1].latency_ms:,.1f} ms", f"gets {cluster.calls[-1].result}"])
-    ax.table(rows, colWidths=[0.18, 0.34, 0.48], loc="center", cellLoc="left", edges="horizontal").scale(1, 2.2)
+    table = ax.table(rows, colWidths=[0.18, 0.34, 0.48], loc="center", cellLoc="left", edges="horizontal")
+    table.auto_set_font_size(False)
+    table.set_fontsize(8.5)
+    table.scale(1, 2.4)
     ax.axis("off")
 
 
