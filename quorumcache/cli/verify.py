@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
 from quorumcache.cli.backup import verify_backup
 from quorumcache.cli.trust import trust_of
+
+if TYPE_CHECKING:
+    from quorumcache.files.proof import ProvenWrite
 
 SHOWN_BYTES_MAX = 200
 PROOF_FILE_BYTES_MAX = 12 << 20
@@ -47,16 +50,41 @@ def verify(
         return
     try:
         proven = check_proof(data, **trust)
+        is_orphan = cluster is not None and _check_against_present(proven, cluster)
     except InvalidProof as fault:
         if EVIDENCE_FORMAT.encode() in data[:FORMAT_BYTES_MAX]:
             raise InvalidProof(
                 f"{file}: is evidence and proves no value. Check it with quorumcache evidence verify"
             ) from None
         raise InvalidProof(f"{file}: {fault}") from None
+    if is_orphan:
+        typer.echo(
+            "Warning: this proof rests on the keys of former nodes, with which anybody can back-date a write. Rely on "
+            "it only if you had it before these nodes left, or if the cluster still returns the value.",
+            err=True,
+        )
     if value:
         typer.get_binary_stream("stdout").write(_bare(proven.value or b""))
         return
     _explain(proven)
+
+
+def _check_against_present(proven: ProvenWrite, cluster: Path) -> bool:
+    """Return whether the certificate is an orphan (§9). Raises InvalidProof if the write is later than its epoch."""
+    from quorumcache.cli.formatting import time_text
+    from quorumcache.errors import InvalidProof
+    from quorumcache.files.epoch_ends import ended_by_us
+    from quorumcache.files.founding import cluster_file_of, read_cluster_file
+
+    then, present = proven.configuration, read_cluster_file(cluster).configuration
+    ended_us = ended_by_us(cluster_file_of(cluster), range(then.epoch, present.epoch))
+    if ended_us is not None and proven.written_us > then.first_floor_us(ended_us):
+        raise InvalidProof(
+            f"the write is dated {time_text(proven.written_us)}, but its epoch {then.epoch} had ended by "
+            f"{time_text(ended_us)}, as a note beside the cluster file says. It is forged, unless that note is wrong"
+        )
+    remaining = [x for x in then.nodes if x.name in proven.granted_by and present.node_by_key(x.key)]
+    return then.epoch < present.epoch and bool(proven.granted_by) and len(remaining) <= present.f
 
 
 def _bare(value: bytes) -> bytes:
@@ -66,15 +94,13 @@ def _bare(value: bytes) -> bytes:
     return parse(value).data or b""
 
 
-def _explain(proven: object) -> None:
+def _explain(proven: ProvenWrite) -> None:
     from rich.console import Console
     from rich.markup import escape
     from rich.table import Table
 
     from quorumcache.cli.formatting import as_text, time_text
-    from quorumcache.files.proof import ProvenWrite
 
-    assert isinstance(proven, ProvenWrite)
     configuration = proven.configuration
     console = Console(highlight=False)
     console.print("[bold green]Valid.[/bold green] The signatures, hashes and rights in this proof are all in order.\n")

@@ -16,6 +16,7 @@ from quorumcache.core.config import Configuration, SignedConfiguration
 from quorumcache.core.config.files import TEXT_CHARS_MAX, parse_toml, to_toml
 from quorumcache.core.model import DELETE, Entry, Malformed, slot_parts, stamp_parts
 from quorumcache.core.proofs.certificate import Verifier
+from quorumcache.core.proofs.orphans import grants_for
 from quorumcache.errors import ConfigurationError, InvalidProof
 from quorumcache.wire.codec import Unreadable, decode_whole, encode_whole
 from quorumcache.wire.keys import verify
@@ -48,7 +49,7 @@ class ProvenWrite:
     writer_key: bytes
     #: The writer's status in the configuration, for example "revoked".
     writer_status: str
-    #: Names of the nodes whose grants are in the certificate.
+    #: Names of the nodes that granted this write.
     granted_by: tuple[str, ...]
     #: How many writes the writer sent and signed together with this one, including this one.
     batch_count: int
@@ -122,11 +123,11 @@ def check_proof(
     configuration = signed.configuration
     admins = tuple(admin for admin, _ in signed.signatures)
     require_trusted(signed, trusted_admins, trusted, admins_needed)
-    entry = proof.entry
+    entry, verifier = proof.entry, Verifier(verify, [configuration])
     if entry.certificate.configuration != configuration.digest:
         raise InvalidProof("the certificate names another configuration than the one in the proof")
     try:
-        header = Verifier(verify, [configuration]).check_entry(entry)
+        header = verifier.check_entry(entry)
         namespace, key, field = slot_parts(header.slot)
     except Malformed as fault:
         raise InvalidProof(f"the entry in the proof is not valid: {fault}") from None
@@ -135,6 +136,10 @@ def check_proof(
     writer = configuration.writer_by_key(header.writer)
     if writer is None:
         raise InvalidProof("the configuration in the proof does not list the writer")
+    try:
+        verifier.check_right(header, configuration)
+    except Malformed as fault:
+        raise InvalidProof(str(fault)) from None
     return ProvenWrite(
         configuration,
         namespace.decode("ascii"),
@@ -146,7 +151,7 @@ def check_proof(
         writer.name,
         writer.key,
         writer.status,
-        tuple(configuration.nodes[grant.node].name for grant in entry.certificate.grants),
+        tuple(configuration.nodes[grant.node].name for grant in grants_for(entry.certificate, entry.position)),
         entry.certificate.count,
         admins,
         trusted_admins is not None,

@@ -8,14 +8,14 @@ import time
 from quorumcache.core.config import Configuration
 from quorumcache.core.node.applicant import Applicant
 from quorumcache.core.node.jobs import TICK_US
-from quorumcache.core.node.key_record import chain_from, note_missed_step
+from quorumcache.core.node.key_record import KeyRecord, chain_from, note_missed_step
 from quorumcache.files.sealrecord import SealRecord
 from quorumcache.net.epoch_change import steps_from
 from quorumcache.net.peers import Peers
 from quorumcache.wire.keys import verify
 
 
-async def wait_to_join(configuration: Configuration, key: bytes, record: SealRecord) -> None:
+async def wait_to_join(configuration: Configuration, key: bytes, record: KeyRecord) -> None:
     """Ask the cluster's nodes, without proving a key, until a later epoch names `key`. Write the steps to the record.
 
     This waits for as long as no epoch names the key. Raises ConfigurationError if the record cannot be written.

@@ -230,6 +230,7 @@ class KeyReader:
         kind = FIELD_TYPES[self.operations.type]
         members = self._sessions.configuration.group_of(header_slot(base.header)).members
         newest: dict[bytes, Entry] = {}
+        read = set(wanted)
 
         def is_covered(header: bytes) -> bool:
             if (entry := newest.get(header_slot(header))) is not None:
@@ -238,6 +239,8 @@ class KeyReader:
 
         for node in random.sample(members, len(members)):
             async for entry in self._fields_at(node, base):
+                if entry.header not in read and self._verifier.is_orphan(entry.certificate, entry.position):
+                    continue  # Only this node vouches for the field.
                 slot = header_slot(entry.header)
                 if slot not in newest or newest[slot].stamp < entry.stamp:
                     newest[slot] = entry

@@ -97,7 +97,7 @@ def _any_lock_unlocks(patches: Patches) -> None:
     byzantine_writers=1,
 )
 def _no_check_of_locks(patches: Patches) -> None:
-    patches.set(Verifier, "check_votes", lambda self, slot, root, ballot, votes: None)
+    patches.set(Verifier, "check_votes", lambda self, slot, root, ballot, votes: self._latest)
 
 
 @add(

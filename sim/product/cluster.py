@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 from collections.abc import Callable, Sequence
 from typing import Final
 
 from quorumcache.client import Client
 from quorumcache.core.config import Configuration, NamespaceInfo, NodeInfo, SignedConfiguration, WriterInfo
+from quorumcache.core.config.amend import successor_of
 from quorumcache.core.node.state import NodeLimits
 from quorumcache.net.epoch_change import move
+from quorumcache.node.joining import wait_to_join
 from quorumcache.testing.byzantine import LIES
 from sim.product.environment import FastKey
 from sim.product.nodes import Machine, NodeProgram
@@ -84,6 +87,24 @@ class Cluster:
             while not (await move(before, signed, timeout_s=5, on_progress=lambda progress: None)).is_done(before):  # noqa: ASYNC110
                 await asyncio.sleep(0.5)
             self.signed = signed
+
+    async def replace(self, numbers: Sequence[int]) -> None:
+        """Give these nodes new machines and keys in one epoch, and stop the old ones after the hand-over."""
+        before, leaving = self.signed.configuration, [self.nodes[number] for number in numbers]
+        infos = list(before.nodes)
+        for number in numbers:
+            key = FastKey(name := f"{before.cluster_id}-{number}-{before.epoch}")
+            infos[number] = dataclasses.replace(infos[number], key=key.public, address=f"{name}.invalid:1")
+            self._machines[number] = Machine(before, key, NodeLimits())
+        await self.change(lambda last: successor_of(last, nodes=tuple(infos)))
+        async with asyncio.timeout(HEALING_S_MAX):
+            for number in numbers:
+                await wait_to_join(before, infos[number].key, self._machines[number].record)
+                self.nodes[number] = self._start(number)
+            while not all(node.is_recovered for node in self.nodes):  # noqa: ASYNC110
+                await asyncio.sleep(0.25)
+        for node in leaving:
+            node.process.kill()
 
     def start_faults(self) -> None:
         """Let nodes lie and fail as the plan says, for as long as the stage is faulty.

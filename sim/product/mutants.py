@@ -13,11 +13,15 @@ from quorumcache.client.collections.handle import Handle
 from quorumcache.client.collections.shared import SharedHandle
 from quorumcache.core.client.clock import ClusterClock
 from quorumcache.core.client.exact.draft import Change
+from quorumcache.core.client.fields.full_read import FullKeyRead
 from quorumcache.core.client.transaction import steps
 from quorumcache.core.client.transaction.commit import Commit
 from quorumcache.core.client.transaction.marks import Content
 from quorumcache.core.model import PUT
+from quorumcache.core.node import commit
+from quorumcache.core.node.upkeep import adoption, exact_recovery
 from quorumcache.core.node.upkeep.disputes import Disputes
+from quorumcache.core.node.upkeep.shard_reports import ReportCollector
 from quorumcache.driver.exact import transaction
 from quorumcache.driver.exact.locks import Lock
 from quorumcache.driver.namespace.lease import Lease
@@ -406,3 +410,28 @@ def _queue_file_orphaned(patches: Patches) -> None:
 @_mutant("4, write 1: replies that waited during a pause set cluster time back", workload="locks")
 def _late_replies_set_time_back(patches: Patches) -> None:
     patches.wrap(ClusterClock, "__init__", lambda init: lambda self, q, guess_us, late_us: init(self, q, guess_us))
+
+
+@_mutant("9, former keys 2: a node confirms an orphan that it does not hold", workload="former")
+def _orphan_confirmed(patches: Patches) -> None:
+    patches.set(commit, "offer", lambda *arguments, is_urgent=False: commit.store(*arguments))
+
+
+@_mutant("9, former keys 3: a node takes an orphan from one peer", workload="former")
+def _orphan_of_one_peer(patches: Patches) -> None:
+    patches.set(adoption, "vouched_entry", lambda header, shown, f: shown[-1])
+
+
+@_mutant("9, former keys 4: a node takes an orphan from one report", workload="former")
+def _orphan_of_one_report(patches: Patches) -> None:
+    patches.set(ReportCollector, "_is_orphan", lambda self, entry: False)
+
+
+@_mutant("9, former keys 5: a node takes an orphaned lock from one report", workload="former")
+def _orphaned_lock_taken(patches: Patches) -> None:
+    patches.set(exact_recovery, "is_orphan_lock", lambda verifier, locked, since: False)
+
+
+@_mutant("9, former keys 6: a reader waits for a forged field", workload="former")
+def _orphan_blocks_reads(patches: Patches) -> None:
+    patches.set(FullKeyRead, "_doubt", lambda self, digest, node: None)

@@ -111,7 +111,7 @@ class NodeProgram:
         if machine.state.disk is None:  # A real node creates its database at once too.
             machine.state.write(self.node, Journal())
         self._tasks = JobTasks(self.lifecycle, key, self._clock_us, self._store)
-        address = machine.founding.nodes[self.lifecycle.membership.node.index].address
+        address = self.node.configuration.nodes[self.node.index].address
         network.listeners[address] = process, lambda socket: process.create_task(self._serve(socket))
         process.call_soon(self._tick)
 

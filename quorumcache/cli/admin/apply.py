@@ -59,6 +59,7 @@ def apply(
 
     from quorumcache.cli.event_loops import run_loop
     from quorumcache.errors import Unavailable
+    from quorumcache.files.epoch_ends import keep_ended
     from quorumcache.files.founding import cluster_file_of, read_cluster_file
     from quorumcache.files.signing import read_draft, write_draft
     from quorumcache.net.epoch_change import move
@@ -99,9 +100,7 @@ def apply(
                 f"other nodes: they follow by themselves, and you can repeat this command. "
                 f"{_problems(before, progress)}"
             )
-        kept = _kept(file, before.epoch)
-        if not kept.exists():
-            write_draft(kept, current)
+        kept = keep_ended(file, current)
         write_draft(file, signed)
         last = before
         console.print(
@@ -125,6 +124,7 @@ def apply(
 def _check_was_applied(file: Path, config: Configuration, found: Path, last: Configuration | None) -> None:
     """Raise ConfigurationError for the missing draft `found`, unless it is missing because it was applied."""
     from quorumcache.errors import ConfigurationError
+    from quorumcache.files.epoch_ends import kept_file
 
     if found.absolute() != file.with_name("next.toml").absolute():
         # The user may have mistyped the name, so do not treat the draft as applied.
@@ -133,23 +133,19 @@ def _check_was_applied(file: Path, config: Configuration, found: Path, last: Con
             "run quorumcache admin apply without a file name"
         )
     if last is None:
-        lacking = f", and no {_kept(file, config.epoch - 1).name} that shows what the last draft changed"
+        lacking = f", and no {kept_file(file, config.epoch - 1).name} that shows what the last draft changed"
         why = lacking if config.epoch > 1 else ""
         raise ConfigurationError(f"{found}: there is no draft{why}; quorumcache admin --help says how to make one")
-
-
-def _kept(file: Path, epoch: int) -> Path:
-    """Return the path at which the cluster file of an earlier epoch is kept."""
-    return file.with_name(f"{file.stem}-epoch-{epoch}{file.suffix}")
 
 
 def _last(file: Path, config: Configuration) -> Configuration | None:
     """Return the configuration before `config`, or None if there is no file of it beside the cluster file."""
     from quorumcache.errors import ConfigurationError
+    from quorumcache.files.epoch_ends import kept_file
     from quorumcache.files.founding import read_cluster_file
 
     try:
-        last = read_cluster_file(_kept(file, config.epoch - 1)).configuration
+        last = read_cluster_file(kept_file(file, config.epoch - 1)).configuration
     except ConfigurationError:
         return None  # The file may have been deleted. It is only needed for messages.
     return last if last.digest == config.previous else None

@@ -28,6 +28,7 @@ def fetch(
     """
     from quorumcache.cli.event_loops import run_loop
     from quorumcache.errors import Unavailable
+    from quorumcache.files.epoch_ends import keep_ended
     from quorumcache.files.founding import read_cluster_file
     from quorumcache.files.signing import write_draft
     from quorumcache.net.epoch_change import chain_from
@@ -37,9 +38,8 @@ def fetch(
     before, first = read_cluster_file(file), config.epoch
     while chain := run_loop(chain_from(config, timeout_s=timeout)):  # One reply has at most some tens of epochs.
         config = chain[-1].configuration
-        kept = file.with_name(f"{file.stem}-epoch-{before.configuration.epoch}{file.suffix}")
-        if not kept.exists():
-            write_draft(kept, before)
+        for ended in (before, *chain[:-1]):
+            keep_ended(file, ended)
         write_draft(file, chain[-1])
         before = chain[-1]
     if config.epoch == first:

@@ -197,7 +197,8 @@ class FullRead(Operation):
         if entry is not None:
             if not self._context.check_entry(node, entry, self._slots[position]):
                 return
-            self._context.note_ahead(self._slots[position], entry.time_us, now_us)
+            if not self._context.is_orphan(entry):
+                self._context.note_ahead(self._slots[position], entry.time_us, now_us)
             for other in self._tallies[position].answers.values():
                 if other.entry is not None and other.stamp == entry.stamp and other.entry.header != entry.header:
                     self._context.keep_evidence(other.entry, entry)
@@ -226,7 +227,7 @@ class FullRead(Operation):
             for node in reporters:
                 write_back.holders.answer(node, None, now_us)
             if write_back.holders.result() == WON:
-                self._finish(position, entry, now_us)
+                self._found(position, entry, now_us)
                 return
         if not good and len(answers) == len(self._group.members):
             self._finish(position, None, now_us)
@@ -258,7 +259,14 @@ class FullRead(Operation):
         if not confirms(self._context, reply.codes[0], header, now_us):
             write_back.holders.refuse(node)
         elif write_back.holders.answer(node, None, now_us):
-            self._finish(position, write_back.entry, now_us)
+            self._found(position, write_back.entry, now_us)
+
+    def _found(self, position: int, entry: Entry, now_us: int) -> None:
+        if entry.certificate.ballot and self._context.is_orphan(entry):
+            # Nodes have confirmed only the header. A forged high ballot would block the client's next proposal.
+            shown = (each.entry for each in self._tallies[position].answers.values())
+            entry = min((x for x in shown if x and x.header == entry.header), key=lambda x: x.certificate.ballot)
+        self._finish(position, entry, now_us)
 
     def _finish(self, position: int, entry: Entry | None, now_us: int) -> None:
         context = self._context
@@ -296,6 +304,7 @@ class FullRead(Operation):
         grace_us = max(self._context.configuration.grace_us, self.late_us)
         for position, tally in self._open():
             silent = [node for each in self._write_backs[position].values() for node in each.holders.silent()]
+            silent += [node for each in self._write_backs[position].values() for node in self._adopting(each)]
             silent += [node for node in tally.silent() if node not in self._replied]
             tally.grace_us = wait_before_miss_us(self._context, grace_us, self._vouchers(position), silent)
             if tally.result() == WON and now_us >= min(self.end_us, tally.grace_end_us):
@@ -309,6 +318,12 @@ class FullRead(Operation):
         if self.take_resend(now_us):
             self._resend()
         self.sleep(min(tally.grace_end_us for tally in tallies))
+
+    def _adopting(self, write_back: WriteBack) -> Iterable[int]:
+        """Return the nodes that have refused an orphan, and will find it at enough of their peers."""
+        holders, context = write_back.holders, self._context
+        is_vouched = len(holders.answers) > context.configuration.f and context.is_orphan(write_back.entry)
+        return holders.refusers if is_vouched else ()
 
     def _open(self) -> list[tuple[int, Tally[Answer]]]:
         """Return the position and the tally of each slot that has not ended."""

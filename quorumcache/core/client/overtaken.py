@@ -100,7 +100,7 @@ class Overtaken(Operation):
         entry = answer.entry
         if entry is None or entry.stamp < self._above or not context.check_entry(node, entry, self._slot):
             return False
-        if self._is_keyed and not self._may_precede(generation_of(entry.header)):
+        if context.is_orphan(entry) or (self._is_keyed and not self._may_precede(generation_of(entry.header))):
             return False
         self._commit_all(entry)
         return True

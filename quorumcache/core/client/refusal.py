@@ -34,7 +34,7 @@ class Judgement(msgspec.Struct, frozen=True):
 
     - `denials`: the details of all DENIED refusals.
     - `proved`: the stamps of certified entries at or above the header. `generations` has their generations.
-    - `floors`: the times of all BELOW_FLOOR refusals. They are only claims.
+    - `floors`: the times of all BELOW_FLOOR refusals, and of orphans (§9). They are only claims.
     - `bounds`: one time for each node whose answer gives one. It is the stamp time of the proof for STALE, the floor
       for BELOW_FLOOR, and 0 for a grant. `bound_us` takes the write's bound from these.
     - `liars`: the nodes that sent an invalid proof.
@@ -73,8 +73,11 @@ def judge(verifier: Verifier, slot: bytes, stamp: bytes, refusals: dict[int, m.R
                 except Malformed:
                     liars.append(node)
                 else:
-                    proved.append(header.stamp)
                     bounds.append(header.time_us)
+                    if verifier.is_orphan(refusal.proof.certificate, refusal.proof.position):
+                        floors.append(header.time_us)
+                        continue
+                    proved.append(header.stamp)
                     generations.append(generation_of(header.raw))
         elif refusal.code == m.BELOW_FLOOR:
             floors.append(refusal.time_us)

@@ -132,7 +132,20 @@ OTHER: Final = 6
 NO_BASE: Final = 7
 #: For compare-and-set of several keys: the node has not locked this header.
 NOT_LOCKED: Final = 8
-COMMIT_CODES: Final = ("OK", "EVICTED", "REVOKED", "RECOVERING", "FULL", "INVALID", "OTHER", "NO_BASE", "NOT_LOCKED")
+#: Former keys could have made the certificate. The node asks its peers, and may confirm the entry later.
+ORPHAN: Final = 9
+COMMIT_CODES: Final = (
+    "OK",
+    "EVICTED",
+    "REVOKED",
+    "RECOVERING",
+    "FULL",
+    "INVALID",
+    "OTHER",
+    "NO_BASE",
+    "NOT_LOCKED",
+    "ORPHAN",
+)
 
 # Reasons to reject a whole request.
 BAD_FORM: Final = 1

@@ -26,6 +26,13 @@ def verify_lock(verifier: Verifier, configuration: Configuration, locked: m.Lock
     return header
 
 
+def is_orphan_lock(verifier: Verifier, locked: m.Locked, since: Configuration | None = None) -> bool:
+    """Do the same as `Verifier.is_orphan` for a verified lock."""
+    header = parse_header(locked.header)
+    then = verifier.check_votes(header.slot, merkle.root_of(header.digest), locked.ballot, locked.votes)
+    return verifier.are_former(locked.votes, then, since)
+
+
 def entries_in(bundle: m.Bundle, verifier: Verifier) -> Iterator[tuple[Header, m.Item]]:
     """Yield the entries of a bundle of mode primary, after verifying that their writer signed them.
 

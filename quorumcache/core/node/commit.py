@@ -92,10 +92,23 @@ def commit_bundle(
                     floors.append(0)
                     continue
             _store_fast(node, fast, now_us, codes, floors)
-            _note_code(node, store(node, header, held, now_us), header, codes, floors)
+            _note_code(node, offer(node, header, held, now_us, is_urgent=True), header, codes, floors)
     finally:
         _store_fast(node, fast, now_us, codes, floors)
     return batch
+
+
+def offer(node: NodeState, header: Header, held: Held, now_us: int, *, is_urgent: bool = False) -> int:
+    """Do the same as `store` for an entry that only its certificate speaks for.
+
+    An orphan is not even confirmed as outdated, because a reader would count that and return it.
+    """
+    if node.verifier.is_orphan(held.batch.certificate, held.position):
+        before = node.slots.current.get(header.slot)
+        if (before is None or before.digest != held.digest) and not node.configuration.is_revoked(header.writer):
+            node.orphans.add(header.slot, is_urgent=is_urgent)
+            return m.ORPHAN
+    return store(node, header, held, now_us)
 
 
 def store(node: NodeState, header: Header, held: Held, now_us: int) -> int:

@@ -45,8 +45,9 @@ def vote(node: NodeState, request: m.Vote, now_us: int, client: bytes | None) ->
     if is_locked:
         if not is_ballot(request.lock_ballot) or not header.stamp <= request.lock_ballot < ballot:
             raise Malformed("a lock whose ballot is not between the header's stamp and the request's ballot")
-        node.verifier.check_votes(header.slot, root, request.lock_ballot, request.votes)
-        unlocks = True
+        then = node.verifier.check_votes(header.slot, root, request.lock_ballot, request.votes)
+        own = instances.get(header.slot).locked
+        unlocks = not node.verifier.are_former(request.votes, then) or (own is not None and own.header == header.raw)
     refusal = take_vote(node, instances, request, header, now_us, client, unlocks=unlocks)
     if refusal is not None:
         return _with_current_entry(node, header, refusal)
@@ -120,7 +121,8 @@ def lock(node: NodeState, request: m.Lock, now_us: int, client: bytes | None) ->
     if not root:
         return m.Reject(request.id, now_us, m.BAD_SIGNATURE, NOT_SIGNED)
     ballot = request.ballot
-    node.verifier.check_votes(header.slot, root, ballot, request.votes)
+    if node.verifier.are_former(request.votes, node.verifier.check_votes(header.slot, root, ballot, request.votes)):
+        raise Malformed("a lock with the votes of former nodes")
     refusal = take_lock(node, instances, request, header, now_us, client)
     if refusal is not None:
         return _with_current_entry(node, header, refusal)
@@ -335,8 +337,11 @@ def _refuse_entry(node: NodeState, instances: Instances, header: Header, now_us:
 
 
 def put_entry(node: NodeState, instances: Instances, header: Header, held: Held, now_us: int) -> bool:
-    """Make an entry that the rules allow current. Return False if there is no room."""
+    """Make an entry that the rules allow current. Return False if there is no room, or if its ballot is forged."""
     slots = node.slots
+    is_ahead = stamp_time(held.ballot) > node.configuration.first_floor_us(now_us)
+    if is_ahead and node.verifier.is_orphan(held.batch.certificate, held.position):
+        return False  # Peers vouch only for the header. This ballot would keep the node from voting.
     if not exact_room.may_store(slots, header, now_us) or not slots.store(header.slot, held, now_us):
         return False
     instances.stored(header.slot, header.stamp, held.ballot)

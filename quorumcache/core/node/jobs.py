@@ -1,4 +1,4 @@
-"""A node's background jobs: recovery, anti-entropy, leftovers, forwarding, and messages about epochs.
+"""A node's background jobs: recovery, anti-entropy, questions, forwarding, and messages about epochs.
 
 Each job wraps one state machine, so that a driver can run all of them with the same loop. lifecycle.py decides which
 jobs exist, and describes that loop.
@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable
-from typing import Final, Protocol
+from typing import Any, Final, Protocol
 
 from quorumcache.core import messages as m
 from quorumcache.core.config import Configuration
@@ -16,14 +16,14 @@ from quorumcache.core.node.membership import Membership
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.upkeep.anti_entropy import AntiEntropy
 from quorumcache.core.node.upkeep.exact_recovery import ExactRecovery
-from quorumcache.core.node.upkeep.leftovers import Leftovers
+from quorumcache.core.node.upkeep.questions import Questions
 from quorumcache.core.node.upkeep.recovery import Recovery
 
 #: A node does its regular work this often. Jobs that wait for replies also check their progress at least this often.
 TICK_US: Final = 50_000
 #: In mode primary, a node collects writes for this long before it forwards them together.
 FORWARD_US: Final = 5_000
-_LEFTOVERS_PAUSE_US: Final = 10_000
+_QUESTIONS_PAUSE_US: Final = 10_000
 _JOB_PAUSE_US_MIN: Final = 1_000
 
 #: Requests to send, each with the indices of the nodes that get it.
@@ -109,15 +109,15 @@ class AntiEntropyJob(Job):
         return _until(self._anti_entropy.deadline_us, now_us)
 
 
-class LeftoversJob(Job):
-    """Asks `peers` whether they have dropped keys that this node still holds."""
+class QuestionsJob(Job):
+    """Asks `peers` about single slots: possible leftovers, or orphans."""
 
     waits_for_sessions = True
     wakes_after_reply = True
 
-    def __init__(self, leftovers: Leftovers, peers: list[int], now_us: int) -> None:
-        super().__init__(leftovers, leftovers.node.configuration, now_us)
-        self._suspects = leftovers.node.suspects
+    def __init__(self, questions: Questions[Any], peers: list[int], now_us: int) -> None:
+        super().__init__(questions, questions.node.configuration, now_us)
+        self._suspects = questions.suspects
         self._suspects.on_work = self._end_rest
         self._rests = False
         self._peers = peers
@@ -127,7 +127,7 @@ class LeftoversJob(Job):
 
     def pause_us(self, now_us: int) -> int | None:
         self._rests = not self._suspects
-        return None if self._rests else _LEFTOVERS_PAUSE_US
+        return None if self._rests else _QUESTIONS_PAUSE_US
 
     def _end_rest(self) -> None:
         if self._rests:

@@ -23,13 +23,14 @@ from quorumcache.core.model import Sign, Verify
 from quorumcache.core.node.applicant import left_cluster_error
 from quorumcache.core.node.ballot_signer import BallotSigner
 from quorumcache.core.node.forwarding import Forwarding
-from quorumcache.core.node.jobs import AntiEntropyJob, EpochJob, ForwardingJob, Job, LeftoversJob, Outbox, RecoveryJob
+from quorumcache.core.node.jobs import AntiEntropyJob, EpochJob, ForwardingJob, Job, Outbox, QuestionsJob, RecoveryJob
 from quorumcache.core.node.key_record import KeyRecord, chain_from
 from quorumcache.core.node.membership import Membership, Moved
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.state import NodeLimits
 from quorumcache.core.node.store.journal import Journal
 from quorumcache.core.node.stored_state import Resumed, StoredState, carry_with, resume, write_changes
+from quorumcache.core.node.upkeep.adoption import Adoption
 from quorumcache.core.node.upkeep.anti_entropy import AntiEntropy
 from quorumcache.core.node.upkeep.epoch_state import Joining, join_without_state, still_joining, to_ask
 from quorumcache.core.node.upkeep.exact_recovery import ExactRecovery
@@ -264,9 +265,10 @@ class Lifecycle:
         if self.membership.has_requests and not any(isinstance(job, EpochJob) for job in self.jobs):
             self.jobs.append(EpochJob(self.membership, now_us))
         node = self.membership.node
-        # Most nodes never have a leftover, so they save the sessions of this job.
-        if node.suspects and self.anti_entropy and not any(isinstance(job, LeftoversJob) for job in self.jobs):
-            self.jobs.append(LeftoversJob(Leftovers(node, first_id=self._first_id()), self.anti_entropy.peers, now_us))
+        # Most nodes never have such a question, so they save the sessions of these jobs.
+        for suspects, kind in ((node.suspects, Leftovers), (node.orphans, Adoption)):
+            if suspects and self.anti_entropy and not any(isinstance(job.machine, kind) for job in self.jobs):
+                self.jobs.append(QuestionsJob(kind(node, first_id=self._first_id()), self.anti_entropy.peers, now_us))
 
     def _get_stuck(self, fault: DiskFailed) -> None:
         """Stop all answers and jobs. The next start finds the new epoch in the record, and moves the stored state."""

@@ -99,6 +99,8 @@ class NodeState:
         #: meanwhile (§8, rule 10).
         self.missed: dict[bytes, bytes] = {}
         self.suspects = Suspects()
+        #: Slots for which somebody has shown an entry that former keys could have made (§9).
+        self.orphans = Suspects()
         #: Proofs of misbehaviour of other nodes and writers, one for each convicted key.
         self.evidence: list[Proof] = []
         self.accused: set[bytes] = set()

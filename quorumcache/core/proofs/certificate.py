@@ -6,6 +6,7 @@ The functions that sign and verify are arguments: `wire/keys.py` has the real on
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from functools import cached_property
 from typing import Final
 
 import msgspec
@@ -31,6 +32,7 @@ from quorumcache.core.model import (
 )
 from quorumcache.core.proofs import ballots
 from quorumcache.core.proofs.lineage import check_lineage, is_ballot
+from quorumcache.core.proofs.orphans import check_comparable, grants_for, has_correct_signer, has_right
 from quorumcache.core.quorum import is_bitmap
 
 _INTENT_TAG: Final = b"quorumcache intent 1\x00"
@@ -105,6 +107,10 @@ class Verifier:
         self._standing: dict[bytes, list[Configuration]] = {}
         self.verified_count = 0
 
+    @cached_property
+    def _latest(self) -> Configuration:
+        return max(self.chain.values(), key=lambda each: each.epoch)
+
     def under(self, chain: Sequence[Configuration]) -> Verifier:
         """Return a verifier for another chain that checks signatures with the same function."""
         return Verifier(self.verify, chain, remembered_max=self._remembered_max)
@@ -112,12 +118,42 @@ class Verifier:
     def learn(self, chain: Sequence[Configuration]) -> None:
         """Accept the certificates of these configurations too."""
         self.chain.update((each.digest, each) for each in chain)
+        vars(self).pop("_latest", None)
         self._standing.clear()
         self.removals = removals_in(self.chain.values())
 
     def is_removed(self, slot: bytes, since: Configuration) -> bool:
         """Return whether the namespace of `slot` was removed after the epoch `since`, even if it was added again."""
         return self.removals.get(slot[1 : 1 + slot[0]], 0) > since.epoch
+
+    def is_orphan(self, certificate: Certificate, position: int, since: Configuration | None = None) -> bool:
+        """Return whether former keys and f liars could have made the verified certificate of the header at `position`.
+
+        During a hand-over, the nodes of all epochs from `since` on count as present.
+        """
+        if certificate.configuration == self._latest.digest or not certificate.grants:
+            return False
+        return self.are_former(grants_for(certificate, position), self.chain[certificate.configuration], since)
+
+    def are_former(self, signers: Sequence[Grant], then: Configuration, since: Configuration | None = None) -> bool:
+        """Do the same as `is_orphan` for verified votes or grants of the epoch `then`."""
+        if then.epoch >= (since or self._latest).epoch:
+            return False
+        trusted = [self._latest] if since is None else (x for x in self.chain.values() if x.epoch >= since.epoch)
+        return not has_correct_signer(signers, then, trusted)
+
+    def check_right(self, header: Header, then: Configuration) -> None:
+        """Raise Malformed if no correct node would have granted `header` to its writer in the epoch `then`.
+
+        A compare-and-set may have been locked in an earlier epoch, even in one that this verifier does not know.
+        """
+        if has_right(then, header):
+            return
+        epochs = [each for each in self.chain.values() if each.epoch <= then.epoch]
+        if not then.is_exact(header.slot) or (
+            len(epochs) == then.epoch and not any(has_right(x, header) for x in epochs)
+        ):
+            raise Malformed("the writer had no right to this write in the certificate's epoch")
 
     def remember(self, signer: bytes, message: bytes, signature: bytes) -> None:
         """Remember a signature that was just made or checked as good."""
@@ -221,12 +257,12 @@ class Verifier:
             if vote.bitmap != _ONE or not self.is_ballot_signed(key, message, vote.signature):
                 raise Malformed("a ballot has a signature that its node did not make")
 
-    def check_votes(self, slot: bytes, root: bytes, ballot: bytes, votes: Sequence[Grant]) -> None:
+    def check_votes(self, slot: bytes, root: bytes, ballot: bytes, votes: Sequence[Grant]) -> Configuration:
         """Check a lock certificate: q votes for the header under `root` in one ballot, all made in one epoch.
 
         Votes do not name their epoch, so each one from `epochs_for_votes` is tried with its own group, keys and node
         numbers. The signed string contains the epoch's digest. A vote therefore never counts for the node that has the
-        same number in another epoch. Raises Malformed.
+        same number in another epoch. Returns the epoch of the votes. Raises Malformed.
         """
         nodes = [vote.node for vote in votes]
         fits = False
@@ -240,7 +276,7 @@ class Verifier:
             key = each.nodes[nodes[0]].key
             if votes[0].bitmap == _ONE and self.is_ballot_signed(key, message, votes[0].signature):
                 self.check_ballot(each, message, votes[1:])
-                return
+                return each
         if not fits:
             raise Malformed("a lock lacks the votes of a quorum of its group")
         raise Malformed("a ballot has a signature that its node did not make")
@@ -322,6 +358,8 @@ class Verifier:
             check_lineage(header)
             if certificate.ballot < header.stamp:
                 raise Malformed("a ballot below its header's stamp")
+        if configuration.epoch < self._latest.epoch and certificate.grants:
+            self.check_right(header, configuration)
         return header
 
     def check_entry(self, entry: Entry, *, with_value: bool = True, known: Batch | None = None) -> Header:
@@ -346,6 +384,8 @@ class Verifier:
             raise Malformed("too few grants promise this header")
         check_header = self.check_signed_header if is_signed_only else self.check_header
         header = check_header(entry.header, certificate, configuration, group)
+        if self.is_orphan(certificate, entry.position):
+            check_comparable(configuration, header)
         if with_value:
             check_value(entry.header, entry.salted)
         return header

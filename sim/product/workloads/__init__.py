@@ -14,6 +14,7 @@ from sim.product.workloads import (
     collections,
     commands,
     expiries,
+    former,
     full,
     journal,
     large,
@@ -50,4 +51,5 @@ WORKLOADS: Final[dict[str, Callable[[Stage], Coroutine[Any, Any, None]]]] = {
     "backends": backends.run,
     "large": large.run,
     "lasting": lasting.run,
+    "former": former.run,
 }

@@ -36,6 +36,7 @@ CHECKERS = {
     "commands": {"linearizable", "listings"},
     "journal": {"journal", "pages-whole", "pages-freed"},
     "plain": {"plain-keys"},
+    "former": {"former-keys"},
     "lasting": {"lasting-data"},
     "strings": {"linearizable", "pages-whole", "pages-freed"},
 }

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from quorumcache.core import messages as m
 from quorumcache.core.client.context import Context
-from quorumcache.core.messages.verification import verify_lock
+from quorumcache.core.messages.verification import is_orphan_lock, verify_lock
 from quorumcache.core.model import Entry, Malformed, header_stamp, stamp_of, stamp_time
 from quorumcache.core.proofs.lineage import is_ballot
 from quorumcache.core.types.base import metadata_of
@@ -46,6 +46,8 @@ class Obstacles:
             except Malformed:
                 context.note_lie(node)
                 return
+            if stamp_time(reply.locked.ballot) > credible_us and is_orphan_lock(context.verifier, reply.locked):
+                return  # Former keys can sign any ballot.
             self.above = max(self.above, reply.locked.ballot)
             if node not in self.misleading and metadata_of(reply.locked.header) == metadata_of(proposed):
                 self.lock(reply.locked)

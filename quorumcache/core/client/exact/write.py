@@ -545,6 +545,7 @@ class ExactWrite(Operation):
         if (
             blocker is not None
             and self._replaced
+            and not self._context.is_orphan(blocker)
             and self._verdict(blocker) == LOST
             and self._is_wanted_after(blocker, now_us)
         ):

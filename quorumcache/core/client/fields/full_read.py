@@ -61,6 +61,7 @@ class FullKeyRead(Operation):
         "_commits",
         "_comparison",
         "_context",
+        "_doubters",
         "_finish",
         "_group",
         "_holders",
@@ -130,6 +131,7 @@ class FullKeyRead(Operation):
         #: digest -> the nodes that say its writer is revoked. If more than f do, `_ban` drops views with that entry.
         self._revokers: dict[bytes, Tally[None]] = {}
         self._banned: set[bytes] = set()
+        self._doubters: dict[bytes, set[int]] = {}  # digest -> the nodes that have refused the entry as an orphan
         self._id = context.new_id(self)
         self._ask(group.members, self._id)
         context.counts["reads_settled"] += 1
@@ -213,6 +215,14 @@ class FullKeyRead(Operation):
         revokers = self._revokers.setdefault(digest, Tally(self._group.members, self._tally.needed))
         revokers.refuse(node)
         if revokers.result() == LOST and digest not in self._banned:
+            self._banned.add(digest)
+            self._leave_banned(tuple(self._tally.answers))
+
+    def _doubt(self, digest: bytes, node: int) -> None:
+        """Count that `node` lacks an orphan. If q nodes do, it is not complete, and the views with it are dropped."""
+        doubters = self._doubters.setdefault(digest, set())
+        doubters.add(node)
+        if len(doubters) >= self._tally.needed and digest not in self._banned:
             self._banned.add(digest)
             self._leave_banned(tuple(self._tally.answers))
 
@@ -387,6 +397,8 @@ class FullKeyRead(Operation):
                 if len(confirmed) >= q:
                     self._settled[slot] = top
                     del self._open[slot]
+                elif self._is_replaced_orphan(top):
+                    del self._open[slot]
                 else:
                     self._waiting[digest] = slot
             self._write_back(now_us)
@@ -399,6 +411,14 @@ class FullKeyRead(Operation):
             else [s for s in sorted(settled) if bucket_of(s) in self._range.buckets]
         )
         return [(settled[slot].header, settled[slot].salted) for slot in slots]
+
+    def _is_replaced_orphan(self, entry: Entry) -> bool:
+        """Return whether `entry` is an orphan that another field replaces. Nodes with that field never confirm it."""
+        kind = self._context.type_of(self._slot)
+        if not (kind.replaces and self._context.is_orphan(entry)):
+            return False
+        others = [*(self._settled or {}).values(), *(top for top, _ in self._open.values())]
+        return kind.replaced(entry.header, [other.header for other in others if other is not entry])
 
     def _confirm(self, digest: bytes, node: int) -> None:
         """Count that `node` holds the field with `digest`, or a newer one."""
@@ -464,8 +484,11 @@ class FullKeyRead(Operation):
         for digest, code in zip(digests, reply.codes, strict=True):
             if code == m.REVOKED:
                 self._ban(digest, node)
+            elif code == m.ORPHAN and self._context.is_orphan(self._pool[digest]):
+                self._doubt(digest, node)
+                self._unanswered.add((request_id, node))  # The node asks its peers, and may confirm later.
         if all(code in (m.OK, m.EVICTED, m.OTHER, m.REVOKED) for code in reply.codes):
-            # These answers are final. RECOVERING, FULL and NO_BASE may still turn into OK.
+            # These answers are final. RECOVERING, FULL, ORPHAN and NO_BASE may still turn into OK.
             self._replied.add((request_id, node))
             self._progressed |= first
         if request_id == self._base_id:

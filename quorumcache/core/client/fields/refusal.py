@@ -52,7 +52,7 @@ def generation_conflict_in(
     base_slot = base_slot_of(slot)
     begins = generation == stamp and slot == base_slot
     shown: dict[bytes, int] = {}
-    for node, refusal in refusals.items():
+    for node, refusal in _without_hearsay(verifier, refusals, f).items():
         if refusal.code != m.GENERATION:
             if refusal.code == m.STALE and slot == base_slot and refusal.proof is not None:
                 _count_shown_base(verifier, refusal.proof, slot, shown, conflict, f)
@@ -82,6 +82,22 @@ def generation_conflict_in(
             conflict.bounds.append(stamp_time(here))
             _count_shown_base(verifier, refusal.proof, base_slot, shown, conflict, f)
     return conflict
+
+
+def _without_hearsay(verifier: Verifier, refusals: dict[int, m.Refusal], f: int) -> dict[int, m.Refusal]:
+    """Return `refusals` without the proofs that are orphans, unless more than f nodes show them (§9)."""
+    proofs = {node: refusal.proof for node, refusal in refusals.items() if refusal.proof is not None}
+    headers, kept = [proof.header for proof in proofs.values()], dict(refusals)
+    for node, proof in proofs.items():
+        if headers.count(proof.header) > f or len(verifier.chain) == 1:
+            continue
+        try:
+            verifier.check_entry(proof, with_value=False)
+        except Malformed:
+            continue  # The caller names the liar.
+        if verifier.is_orphan(proof.certificate, proof.position):
+            kept[node] = msgspec.structs.replace(kept[node], proof=None)
+    return kept
 
 
 def _count_shown_base(

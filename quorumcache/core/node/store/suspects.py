@@ -1,4 +1,4 @@
-"""The keys that may be leftovers, until upkeep/leftovers.py has asked the group about them."""
+"""The slots in doubt, until upkeep/questions.py has asked the group about them."""
 
 from __future__ import annotations
 
@@ -7,9 +7,9 @@ from collections.abc import Callable
 
 
 class Suspects:
-    """Slots of keys that the node held when they were added. `on_work` is called when one begins to wait."""
+    """A bounded queue of slots. `on_work` is called when one begins to wait."""
 
-    #: The most slots that wait. Half of the places are for keys that a writer waits for.
+    #: The most slots that wait. Half of the places are for keys that a client waits for.
     WAITING_MAX = 16_384
 
     __slots__ = ("asked", "on_work", "waiting")

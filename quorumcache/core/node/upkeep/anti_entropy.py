@@ -430,8 +430,8 @@ class AntiEntropy:
         before = node.slots.current.get(header.slot)
         if before is not None and before.digest == header.digest:
             return
-        code = commit.store(node, header, held_of(node, header, entry), now_us)
-        if code == m.COMMIT_FULL and not node.configuration.is_exact(header.slot):
+        code = commit.offer(node, header, held_of(node, header, entry), now_us)
+        if code in (m.COMMIT_FULL, m.ORPHAN) and not node.configuration.is_exact(header.slot):
             number = node.configuration.shard_of(header.slot)  # The node has not caught up on this shard.
             self._listed.pop(number, None)
             self._fetching.pop(number, None)

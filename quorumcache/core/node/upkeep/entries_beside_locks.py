@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Final
 
 from quorumcache.core import messages as m
-from quorumcache.core.messages.verification import verify_lock
+from quorumcache.core.messages.verification import is_orphan_lock, verify_lock
 from quorumcache.core.model import (
     KEY_BYTES_MAX,
     Entry,
@@ -25,6 +25,7 @@ from quorumcache.core.node import exact
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.store.held import Instance
 from quorumcache.core.node.store.instances import Instances
+from quorumcache.core.node.upkeep.adoption import is_vouched_lock
 from quorumcache.core.node.upkeep.received_entries import check_entry, held_of
 from quorumcache.core.proofs.lineage import successor_of
 
@@ -79,7 +80,9 @@ class EntriesBesideLocks:
                 raise Malformed("a lock that does not replace the entry beside it")
         answers[peer] = header.digest, locked
         locks = [lock for digest, lock in answers.values() if digest == header.digest]
-        highest = max(filter(None, locks), key=lambda lock: lock.ballot, default=None)
+        shown, f = [lock for lock in locks if lock is not None], node.configuration.f
+        credible = (x for x in shown if is_vouched_lock(x, shown, f) or not is_orphan_lock(node.verifier, x))
+        highest = max(credible, key=lambda lock: lock.ballot, default=None)
         return len(locks) >= node.configuration.q and self._take(header, entry, highest, now_us)
 
     def _take(self, header: Header, entry: Entry, lock: m.Locked | None, now_us: int) -> bool:

@@ -7,19 +7,21 @@ nodes have reported. Administrators can end the wait by accepting a loss (docs/o
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from itertools import permutations
 from typing import Final
 
 from quorumcache.core import messages as m
 from quorumcache.core.config import Configuration
-from quorumcache.core.messages.verification import verify_lock
+from quorumcache.core.messages.verification import is_orphan_lock, verify_lock
 from quorumcache.core.model import Entry, Header, Malformed, parse_header, stamp_time
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.store.held import Held, Instance, Shard
 from quorumcache.core.node.store.instances import Instances
+from quorumcache.core.node.upkeep.adoption import is_vouched_lock, vouched_entry
 from quorumcache.core.node.upkeep.shard_reports import PeerReport, ReportCollector, Round
 from quorumcache.core.proofs.lineage import passes_over
+from quorumcache.core.proofs.orphans import has_right
 
 EXACT_SHARDS_AT_ONCE_MAX: Final = 4
 #: A report with more slots of one shard does not count, because a lying peer could go on for ever.
@@ -203,11 +205,36 @@ class ExactRecovery(ReportCollector[_PeerReport, m.ExactReportReply]):
             raise Malformed("a report with too many entries")
 
     def _has_doubts(self, reports: list[_PeerReport]) -> bool:
+        for report in reports:
+            for slot, found in report.found.items():
+                if found.entry and not self._credible(found.entry, (x.found.get(slot, _NOTHING) for x in reports)):
+                    return True
         return any(
             (entry := one.found[slot].entry) is not None and entry[0].time_us <= other.floor_us
             for one, other in permutations(reports, 2)
             for slot in one.found.keys() - other.found.keys()
         )
+
+    def _credible(self, pair: tuple[Header, Entry], found: Iterable[_Found]) -> tuple[Header, Entry] | None:
+        """Return a reported entry, or None if it is an orphan that at most f peers have `found`.
+
+        After an accepted loss, one peer may have the last copy. The signature of a present writer is then enough.
+        """
+        header, entry = pair
+        if not self._is_orphan(entry):
+            return pair
+        if vouched := vouched_entry(header.raw, [each.entry[1] for each in found if each.entry], self._asked.f):
+            return header, vouched
+        is_accepted = self._is_loss_accepted(self.node.slots.shard(header.slot))
+        return pair if is_accepted and has_right(self.node.configuration, header) else None
+
+    def _highest_lock(self, locks: list[tuple[Header, m.Locked]]) -> tuple[Header, m.Locked] | None:
+        """Return the lock with the highest ballot. An orphan counts only if more than f peers have reported it."""
+        shown, verifier = [lock for _, lock in locks], self.node.verifier
+        for header, lock in sorted(locks, key=lambda pair: pair[1].ballot, reverse=True):
+            if is_vouched_lock(lock, shown, self._asked.f) or not is_orphan_lock(verifier, lock, self._before):
+                return header, lock
+        return None
 
     def _conclude(self, active: Round[_PeerReport], reports: list[_PeerReport], now_us: int) -> None:
         assert self._instances is not None
@@ -235,8 +262,9 @@ class ExactRecovery(ReportCollector[_PeerReport, m.ExactReportReply]):
     def _recover(self, slot: bytes, reports: list[_PeerReport], now_us: int) -> bool:
         """Store the entry and lock that `reports` show for `slot`. Return False if the slot stays doubtful.
 
-        A peer's report causes doubt in two cases:
+        A peer's report causes doubt in three cases:
 
+        - It has the highest entry, which is not `_credible`.
         - It has a lock that cannot be verified.
         - It has no entry, and its floor is at or above the time of the entry or lock to be stored. The peer may have
           forgotten a newer one. If administrators have accepted a loss, only `_Found.floor_us` counts here, not the
@@ -257,11 +285,16 @@ class ExactRecovery(ReportCollector[_PeerReport, m.ExactReportReply]):
             best = max(entries, key=lambda pair: (pair[0].stamp, pair[1].certificate.ballot), default=None)
             if best is not None and (best[0].time_us <= gone_us or (own is not None and best[0].stamp <= own.stamp)):
                 best = None
+            if (claimed := best) is not None and (best := self._credible(claimed, (x for x, _ in found))) is None:
+                found = [pair for pair in found if pair[0].entry is not claimed]
+                if len(found) < self._q and not is_accepted:
+                    return False
+                continue
             ballot = best[1].certificate.ballot if best is not None else b""
             if best is None and own is not None:
                 ballot = own.ballot
             locks = [each.locked for each, _ in found if each.locked and each.locked[0].time_us > ruled_out_us]
-            lock = max(locks, key=lambda pair: pair[1].ballot, default=None)
+            lock = self._highest_lock(locks)
             if lock is not None and (lock[1].ballot <= ballot or stamp_time(lock[1].ballot) <= gone_us):
                 lock = None
             least_us = min([taken[0].time_us for taken in (best, lock) if taken is not None], default=None)

@@ -47,6 +47,11 @@ class EntryReport(PeerReport):
         self.broken: set[bytes] = set()
         self.entries: dict[bytes, tuple[Header, Entry]] = {}
 
+    def shows(self, header: Header) -> bool:
+        """Return whether the report has the entry of `header`."""
+        found = self.entries.get(header.slot)
+        return found is not None and found[0].digest == header.digest
+
 
 def settling_us(configuration: Configuration) -> int:
     """Return how long after a node's start or join all writes below its first floor have ended.
@@ -222,11 +227,26 @@ class Recovery(ReportCollector[EntryReport, m.ReportReply]):
         return same
 
     def _has_doubts(self, reports: list[EntryReport]) -> bool:
+        if any(self._without_hearsay(report.entries.values(), reports) is not reports for report in reports):
+            return True
         return any(
             self._is_doubtful(slot, one.entries[slot][0].time_us, reports)
             for one, other in permutations(reports, 2)
             for slot in one.entries.keys() - other.entries.keys()
         )
+
+    def _without_hearsay(self, chosen: Iterable[tuple[Header, Entry]], reports: list[EntryReport]) -> list[EntryReport]:
+        """Find the first orphan in `chosen` that at most f `reports` show, and return the other reports.
+
+        If there is none, return `reports` itself. The orphan may be forged, but it may also be a complete write. So
+        the node may take something older only if q other reports remain.
+        """
+        for header, entry in chosen:
+            if self._is_orphan(entry):
+                others = [each for each in reports if not each.shows(header)]
+                if len(reports) - len(others) <= self._asked.f:
+                    return others
+        return reports
 
     def _conclude(self, active: Round[EntryReport], reports: list[EntryReport], now_us: int) -> None:
         self._certificates.clear()
@@ -294,7 +314,14 @@ class Recovery(ReportCollector[EntryReport, m.ReportReply]):
         if is_primary:
             self._recover_primary(found, now_us)
             return
+        if not found:
+            return
         header, entry = max(found, key=lambda pair: pair[0].stamp + pair[0].digest)
+        if (others := self._without_hearsay([(header, entry)], reports)) is not reports:
+            self._recover(slot, others, now_us)
+            return
+        if entry.certificate.ballot and self._is_orphan(entry):
+            return  # Reports share the first certificate that arrived, so nobody vouches for its ballot.
         if not self._may_take(header, now_us):
             return  # The next-highest entry is no substitute: it may be older than a completed write.
         if self._is_doubtful(slot, header.time_us, reports):
@@ -345,18 +372,16 @@ class Recovery(ReportCollector[EntryReport, m.ReportReply]):
         if base_slot in slots.current or any(base_slot in report.broken for report in reports):
             return
         bases = [report.entries.get(base_slot) for report in reports]
+        if not any(bases):
+            return
         header, entry = max((found for found in bases if found is not None), key=lambda pair: rank_of(pair[0].raw))
         generation = generation_of(header.raw)
-        if not self._may_take(header, now_us) or self._is_doubtful(base_slot, stamp_time(generation), reports):
-            return
         chosen: list[tuple[Header, Entry]] = [(header, entry)]
         for slot in fields:
             here = [report.entries[slot] for report in reports if slot in report.entries]
             here = [pair for pair in here if generation_of(pair[0].raw) == generation]
             if here:
                 chosen.append(max(here, key=lambda pair: pair[0].stamp))
-        if any(is_revoked(header.writer) for header, _ in chosen):
-            return
         kind = slots.type_of(base_slot)
         assert kind is not None
         gone: list[Header] = []
@@ -368,6 +393,13 @@ class Recovery(ReportCollector[EntryReport, m.ReportReply]):
             left = {*kind.standing(header.raw for header, _ in chosen[1:]), chosen[0][0].raw}
             gone = [header for header, _ in chosen if header.raw not in left]
             chosen = [pair for pair in chosen if pair[0].raw in left]
+        if (others := self._without_hearsay(chosen, reports)) is not reports:
+            self._recover_key(base_slot, fields, others, now_us)
+            return
+        if not self._may_take(header, now_us) or self._is_doubtful(base_slot, stamp_time(generation), reports):
+            return
+        if any(is_revoked(each.writer) for each in (*gone, *(pair[0] for pair in chosen))):
+            return
         for header, entry in chosen:
             if not slots.store(header.slot, held_of(node, header, entry), now_us):
                 if base_slot in slots.current:

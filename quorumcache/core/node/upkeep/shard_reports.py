@@ -11,7 +11,7 @@ from typing import Final, Generic, TypeVar
 
 from quorumcache.core import messages as m
 from quorumcache.core.config.model import Configuration
-from quorumcache.core.model import Malformed
+from quorumcache.core.model import Entry, Malformed
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.store.held import Shard
 from quorumcache.core.node.upkeep.peer_requests import PeerRequests
@@ -159,6 +159,10 @@ class ReportCollector(ABC, Generic[R, P]):
         complete = {peer for peer, report in active.peers.items() if report.complete}
         sending = {peer for peer in active.peers if self._heard_us.get(peer, 0) >= since_us}
         return len(complete) < self._needed(active.shard) <= len(complete | sending)
+
+    def _is_orphan(self, entry: Entry) -> bool:
+        """Return whether keys that had left before the asked epoch could have made the certificate of `entry`."""
+        return self.node.verifier.is_orphan(entry.certificate, entry.position, self._before)
 
     def _needed(self, shard: Shard) -> int:
         """Return how many complete reports on `shard` are enough. After that, the round ends within the grace time."""

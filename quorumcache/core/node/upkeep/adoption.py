@@ -1,0 +1,45 @@
+"""Takes entries and locks whose certificates are orphans, if more than f peers hold them (§9, former keys)."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from quorumcache.core import messages as m
+from quorumcache.core.model import Entry, Malformed
+from quorumcache.core.node import commit
+from quorumcache.core.node.node import Node
+from quorumcache.core.node.upkeep.questions import Questions
+from quorumcache.core.node.upkeep.received_entries import check_entry, held_of
+
+
+def vouched_entry(header: bytes, shown: Sequence[Entry], f: int) -> Entry | None:
+    """Return an entry with `header` if more than f are `shown`. Its ballot is not above that of a correct peer."""
+    same = sorted((each for each in shown if each.header == header), key=lambda each: each.certificate.ballot)
+    return same[-1 - f] if len(same) > f else None
+
+
+def is_vouched_lock(lock: m.Locked, shown: Sequence[m.Locked], f: int) -> bool:
+    """Return whether more than f of the `shown` locks have the header of `lock`, and at least its ballot."""
+    return sum(each.header == lock.header and each.ballot >= lock.ballot for each in shown) > f
+
+
+class Adoption(Questions[Entry]):
+    """Asks the group about the slots in `node.orphans`. Its notes are the peers' entries without their values."""
+
+    def __init__(self, node: Node, *, first_id: int) -> None:
+        super().__init__(node, node.orphans, first_id, node.configuration.op_time_us // 2)
+
+    def _take(self, slot: bytes, answer: m.FullAnswer, notes: list[Entry], clock_us: int, now_us: int) -> None:
+        node, entry = self.node, answer.entry
+        if entry is None:
+            return
+        try:
+            header = check_entry(node, entry)
+        except Malformed:
+            return  # A lie vouches for nothing.
+        notes.append(replace(entry, salted=b""))
+        vouched = vouched_entry(entry.header, notes, node.configuration.f)
+        if vouched is not None and header.slot == slot:
+            commit.store(node, header, held_of(node, header, replace(vouched, salted=entry.salted)), now_us)

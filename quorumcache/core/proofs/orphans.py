@@ -1,0 +1,41 @@
+"""Tells which certificates could have been made with the keys of former nodes (§9, former keys).
+
+A certificate is an *orphan* if at most f of its signers are still nodes. All of those may lie, and anybody may have the
+other keys. So an orphan proves nothing, and its entry counts only if more than f nodes hold it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+from quorumcache.core.config import Configuration
+from quorumcache.core.config.rights import DELETE_ROLE, WRITE
+from quorumcache.core.model import DELETE, Certificate, Grant, Header, Malformed, slot_parts
+from quorumcache.core.types import FIELD_TYPES
+from quorumcache.core.types.base import is_base_slot
+
+
+def has_correct_signer(signers: Sequence[Grant], then: Configuration, trusted: Iterable[Configuration]) -> bool:
+    """Return whether more than f `signers`, which signed in the epoch `then`, are nodes of a `trusted` epoch."""
+    keys = [then.nodes[each.node].key for each in signers]
+    return any(sum(each.node_by_key(key) is not None for key in keys) > each.f for each in trusted)
+
+
+def grants_for(certificate: Certificate, position: int) -> list[Grant]:
+    """Return the grants of a verified certificate that promise the header at `position`."""
+    return [grant for grant in certificate.grants if grant.bitmap[position >> 3] >> (position & 7) & 1]
+
+
+def has_right(configuration: Configuration, header: Header) -> bool:
+    """Return whether `configuration` lets the writer of `header` write it."""
+    namespace, name, _ = slot_parts(header.slot)
+    role = DELETE_ROLE if header.kind == DELETE else WRITE
+    return configuration.rights_table.may(header.writer, role, namespace, name)
+
+
+def check_comparable(then: Configuration, header: Header) -> None:
+    """Raise Malformed for an orphan field of a wrong form, if its type compares fields with each other."""
+    namespace = then.namespace(header.namespace)
+    kind = None if namespace is None else FIELD_TYPES.get(namespace.type)
+    if kind is not None and kind.replaces and not is_base_slot(header.slot) and (fault := kind.fault(header)):
+        raise Malformed(fault)

@@ -1,0 +1,125 @@
+"""Keys of former nodes have no power (§9). The simulator's workload `former` has an adversary with a present node."""
+
+import asyncio
+import time
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from quorumcache.cli import exit_codes
+from quorumcache.client import Client
+from quorumcache.core import messages as m
+from quorumcache.core.client.full_read import commit_of
+from quorumcache.core.client.refusal import judge
+from quorumcache.core.config import Configuration, SignedConfiguration, amend
+from quorumcache.core.model import Malformed, slot_of, stamp_of
+from quorumcache.core.proofs.certificate import Verifier
+from quorumcache.core.proofs.lineage import FIRST, successor_of
+from quorumcache.core.types.base import field_slot, name_field
+from quorumcache.files.epoch_ends import keep_ended
+from quorumcache.files.founding import NAMESPACES, found_cluster
+from quorumcache.files.proof import make_proof
+from quorumcache.files.signing import write_draft
+from quorumcache.wire.keys import SigningKey, verify
+from sim.adversary.former_keys import FormerKeys, plant
+from tests.support.changing_cluster import Live, live
+from tests.support.command_line import run
+
+FOUNDED = found_cluster()
+FIRST_EPOCH = FOUNDED.configuration
+KEYS = FormerKeys(FIRST_EPOCH, FOUNDED.nodes, FOUNDED.writers["default"])
+PLAIN, EXACT = slot_of(b"default", b"k"), slot_of(b"exact", b"k")
+
+
+def without(*numbers: int) -> Configuration:
+    nodes = (replace(x, key=bytes([x.index]) * 32) if x.index in numbers else x for x in FIRST_EPOCH.nodes)
+    return amend.successor_of(FIRST_EPOCH, nodes=tuple(nodes))
+
+
+def now_us() -> int:
+    return time.time_ns() // 1000
+
+
+@pytest.mark.parametrize(("gone", "is_orphan"), [((), False), ((0,), False), ((0, 3), False), ((0, 1), True)])
+def test_a_certificate_is_an_orphan_if_at_most_f_signers_remain(gone: tuple[int, ...], is_orphan: bool) -> None:
+    verifier, entry = Verifier(verify, [FIRST_EPOCH, without(*gone)]), KEYS.entry(PLAIN, b"", 1)
+    assert verifier.is_orphan(entry.certificate, 0) == is_orphan
+    assert not verifier.is_orphan(entry.certificate, 0, since=FIRST_EPOCH)
+
+
+@pytest.mark.parametrize(("slot", "metadata"), [(PLAIN, b""), (EXACT, FIRST)], ids=["plain", "exact"])
+def test_former_keys_cannot_certify_a_writer_without_the_right(slot: bytes, metadata: bytes) -> None:
+    entry = FormerKeys(FIRST_EPOCH, FOUNDED.nodes, SigningKey.generate()).entry(slot, b"", 1, metadata)
+    with pytest.raises(Malformed, match="no right"):
+        Verifier(verify, [FIRST_EPOCH, without()]).check_entry(entry)
+
+
+def test_a_forged_sibling_that_cannot_be_compared_is_malformed() -> None:
+    slot = field_slot(slot_of(b"siblings", b"k"), FOUNDED.writers["default"].public + bytes(8))
+    with pytest.raises(Malformed, match="vector"):
+        Verifier(verify, [FIRST_EPOCH, without(0, 1)]).check_entry(KEYS.entry(slot, b"", 1, bytes(51)))
+
+
+def test_an_orphan_in_a_refusal_is_only_a_claim() -> None:
+    refusal = m.Refusal(0, m.STALE, 0, KEYS.entry(PLAIN, b"", 99))
+    found = judge(Verifier(verify, [FIRST_EPOCH, without(0, 1)]), PLAIN, stamp_of(1, bytes(32), 0), {0: refusal}, 2)
+    assert (found.proved, found.floors, found.liars) == ([], [99], [])
+
+
+def test_verify_doubts_an_orphan_and_refuses_one_that_is_later_than_its_epoch(tmp_path: Path) -> None:
+    file, after = FOUNDED.write(tmp_path), SignedConfiguration(without(0, 1))
+    keep_ended(file, FOUNDED.signed)
+    write_draft(file, replace(after, signatures=((FOUNDED.admin.public, FOUNDED.admin.sign(after.signed_message)),)))
+    for time_us, status, words in ((1, 0, "former nodes"), (now_us() + 10**7, exit_codes.EXIT_INVALID, "had ended")):
+        (tmp_path / "proof").write_bytes(make_proof(KEYS.entry(PLAIN, b"v", time_us), FOUNDED.signed))
+        code, *output = run("verify", tmp_path / "proof", "--cluster", file)
+        assert code == status
+        assert words in str(output)
+
+
+async def replace_two_nodes(cluster: Live) -> FormerKeys:
+    founded = cluster.founded
+    for number in (0, 1):
+        key, address = SigningKey.generate(), f"127.0.0.1:{cluster.spare[number]}"
+        after = amend.replace_node(cluster.configuration, f"n{number}", key.public, address=address)
+        await asyncio.gather(cluster.join(key), cluster.change(after))
+        await cluster.refilled()
+    return FormerKeys(founded.configuration, founded.nodes, founded.writers["alice"])
+
+
+async def test_neither_a_commit_nor_one_node_makes_an_orphan_count(tmp_path: Path) -> None:
+    async with (
+        live(tmp_path, namespaces=NAMESPACES, op_time_us=500_000, is_new=True) as cluster,
+        Client(cluster.signed, key=cluster.founded.writers["bob"]) as client,
+    ):
+        for space in ("default", "exact"):
+            await client.namespace(space).set("k", b"genuine")
+        back_then_us = now_us()
+        keys = await replace_two_nodes(cluster)
+        liar, *correct = cluster.members()
+        line = successor_of(liar.node.slots.current[EXACT].header)
+        forged = [keys.entry(PLAIN, b"forged", time_us) for time_us in (1, back_then_us, now_us())]
+        for entry in (*forged, keys.entry(EXACT, b"forged", now_us(), line)):
+            plant(liar.node, entry, now_us())
+            for node in correct:
+                assert node.handle(commit_of(1, cluster.configuration.digest, entry), b"").codes == bytes([m.ORPHAN])
+        await asyncio.sleep(1)
+        for space in ("default", "exact"):
+            assert await client.namespace(space).get("k") == b"genuine"
+
+
+@pytest.mark.thorough
+async def test_an_orphan_at_two_nodes_is_read_while_one_node_lacks_it_and_one_is_down(tmp_path: Path) -> None:
+    async with live(tmp_path, namespaces=NAMESPACES, op_time_us=2_000_000, is_new=True) as cluster:
+        keys = await replace_two_nodes(cluster)
+        base = keys.entry(slot_of(b"maps", b"k"), b"", now_us())
+        field = keys.entry(field_slot(slot_of(b"maps", b"k"), name_field(b"f")), b"v", now_us() + 1, base.stamp)
+        await cluster.members()[3].stop()
+        async with Client(cluster.founded.signed) as client:
+            await client.get("other")
+            for entry in (keys.entry(PLAIN, b"v", now_us()), keys.entry(EXACT, b"v", now_us(), FIRST), base, field):
+                for node in cluster.members()[:2]:
+                    plant(node.node, entry, now_us())
+            assert await client.get("k") == await client.namespace("exact").get("k") == b"v"
+            assert await client.map_("k").get("f") == b"v"
