@@ -39,6 +39,7 @@ SUBCOMMANDS: Final[dict[str, tuple[str, str, str]]] = {
     "http": (_USE, "quorumcache.cli.http", "http"),
     "gateway": (_USE, "quorumcache.cli.gateway", "gateway"),
     "init": (_RUN, "quorumcache.cli.init", "init"),
+    "party": (_RUN, "quorumcache.cli.party", "party"),
     "keygen": (_RUN, "quorumcache.cli.keygen", "keygen"),
     "admin": (_RUN, "quorumcache.cli.admin", "admin"),
     "node": (_RUN, "quorumcache.cli.node", "node"),

@@ -26,7 +26,7 @@ import typer
 from quorumcache.cli import exit_codes
 from quorumcache.cli.child_processes import STOP_S_MAX
 from quorumcache.cli.event_loops import end_of_service, run_loop
-from quorumcache.errors import QuorumCacheError
+from quorumcache.errors import Misuse, QuorumCacheError
 from quorumcache.gateway.redis.protocol.listening import port_of
 from quorumcache.gateway.redis.settings import Worker
 
@@ -40,7 +40,7 @@ def run_workers(sockets: list[socket.socket], count: int, serve: Callable[[Worke
     """
     channels: list[socket.socket] = []
     processes: list[BaseProcess] = []
-    with tempfile.TemporaryDirectory(prefix="quorumcache-scripts-") as scripts, ExitStack() as stack:
+    with _scripts_directory() as scripts, ExitStack() as stack:
         stack.callback(_stop, channels, processes)
         for number in range(count):
             ours, theirs = socket.socketpair()
@@ -57,6 +57,16 @@ def run_workers(sockets: list[socket.socket], count: int, serve: Callable[[Worke
             how = f"was killed by signal {-code}" if code < 0 else f"ended with exit code {code}"
             _LOG.error("the gateway has stopped, because its process %s %s", process.pid, how)
             raise typer.Exit(code if code > 0 else exit_codes.EXIT_OTHER)
+
+
+def _scripts_directory() -> tempfile.TemporaryDirectory[str]:
+    try:
+        return tempfile.TemporaryDirectory(prefix="quorumcache-scripts-")
+    except OSError as problem:
+        raise Misuse(
+            f"--processes needs a temporary directory, in which the processes share Lua scripts: {problem.strerror}. "
+            "Set TMPDIR to a writable directory, or leave out --processes"
+        ) from None
 
 
 def take_connections(worker: Worker, adopt: Callable[[socket.socket], None], end: asyncio.Event) -> None:

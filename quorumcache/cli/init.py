@@ -229,7 +229,7 @@ def init(
         ),
     ] = True,
 ) -> None:
-    """Create a cluster: write the signed DIR/cluster.toml, and a key file for each node, writer and administrator.
+    """Create a cluster of one owner: the signed DIR/cluster.toml, and all key files.
 
     cluster.toml is public: every node and client gets a copy. Move each key file to the one machine that uses it. The
     administrator's key signs every later change, so keep it offline.
@@ -320,6 +320,12 @@ def init(
         console.print(f"    {configuration.admins_needed} of them sign every later change")
     for warning in warnings_of(configuration):
         console.print(f"\n[yellow]Warning:[/yellow] {escape(warning)}")
+    console.print(
+        "\nThis machine has seen all keys, so the cluster is only as safe as this machine. "
+        "For several owners: quorumcache party --help"
+    )
+    if public := [space.name for space in spaces if space.readers == ANYONE]:
+        console.print(f"Anybody who reaches the nodes may read {', '.join(public)}. To limit that: admin set-readers")
     first, cluster = configuration.nodes[0], escape(shlex.quote(str(directory)))
     console.print("\nNext, start each node on its machine, and try it:")
     console.print(

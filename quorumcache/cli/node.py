@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import gc
 import os
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
@@ -136,13 +137,15 @@ def node(
         if first_start:
             record.begin()
         record.check()
+        record.check_agreed(configuration)
         limits = NodeLimits.within(memory_mib << 20, stored_mib << 20)
-        kept = storage_of(storage, data_dir, durability)
+        keeps = storage_of(storage, data_dir, durability).keeps
 
         def make() -> RunningNode:
+            kept = storage_of(storage, data_dir, durability)
             return RunningNode(configuration, secret, host=host, port=port, limits=limits, storage=kept, record=record)
 
-        run_loop(_run(configuration, secret.public, record, make, watch_stdin, keeps=kept.keeps))
+        run_loop(_run(configuration, secret.public, record, make, watch_stdin, keeps=keeps))
 
 
 async def _run(
@@ -155,14 +158,10 @@ async def _run(
     keeps: bool,
 ) -> None:
     import asyncio
-    import errno
     import logging
 
-    from quorumcache.cli.event_loops import end_of_service, words_of
-    from quorumcache.cli.exit_codes import CannotListen
-    from quorumcache.core.config import is_loopback, warnings_of
+    from quorumcache.cli.event_loops import end_of_service
     from quorumcache.core.node.applicant import is_member
-    from quorumcache.node.garbage_collection import collect_seldom, freeze_existing_objects
     from quorumcache.node.joining import learn_missed, wait_to_join, wait_unless_ended
 
     log = logging.getLogger("quorumcache.node")
@@ -180,7 +179,21 @@ async def _run(
             return
     else:
         await learn_missed(trusted, record, LOOK_S)
-    running = make()
+    while await _serve(make(), end, log):
+        log.warning("the node starts again with the corrected clock", extra={"event": "clock_corrected"})
+        gc.unfreeze()  # The entries of the stopped node may be frozen.
+        gc.collect()
+
+
+async def _serve(running: RunningNode, end: asyncio.Event, log: logging.Logger) -> bool:
+    """Start the node, and stop it when `_watch` ends. Return the result of `_watch`."""
+    import errno
+
+    from quorumcache.cli.event_loops import words_of
+    from quorumcache.cli.exit_codes import CannotListen
+    from quorumcache.core.config import is_loopback, warnings_of
+    from quorumcache.node.garbage_collection import collect_seldom, freeze_existing_objects
+
     name, configuration, server = running.info.name, running.configuration, running.server
     for warning in warnings_of(configuration):
         log.warning("%s", warning)
@@ -215,22 +228,27 @@ async def _run(
         extra={"event": "started"},
     )
     try:
-        await _watch(running, end, log)
+        return await _watch(running, end, log)
     finally:
         await running.stop()
 
 
-async def _watch(running: RunningNode, end: asyncio.Event, log: logging.Logger) -> None:
-    """Log what happens at the node, until `end` is set. Raises DiskFailed if the node cannot go on."""
+async def _watch(running: RunningNode, end: asyncio.Event, log: logging.Logger) -> bool:
+    """Log what happens at the node. Return False when `end` is set, and True if the node should start again.
+
+    Raises DiskFailed if the node cannot go on.
+    """
     import asyncio
 
     from quorumcache.errors import DiskFailed
+    from quorumcache.node.clock_jump import ClockJump
 
     name, server = running.info.name, running.server
     recovering, evidence_count, clipped = bool(running.status()["shards_recovering"]), 0, 0
     denied: dict[str, int] = {}
     was_ready, blocked = False, 0
-    while not end.is_set():
+    jump = ClockJump(running)
+    while not (end.is_set() or await jump.may_restart()):
         try:
             async with asyncio.timeout(LOOK_S):
                 await end.wait()
@@ -289,6 +307,7 @@ async def _watch(running: RunningNode, end: asyncio.Event, log: logging.Logger) 
         f"{status['uptime_s']:.0f}",
         extra={"event": "stopped"},
     )
+    return not end.is_set()
 
 
 def more_denied(before: dict[str, int], now: dict[str, int]) -> tuple[int, str]:

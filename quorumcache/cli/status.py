@@ -57,8 +57,9 @@ def status(
     It also says whether the stored data survives a restart or a power cut of all nodes, and whether data was lost.
 
     A node counts as failed if it is down or unreachable, lags, takes no writes, has a wrong clock, lies, or is accused
-    or convicted. Exit status 0 if at most f nodes of each group have failed, otherwise 3. With --deep also 3 if the
-    nodes' data differs, and 6 if this command catches a node lying. --deep also names exact keys that are blocked.
+    or convicted. Exit status 0 if at most f nodes of each group have failed and a client can connect, otherwise 3.
+    With --deep also 3 if the nodes' data differs, and 6 if this command catches a node lying. --deep also names exact
+    keys that are blocked.
 
     A node is accused if more than f other nodes have signed that they caught it lying.
 
@@ -67,20 +68,22 @@ def status(
     from quorumcache.cli.event_loops import run_loop
     from quorumcache.cli.evidence import convictions_in
     from quorumcache.files.founding import read_cluster_file
-    from quorumcache.ops.examination import examine
+    from quorumcache.ops.examination import examine, with_client
 
-    trusted = read_cluster_file(cluster_path(cluster)).configuration
+    signed, secret = read_cluster_file(cluster_path(cluster)), read_key(key)
+    trusted = signed.configuration
     convictions = [] if evidence is None else convictions_in(evidence)
     found = run_loop(
         examine(
             trusted,
             timeout_s=timeout,
-            key=read_key(key),
+            key=secret,
             deep=deep,
             convictions=convictions,
             trusted_writers=trust_writer or (),
         )
     )
+    found = run_loop(with_client(found, signed, secret, timeout_s=timeout))
     note_epochs(trusted.epoch, found.configuration.epoch)
     if as_json:
         _print_json(found)
@@ -130,6 +133,7 @@ def _print_json(found: Examination) -> None:
         "configuration": configuration.digest.hex(),
         "f": configuration.f,
         "works": found.health.works,
+        "client_problem": found.health.client_problem,
         "failures_left": found.health.failures_left,
         "data_survives": None if found.health.survival is None else found.health.survival.event,
         "data_lost": msgspec.to_builtins(found.health.loss),
@@ -281,7 +285,8 @@ def _print_verdict(found: Examination) -> None:
         f"{configuration.q} of them have to work."
     )
     left = health.failures_left
-    console.print(health.verdict, style="red" if left < 0 or health.has_lost_data else "green" if left else "yellow")
+    style = "red" if not health.works or health.has_lost_data else "green" if left else "yellow"
+    console.print(escape(printable(health.verdict)), style=style)
     if health.loss is not None and health.loss.is_recent:
         console.print(f"[red]Data was lost:[/red] {health.loss.summary}\n  {LOSS_REMEDY}")
     elif health.loss is not None:

@@ -147,7 +147,7 @@ def found_cluster(
 ) -> Founded:
     """Return a new cluster, with fresh keys from the operating system. Nothing is written yet.
 
-    - `admins`: the administrators' names, used only for the names of their key files.
+    - `admins`: the administrators' names. A single one may have an empty name.
     - `admins_needed`: how many of them have to sign a change. It has to be more than half, and is the smallest such
       number by default.
     - `nodes`: how many nodes, 3f+1 by default.
@@ -195,6 +195,7 @@ def found_cluster(
         f=f,
         tls=tls,
         admins=tuple(key.public for key in admin_keys.values()),
+        admin_names=tuple((name, key.public) for name, key in admin_keys.items() if name),
         admins_needed=len(admins) // 2 + 1 if admins_needed is None else admins_needed,
         # A single group needs no team. Without one, clients of protocol 1 can read the configuration.
         nodes=in_teams(listed, 3 * f + 1) if count > 3 * f + 1 else listed,

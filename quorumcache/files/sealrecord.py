@@ -22,12 +22,13 @@ from quorumcache.core.messages.epochs import read_document
 from quorumcache.core.proofs.evidence import Proof, convicted_by
 from quorumcache.core.proofs.seals import Seal, Step, check_step
 from quorumcache.errors import ConfigurationError
-from quorumcache.files.disk import write_once
+from quorumcache.files.disk import replace_file, write_once
 from quorumcache.wire.codec import Unreadable, decode_whole, encode_whole
 from quorumcache.wire.keys import PUBLIC_BYTES, SIGNATURE_BYTES, verify
 
 _BEGUN: Final = "begun"
 _PROOF: Final = ".proof"
+_AGREED: Final = "agreed"
 _MADE: Final = "made"
 #: A key counts as unused for at most this many seconds after it was made. This limits the harm of restoring a record
 #: that was copied before the first start. Such a copy shows the key as unused, even if the node has made promises
@@ -53,6 +54,7 @@ class SealRecord:
 
     - `begun` names the key that the record belongs to.
     - `made` has the time when the key was made, if the record began together with the key.
+    - `agreed` has the digest of the first configuration, if the node's party has signed that.
     - `DIGEST.toml` is the successor for which the node sealed this epoch.
     - `DIGEST.seals` has the seals that prove that the next epoch has begun.
     - `DIGEST.joined`: the node has finished joining the shards that it got in the next epoch (see `joined`).
@@ -60,7 +62,9 @@ class SealRecord:
     - `DIGEST.json` is a configuration that the node knows.
     - `KEY.proof` proves that the owner of this key misbehaved.
     - `lock` is locked while a node runs with the key.
-    - `progress` counts the transactions of the node's database (storage/progress.py). Only this file is overwritten.
+    - `progress` counts the transactions of the node's database (storage/progress.py).
+
+    Only `agreed` and `progress` are overwritten.
     """
 
     def __init__(self, directory: Path, key: bytes) -> None:
@@ -85,10 +89,32 @@ class SealRecord:
         Ask this before you call `know`, which marks the key as used. Each node calls `know` when it starts. The result
         is also False if the record began later than the key, or is older than `UNUSED_S_MAX`.
         """
-        if {file.name for file in self.directory.glob("*")} != {_BEGUN, _MADE}:
+        if {file.name for file in self.directory.glob("*")} - {_AGREED} != {_BEGUN, _MADE}:
             return False
         made = (self._read(self.directory / _MADE) or "").strip()
         return made.isdecimal() and len(made) < 20 and abs(time.time() - int(made)) <= UNUSED_S_MAX
+
+    def agree(self, first: Configuration) -> None:
+        """Note the only configuration with which the node may start for the first time."""
+        self.check()
+        if self._has_run() and not self._file(first, "json").exists():
+            raise ConfigurationError(f"{self.directory}: this node has run in another cluster. Make a new party.")
+        try:
+            replace_file(self.directory / _AGREED, f"{first.digest.hex()}\n")
+        except OSError as problem:
+            raise ConfigurationError(f"{self.directory}: cannot be written: {problem.strerror}.") from None
+
+    def check_agreed(self, configuration: Configuration) -> None:
+        """Raise ConfigurationError if the node's party has signed another first configuration."""
+        agreed = (self._read(self.directory / _AGREED) or "").strip()
+        if agreed not in ("", configuration.digest.hex()) and not (configuration.previous and self._has_run()):
+            raise ConfigurationError(
+                f"the cluster file has the fingerprint {configuration.fingerprint}, and is not the one that you "
+                "signed. Start the node with that file of epoch 1: it finds later epochs by itself."
+            )
+
+    def _has_run(self) -> bool:
+        return any(self.directory.glob("*.json"))
 
     @property
     def _begun(self) -> str:

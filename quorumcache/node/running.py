@@ -142,6 +142,10 @@ class RunningNode:
         self._last_us = max(self._last_us, time.time_ns() // 1000)
         return self._last_us
 
+    def clock_ahead_us(self) -> int:
+        """Return for how long `clock_us` will stand still, because the wall clock was set back."""
+        return max(0, self._last_us - time.time_ns() // 1000)
+
     def cut(self, request: m.Request) -> SplitRequest | None:
         """Return the request in a form that `go_on` works on in pieces, or None if `handle` can answer it at once."""
         return self.membership.cut(request)
@@ -255,7 +259,9 @@ class RunningNode:
 
     def status(self) -> dict[str, Any]:
         """Return the node's status for operators, ready for JSON."""
-        status = status_of(self.lifecycle, self.storage, self._peer_watch, self.started_us, self.clock_us())
+        status = status_of(
+            self.lifecycle, self.storage, self._peer_watch, self.started_us, self.clock_us(), self.clock_ahead_us()
+        )
         status["open_files_short"] = self.server.open_files.are_short()
         return status | self._accusations.status() | self._empty_starts.status(self.clock_us())
 

@@ -13,7 +13,9 @@ from quorumcache.storage import Storage
 from quorumcache.version import VERSION
 
 
-def status_of(lifecycle: Lifecycle, storage: Storage, watch: PeerWatch, started_us: int, now_us: int) -> dict[str, Any]:
+def status_of(
+    lifecycle: Lifecycle, storage: Storage, watch: PeerWatch, started_us: int, now_us: int, clock_ahead_us: int
+) -> dict[str, Any]:
     """Return the status of a node that started at `started_us`, ready for JSON."""
     membership, repair = lifecycle.membership, lifecycle.anti_entropy
     node, configuration = membership.node, membership.node.configuration
@@ -46,6 +48,7 @@ def status_of(lifecycle: Lifecycle, storage: Storage, watch: PeerWatch, started_
         **storage.status(),
         "resumed": lifecycle.resumed,
         "clock_us": now_us,
+        "clock_ahead_s": clock_ahead_us / 1e6 if clock_ahead_us > configuration.max_skew_us else 0,
         "uptime_s": round((now_us - started_us) / 1e6, 3),
         "entries": len(slots.current),
         "bytes_used": slots.memory.bytes_used,
@@ -100,6 +103,13 @@ def _reasons_not_to_serve(status: dict[str, Any]) -> Iterator[str]:
         yield f"it does not vote yet in {status['shards_silent']} shards"
     if status.get("storage_takes_writes") is False:
         yield "its disk takes no writes"
+    # A measured offset may be wrong by half of `max_skew`.
+    offsets_s = [abs(peer["clock_offset_s"]) for peer in status["peers"].values()]
+    wrong_s = [each for each in offsets_s if each > 1.5 * status["max_skew_s"]]
+    if status["clock_ahead_s"]:
+        yield f"its time stands still for up to {status['clock_ahead_s']:.0f} s, because its machine's clock went back"
+    elif 2 * len(wrong_s) > len(offsets_s):
+        yield f"its clock differs from those of most peers by {min(wrong_s):.1f} s"
     if status["floor_ahead_s"]:
         yield f"it refuses writes for {status['floor_ahead_s']:.0f} s more, because its clock was ahead"
     if status["quorum_margin"] < 0:

@@ -5,11 +5,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Collection, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
-from quorumcache.core.config import Configuration
-from quorumcache.errors import Misuse, PermissionDenied
+from quorumcache.client import Client
+from quorumcache.core.config import Configuration, SignedConfiguration
+from quorumcache.errors import Misuse, PermissionDenied, QuorumCacheError
+from quorumcache.files.data_keys import DataKeys
 from quorumcache.files.evidence import Conviction
 from quorumcache.net.testimonies import fetch_testimonies
 from quorumcache.ops.audit import Auditor
@@ -17,7 +19,7 @@ from quorumcache.ops.blocked_keys import Disputed, disputed_keys
 from quorumcache.ops.divergence import Divergence, diverging
 from quorumcache.ops.health import Health, Problem, judge
 from quorumcache.ops.spot_check import SpotCheck, spot_check
-from quorumcache.ops.survey import NodeReport, number_of, survey_latest
+from quorumcache.ops.survey import PATIENCE, NodeReport, number_of, survey_latest
 from quorumcache.wire.keys import SigningKey
 
 #: A node needs longer to hash its shards than to report its status.
@@ -89,3 +91,18 @@ async def examine(
         known += sample.slow
     health = judge(configuration, reports, known, testimonies=testimonies, trusted_writers=trusted_writers)
     return Examination(configuration, reports, health, writers, divergence, sample, disputed)
+
+
+async def with_client(
+    found: Examination, signed: SignedConfiguration, key: SigningKey | None, *, timeout_s: float
+) -> Examination:
+    """Return `found` after a real client has tried to connect with the cluster file `signed`."""
+    if not found.health.works:
+        return found
+    is_encrypted = any(each.encryption == "client" for each in signed.configuration.namespaces)
+    data_keys = DataKeys.generate() if is_encrypted else None  # The client decrypts nothing, but needs some.
+    try:
+        async with Client(signed, key=key, timeout=PATIENCE * timeout_s, data_keys=data_keys):
+            return found
+    except QuorumCacheError as problem:
+        return replace(found, health=replace(found.health, client_problem=str(problem)))

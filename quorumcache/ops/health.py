@@ -70,7 +70,7 @@ REMEDIES: Final[dict[Kind, str]] = {
     "disk": "Make room on its disk. Its log says more.",
     "clock": (
         "Correct its clock, and check NTP on its machine. If the clock was ahead, do not restart the node: "
-        f"wait N minutes if it was N minutes ahead. Or replace the node: {_REPLACE}"
+        f"it returns by itself as soon as that is safe. Or replace the node: {_REPLACE}"
     ),
     "floor": f"Wait until it accepts writes again, or replace it: {_REPLACE}",
     "loss": (
@@ -140,6 +140,8 @@ class Health:
     #: None if too few nodes answer to tell.
     survival: Survival | None = None
     loss: Loss | None = None
+    #: Why a client could not connect with the same cluster file, or an empty string.
+    client_problem: str = ""
 
     @property
     def failures_left(self) -> int:
@@ -148,8 +150,8 @@ class Health:
 
     @property
     def works(self) -> bool:
-        """Return whether at most f nodes of each group have failed."""
-        return self.failures_left >= 0
+        """Return whether at most f nodes of each group have failed, and nothing else stops a client."""
+        return self.failures_left >= 0 and not self.client_problem
 
     @property
     def has_lost_data(self) -> bool:
@@ -159,6 +161,8 @@ class Health:
     @property
     def verdict(self) -> str:
         """Return whether the cluster works and how many more failures it survives, for people."""
+        if self.client_problem:
+            return f"It does not work for a client with this cluster file: {self.client_problem}"
         left = self.failures_left
         works = "It works, but it has lost data." if self.has_lost_data else "It works."
         if left > 0:
@@ -267,6 +271,8 @@ def _own_problems(configuration: Configuration, report: NodeReport) -> Iterator[
         yield Problem(name, "configuration", f"it works under another configuration, of epoch {epoch:g}")
     if status.get("storage_takes_writes") is False:
         yield Problem(name, "disk", "its storage takes no writes")
+    if (ahead_s := number_of(status, "clock_ahead_s")) > 0:
+        yield Problem(name, "clock", f"its time stands still, because its machine's clock went back by {ahead_s:.0f} s")
     if (ahead_s := number_of(status, "floor_ahead_s")) > 0:
         yield Problem(name, "floor", f"it refuses writes for {ahead_s:.0f} s more, because its clock was ahead")
     if count := number_of(status, "shards_recovering"):

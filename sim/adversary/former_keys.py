@@ -11,13 +11,13 @@ from quorumcache.core.node import commit
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.upkeep.received_entries import check_entry, held_of
 from quorumcache.core.proofs.certificate import exact_grant_string, grant_string, intent_string, vote_string
-from quorumcache.wire.keys import SigningKey
+from sim.world.crypto import Key
 
 
 class FormerKeys:
     """`nodes` are the keys of the nodes of the epoch `then`, in their order."""
 
-    def __init__(self, then: Configuration, nodes: Sequence[SigningKey], writer: SigningKey) -> None:
+    def __init__(self, then: Configuration, nodes: Sequence[Key], writer: Key) -> None:
         self._then = then
         self._nodes = nodes
         self._writer = writer

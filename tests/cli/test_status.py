@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Any
 
@@ -11,7 +12,7 @@ from quorumcache.cli import exit_codes
 from quorumcache.core.config import Configuration, to_toml
 from quorumcache.files.founding import read_cluster_file
 from quorumcache.net.http_server import free_ports
-from quorumcache.ops import survey
+from quorumcache.ops import examination, survey
 from quorumcache.ops.survey import NodeReport
 from quorumcache.testing import LocalCluster
 from tests.support.command_line import run
@@ -36,6 +37,7 @@ def _told(monkeypatch: pytest.MonkeyPatch, cluster: Path, *differences: dict[str
         return [NodeReport(node, well | said) for node, said in zip(configuration.nodes, given, strict=True)]
 
     monkeypatch.setattr(survey, "survey", told)
+    monkeypatch.setattr(examination, "Client", lambda *_arguments, **_options: nullcontext())
 
 
 def test_nodes_with_full_disks_are_named_and_count_as_failed(founded: Path, monkeypatch: pytest.MonkeyPatch) -> None:

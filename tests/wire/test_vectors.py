@@ -5,22 +5,32 @@ with `pytest tests/wire/test_vectors.py --update-vectors`. Such a change breaks 
 """
 
 import json
+import tomllib
+from dataclasses import replace
+from hashlib import blake2b
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Any
 
+import msgspec
 import pytest
+from nacl.signing import VerifyKey
 
 from quorumcache.core import merkle
 from quorumcache.core import messages as m
-from quorumcache.core.config import SignedConfiguration, canonical
+from quorumcache.core.config import SignedConfiguration, canonical, to_toml
 from quorumcache.core.messages.epochs import Shown, signed_of
 from quorumcache.core.model import DELETE, digest_of, header_stamp, slot_of, stamp_of, value_hash_of
 from quorumcache.core.proofs.ballots import signed_together
 from quorumcache.core.proofs.certificate import exact_grant_string, grant_string, intent_string, vote_string
 from quorumcache.core.proofs.evidence import Equivocation, SignedHeader
 from quorumcache.core.proofs.seals import Seal
+from quorumcache.errors import InvalidProof
+from quorumcache.files.key_files import write_key_file
+from quorumcache.files.proof import PROOF_FORMAT, check_proof
 from quorumcache.wire import codec, handshake
 from quorumcache.wire.frame import Sealer
+from sim.adversary.former_keys import FormerKeys
 from tests.support.batches import Draft
 from tests.support.cluster import START_US, configuration_of, key_of
 from tests.support.exact import Hand
@@ -219,7 +229,52 @@ def frame() -> dict[str, Any]:
     }
 
 
-@pytest.mark.parametrize("vectors", [model, certificate, ballots, messages, frame])
+def files() -> dict[str, Any]:
+    admin, writer, change = key_of("admin"), key_of("w1"), msgspec.structs.replace
+    first = replace(CONFIGURATION, admins=(admin.public,), admins_needed=1, admin_names=(("alice", admin.public),))
+    message = SignedConfiguration(first).signed_message
+    text = to_toml(SignedConfiguration(first, ((admin.public, admin.sign(message)),)))
+    nodes, slot = [key_of(f"node {node.index}") for node in first.nodes], slot_of(b"test", b"greeting")
+    entry = FormerKeys(first, nodes, writer).entry(slot, b"hello", START_US)
+    invalid = {
+        "another value": change(entry, salted=entry.salted.upper()),
+        "too few grants": change(entry, certificate=change(entry.certificate, grants=entry.certificate.grants[1:])),
+        "unlisted writer": FormerKeys(first, nodes, admin).entry(slot, b"hello", START_US),
+    }
+    with TemporaryDirectory() as directory:
+        write_key_file(file := Path(directory) / "key", writer, role="writer")
+        return {
+            "key_file": file.read_text(),
+            "cluster_file": text,
+            "canonical": canonical(first).decode(),
+            "signed_by_administrators": message.hex(),
+            "fingerprint": first.fingerprint,
+            "proof": msgspec.msgpack.encode([PROOF_FORMAT, text, entry]).hex(),
+            "invalid_proofs": {
+                why: msgspec.msgpack.encode([PROOF_FORMAT, text, x]).hex() for why, x in invalid.items()
+            },
+        }
+
+
+def test_the_steps_of_the_specification_lead_from_a_cluster_file_to_its_signed_bytes() -> None:
+    vectors, tag = files(), b"quorumcache configuration 1\0"
+    document = {"previous": None} | tomllib.loads(vectors["cluster_file"])
+    [signed] = document.pop("signatures")
+    text = json.dumps(document, sort_keys=True, separators=(",", ":"))
+    message = tag + blake2b(tag + text.encode(), digest_size=32).digest()
+    assert (text, message.hex(), len(message)) == (vectors["canonical"], vectors["signed_by_administrators"], 60)
+    VerifyKey(bytes.fromhex(signed["admin"])).verify(message, bytes.fromhex(signed["signature"]))
+
+
+def test_only_the_valid_proof_of_the_vectors_passes() -> None:
+    vectors = files()
+    assert check_proof(bytes.fromhex(vectors["proof"])).value == b"hello"
+    for proof in vectors["invalid_proofs"].values():
+        with pytest.raises(InvalidProof):
+            check_proof(bytes.fromhex(proof))
+
+
+@pytest.mark.parametrize("vectors", [model, certificate, ballots, messages, frame, files])
 def test_vectors(vectors: Any, request: pytest.FixtureRequest) -> None:
     """§2: the canonical encoding has not changed."""
     path = VECTORS / f"{vectors.__name__}.json"

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 
 from quorumcache.cli.admin.plan import check_not_edited, console_of
+from quorumcache.cli.exit_codes import EXIT_UNAVAILABLE
 from quorumcache.cli.options import ClusterOption, cluster_path
 
 if TYPE_CHECKING:
@@ -25,6 +26,8 @@ if TYPE_CHECKING:
     from quorumcache.ops.survey import NodeReport
 
 _STATUS_POLL_S: Final = 0.25
+#: The longest wait for nodes that a change does not need. A liar would otherwise delay each change for long.
+_BYSTANDERS_S_MAX: Final = 30.0
 
 
 def apply(
@@ -41,6 +44,9 @@ def apply(
         ),
     ] = True,
     refill_timeout: Annotated[float, typer.Option(min=1, max=86400, help="Seconds to wait for recovery.")] = 600.0,
+    accept_outage: Annotated[
+        bool, typer.Option("--accept-outage", help="Raise f, although calls fail until the new members have the data.")
+    ] = False,
 ) -> None:
     """Move a running cluster to a signed draft: its next epoch. No node has to be stopped.
 
@@ -52,6 +58,8 @@ def apply(
 
     If the draft adds a node, start that node before or after this command, with the old or the new cluster file.
     [bold]quorumcache node --key n4.key[/bold] waits for the epoch that names its key.
+
+    Exit status 3 if a node that joins or moves is not ready in time, or more than f nodes of a group.
 
     Example: [bold]quorumcache admin apply --cluster my-cluster[/bold]
     """
@@ -81,6 +89,8 @@ def apply(
         )
     elif after.digest != before.digest:
         check_not_edited(after, before, found)
+        if wait and not accept_outage:
+            check_no_outage(before, after)
         if wait and after.protocol_min > before.protocol_min:
             _check_versions(before, after.protocol_min)
         if wait and (before.nodes, before.f) != (after.nodes, after.f):
@@ -119,6 +129,21 @@ def apply(
         found.unlink()
     if wait:
         _refill(console, last or after, after, refill_timeout)
+
+
+def check_no_outage(before: Configuration, after: Configuration) -> None:
+    """Raise ConfigurationError if a higher f leaves a group with fewer than q members that have its data."""
+    from quorumcache.core.config.succession import shards_losing_quorum
+    from quorumcache.errors import ConfigurationError
+
+    if after.f > before.f and shards_losing_quorum(after, before, q=after.q):
+        raise ConfigurationError(
+            f"no node was asked to change anything: f = {after.f} needs {after.q} nodes for each call, and at most "
+            f"{before.n} have the data. So calls fail until the others have copied it. The safe steps are:\n"
+            "  1. Start all new nodes, and have the draft signed.\n"
+            "  2. Pause the applications.\n"
+            "  3. Run quorumcache admin apply --accept-outage, and resume the applications when it has ended"
+        )
 
 
 def _check_was_applied(file: Path, config: Configuration, found: Path, last: Configuration | None) -> None:
@@ -210,16 +235,20 @@ def _wait_for_recovery(console: Console, before: Configuration, after: Configura
 
     A node that is still recovering when its epoch ends cannot tell joining nodes what they need. With too many such
     nodes, the joining ones would wait for ever. Nodes that do not answer are not waited for, but `_check_groups` may
-    refuse the change because of them.
+    refuse the change because of them. A node that leaves is not waited for if q others are ready, because it may lie.
     """
     from quorumcache.cli.event_loops import run_loop
     from quorumcache.errors import Unavailable
+    from quorumcache.net.reachability import quorum_margin
     from quorumcache.ops.survey import survey
 
     end_s, next_s = time.monotonic() + timeout_s, time.monotonic() + 2.0
     while True:
         reports = run_loop(survey(before, timeout_s=5.0))
         busy = [report.node.name for report in reports if report.status and _is_behind(report.status)]
+        unready = {x.node.index for x in reports if x.status is None or x.node.name in busy}
+        if quorum_margin(before, unready) >= 0:
+            busy = [x.name for x in before.nodes if x.name in busy and after.node_by_key(x.key)]
         if not busy:
             _check_groups(before, after, {x.node.key: x.problem for x in reports if x.status is None})
             return
@@ -279,8 +308,10 @@ def _refill(console: Console, before: Configuration, after: Configuration, timeo
 
     from quorumcache.cli.event_loops import run_loop
     from quorumcache.net.link import printable
+    from quorumcache.net.reachability import quorum_margin
     from quorumcache.ops.survey import survey
 
+    concerned, enough_s = _concerned(before, after), time.monotonic() + min(timeout_s, _BYSTANDERS_S_MAX)
     end_s, said, next_s = time.monotonic() + timeout_s, "", time.monotonic() + 2.0
     while True:
         reports = run_loop(survey(after, timeout_s=5.0))
@@ -288,12 +319,16 @@ def _refill(console: Console, before: Configuration, after: Configuration, timeo
         if not waits:
             break
         text = escape(printable("; ".join(f"{name} {why}" for name, why in waits.items())))
+        unready = {info.index for info in after.nodes if info.name in waits}
+        if time.monotonic() >= enough_s and not unready & concerned and quorum_margin(after, unready) >= 0:
+            console.print(f"[yellow]The change is complete, but not all nodes are ready:[/yellow] {text}.")
+            break
         if time.monotonic() >= end_s:
             console.print(
                 f"[yellow]Recovery is not complete after {timeout_s:g} s:[/yellow] {text}. To "
-                "wait again, repeat this command."
+                "wait again, repeat this command. Stop no node before that."
             )
-            return
+            raise typer.Exit(EXIT_UNAVAILABLE)
         if text != said and time.monotonic() >= next_s:
             said, next_s = text, time.monotonic() + 5.0
             console.print(f"  waiting: {text}")
@@ -304,7 +339,19 @@ def _refill(console: Console, before: Configuration, after: Configuration, timeo
     for info in before.nodes:
         if after.node_by_key(info.key) is None:
             console.print(f"{_who(info)} left: it may be stopped now, if it still runs.")
-    console.print(f"All {len(after.nodes)} nodes are in epoch {after.epoch}.")
+    if not waits:
+        console.print(f"All {len(after.nodes)} nodes are in epoch {after.epoch}.")
+
+
+def _concerned(before: Configuration, after: Configuration) -> set[int]:
+    """Return the indices of the nodes that get new shards or another address. If that is unknown, return all."""
+    if before == after or before.shards != after.shards:
+        return {info.index for info in after.nodes}
+    found = {info.index for info in after.nodes if _has_moved(info, before) or not before.node_by_key(info.key)}
+    for old, new in set(zip(before.shard_groups, after.shard_groups, strict=True)):
+        were = {before.nodes[index].key for index in old.members}
+        found.update(index for index in new.members if after.nodes[index].key not in were)
+    return found
 
 
 def _who(info: NodeInfo) -> str:

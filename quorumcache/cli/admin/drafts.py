@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import shlex
+import sys
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, TypeAlias
 
 import typer
 
+from quorumcache.cli.admin.apply import apply, check_no_outage
 from quorumcache.cli.admin.plan import console_of, show_plan
 from quorumcache.cli.admin.revocation import show_losses
+from quorumcache.cli.admin.sign import add_signature
 from quorumcache.errors import ConfigurationError, Misuse
 
 if TYPE_CHECKING:
@@ -19,13 +22,8 @@ if TYPE_CHECKING:
 OutOption: TypeAlias = Annotated[
     Path | None, typer.Option("--out", "-o", help="The draft's file. Default: next.toml beside cluster.toml.")
 ]
-SignedOption: TypeAlias = Annotated[
-    Path | None,
-    typer.Option(
-        "--signed",
-        help="The directory that records what the key signed. Default: beside the key file.",
-        show_default=False,
-    ),
+ApplyOption: TypeAlias = Annotated[
+    Path | None, typer.Option(metavar="KEY_FILE", help="Also sign with the only administrator's key, and apply.")
 ]
 WriterArgument: TypeAlias = Annotated[str, typer.Argument(metavar="WRITER", help="The writer's name.")]
 
@@ -39,12 +37,18 @@ def given(**options: int | str | None) -> dict[str, int | str]:
 
 
 def draft_change(
-    file: Path, config: Configuration, after: Configuration, out: Path | None, key: Path | None = None
+    file: Path,
+    config: Configuration,
+    after: Configuration,
+    out: Path | None,
+    apply_with: Path | None,
+    key: Path | None = None,
 ) -> None:
     """Write the draft `after` to its file, unless the file already has that draft.
 
     If the file has another draft, raise ConfigurationError, because that one may carry signatures. Only a draft that
     can never be completed is replaced. The writer's `key` is for counting what a revocation drops.
+    With the administrator's key `apply_with`, also sign and apply the draft. A user at a terminal is asked first.
     """
     from rich.markup import escape
 
@@ -60,6 +64,8 @@ def draft_change(
         after = replace(after, grace_us=(after.grace_us + 1) % (after.op_time_us + 1))
     check_successor(after, config)
     check_distinct(after, config)
+    if apply_with is not None:
+        _check_one_step(config, after)
     target = file.with_name("next.toml") if out is None else out
     draft = SignedConfiguration(after)
     found = read_draft(target) if target.exists() else None
@@ -74,23 +80,19 @@ def draft_change(
         )
     show_plan(draft, config, target, file)
     show_losses(file, config, after, key)
+    if apply_with is not None:
+        add_signature(draft, target, file, apply_with, None, asks=sys.stdin.isatty())
+        apply(target, file)
+        return
     command = shlex.join(["quorumcache", "admin", "sign", str(target), "--cluster", str(file)])
     console_of().print(f"\nNothing has changed yet. Next, each administrator: {escape(command)} --key ADMIN_KEY_FILE")
 
 
-def record_at(key: Path, signed: Path | None) -> Path:
-    """Return the directory that records what an administrator's key signed.
+def _check_one_step(config: Configuration, after: Configuration) -> None:
+    """Raise an error if one signature and a plain `apply` cannot complete the change."""
+    from quorumcache.core.proofs.seals import check_movable
 
-    Raises Misuse if the key is not in a file and the user named no directory. A default would depend on the directory
-    in which the command runs, so the key could forget what it signed.
-    """
-    from quorumcache.files.signing import record_of
-
-    if signed is not None:
-        return signed
-    if str(key).startswith(("env:", "fd:")):
-        raise Misuse(
-            "the record of a key's signatures is beside its file, and this key comes from no file. Name the record's "
-            "directory with --signed, and always use the same one: without its record, a key can split the cluster"
-        )
-    return record_of(key)
+    if (config.admins_needed, after.admins) != (1, config.admins):
+        raise Misuse("this change needs several signatures. Leave out --apply-with, and use admin sign and admin apply")
+    check_movable(after, config)
+    check_no_outage(config, after)

@@ -6,7 +6,7 @@ from typing import Annotated, TypeAlias
 
 import typer
 
-from quorumcache.cli.admin.drafts import OutOption, draft_change, given
+from quorumcache.cli.admin.drafts import ApplyOption, OutOption, draft_change, given
 from quorumcache.cli.admin.plan import current
 from quorumcache.cli.options import ClusterOption
 from quorumcache.core.config.rules import TYPES
@@ -28,7 +28,12 @@ def add_namespace(
     namespace: NamespaceArgument,
     kind: Annotated[str, typer.Option("--type", help=f"One of {', '.join(TYPES)}.")] = "register",
     writers: Annotated[str, typer.Option(metavar="WRITER+...", help="Its writers. * is every writer.")] = "*",
-    readers: Annotated[str, typer.Option(metavar="WRITER+...", help="Its readers. * is every writer.")] = "anyone",
+    readers: Annotated[
+        str | None,
+        typer.Option(
+            metavar="WRITER+...", help="Its readers. * is every writer. Default: anyone, but * among parties."
+        ),
+    ] = None,
     value_bytes_max: ValueBytesOption = None,
     ttl_s_max: TtlOption = None,
     quota_bytes: QuotaOption = None,
@@ -37,6 +42,7 @@ def add_namespace(
     encrypt: Annotated[bool, typer.Option("--encrypt", help="Clients encrypt the values.")] = False,
     hide_keys: Annotated[bool, typer.Option("--hide-keys", help="With --encrypt: clients hide the keys too.")] = False,
     out: OutOption = None,
+    apply_with: ApplyOption = None,
     cluster: ClusterOption = None,
 ) -> None:
     """Draft another namespace. You cannot change its type, mode or encryption later.
@@ -44,7 +50,11 @@ def add_namespace(
     Example: [bold]quorumcache admin add-namespace carts --type map --writers shop --ttl-s-max 86400[/bold]
     """
     from quorumcache.core.config import NamespaceInfo, amend
+    from quorumcache.core.config.parties import parties_in
 
+    file, config = current(cluster)
+    if readers is None:
+        readers = "*" if parties_in(config) else "anyone"
     space = NamespaceInfo(
         namespace,
         kind,
@@ -58,8 +68,7 @@ def add_namespace(
         encryption="client" if encrypt else "none",
         hide_keys=hide_keys,
     )
-    file, config = current(cluster)
-    draft_change(file, config, amend.add_namespace(config, space), out)
+    draft_change(file, config, amend.add_namespace(config, space), out, apply_with)
 
 
 def set_namespace(
@@ -69,6 +78,7 @@ def set_namespace(
     quota_bytes: QuotaOption = None,
     ack: AckOption = None,
     out: OutOption = None,
+    apply_with: ApplyOption = None,
     cluster: ClusterOption = None,
 ) -> None:
     """Draft new limits for a namespace. Limits that you do not name stay as they are.
@@ -79,7 +89,7 @@ def set_namespace(
 
     settings = given(value_bytes_max=value_bytes_max, ttl_s_max=ttl_s_max, quota_bytes=quota_bytes, ack=ack)
     file, config = current(cluster)
-    draft_change(file, config, amend.set_namespace(config, namespace, **settings), out)
+    draft_change(file, config, amend.set_namespace(config, namespace, **settings), out, apply_with)
 
 
 def set_quota(
@@ -88,6 +98,7 @@ def set_quota(
         int, typer.Argument(metavar="BYTES", min=0, help="The limit in each node's memory; 0 for no quota.")
     ],
     out: OutOption = None,
+    apply_with: ApplyOption = None,
     cluster: ClusterOption = None,
 ) -> None:
     """Draft a new quota for a namespace.
@@ -97,7 +108,7 @@ def set_quota(
     from quorumcache.core.config import amend
 
     file, config = current(cluster)
-    draft_change(file, config, amend.set_quota(config, namespace, quota_bytes), out)
+    draft_change(file, config, amend.set_quota(config, namespace, quota_bytes), out, apply_with)
 
 
 def remove_namespace(
@@ -107,6 +118,7 @@ def remove_namespace(
         typer.Option("--empty-the-cache", help="Drop the entries of ALL namespaces. Works with older versions too."),
     ] = False,
     out: OutOption = None,
+    apply_with: ApplyOption = None,
     cluster: ClusterOption = None,
 ) -> None:
     """Draft that a namespace is removed, with its entries. The other namespaces keep theirs.
@@ -118,4 +130,6 @@ def remove_namespace(
     from quorumcache.core.config import amend
 
     file, config = current(cluster)
-    draft_change(file, config, amend.remove_namespace(config, namespace, empty_the_cache=empty_the_cache), out)
+    draft_change(
+        file, config, amend.remove_namespace(config, namespace, empty_the_cache=empty_the_cache), out, apply_with
+    )

@@ -34,9 +34,50 @@ def current(cluster: Path | None) -> tuple[Path, Configuration]:
     return file, read_cluster_file(file).configuration
 
 
-def short(keys: tuple[bytes, ...]) -> str:
-    """Return the beginnings of administrators' keys as text, or "nobody"."""
-    return ", ".join(x.hex()[:16] for x in keys) or "nobody"
+def short(config: Configuration, keys: tuple[bytes, ...]) -> str:
+    """Return these administrators of `config` as text, or "nobody"."""
+    return ", ".join(map(config.admin_text, keys)) or "nobody"
+
+
+def show_configuration(config: Configuration) -> None:
+    """Print all that a configuration says."""
+    from rich.markup import escape
+    from rich.table import Table
+
+    from quorumcache.cli.formatting import bytes_text, time_text
+
+    console = console_of()
+    end = f"valid until {time_text(config.valid_until_us)}" if config.valid_until_us else "no end date"
+    console.print(
+        f"Cluster [bold]{escape(config.cluster_id)}[/bold], epoch {config.epoch}, digest {config.digest.hex()}\n"
+        f"f = {config.f}, {config.shards} shards; {config.admins_needed} of {len(config.admins)} administrators sign\n"
+        f"TLS is {'on' if config.tls else 'off'}; max_skew {config.max_skew_us / 1e6:g} s, op_time "
+        f"{config.op_time_us / 1e6:g} s, grace {config.grace_us / 1e6:g} s; {end}\n"
+    )
+    table = Table("what", "name", "key", "", box=None, padding=(0, 2, 0, 0), header_style="dim")
+    table.columns[2].min_width = 64  # Never shorten keys, even in a narrow terminal, because people copy them.
+    for admin_key in config.admins:
+        table.add_row("administrator", config.admin_name(admin_key), admin_key.hex(), "")
+    for node in config.nodes:
+        place = (
+            escape(node.address),
+            node.zone,
+            f"weight {node.weight}" if node.weight != 1 else "",
+            f"team {node.team}" if node.team else "",
+        )
+        table.add_row("node", node.name, node.key.hex(), " ".join(filter(None, place)))
+    for writer in config.writers:
+        table.add_row("writer", writer.name, writer.key.hex(), writer.status)
+    for space in config.namespaces:
+        quota = f", quota {bytes_text(space.quota_bytes)}" if space.quota_bytes else ""
+        size = f", values up to {bytes_text(space.value_bytes_max)}" if space.value_bytes_max else ""
+        ttl = f", ttl up to {space.ttl_s_max} s" if space.ttl_s_max else ""
+        mode = f", mode {space.mode}, ack {space.ack}" if space.mode == "primary" else f", mode {space.mode}"
+        sealed = ", encrypted by clients" if space.encryption == "client" else ""
+        hidden = ", keys hidden" if space.hide_keys else ""
+        table.add_row("namespace", space.name, "", f"{space.type}{mode}{quota}{size}{ttl}{sealed}{hidden}")
+    console.print(table)
+    show_rights(config)
 
 
 def show_rights(config: Configuration) -> None:
@@ -64,7 +105,12 @@ def show_rights(config: Configuration) -> None:
 
 
 def check_not_edited(draft: Configuration, config: Configuration, file: Path) -> None:
-    """Raise ConfigurationError if `file`, which has `draft`, looks like an edited copy of the cluster file."""
+    """Raise ConfigurationError if `file`, which has `draft`, is an edited cluster file, or skips an epoch."""
+    if draft.cluster_id == config.cluster_id and draft.epoch > config.epoch + 1:
+        raise ConfigurationError(
+            f"{file} does not follow epoch {config.epoch}, but epoch {draft.epoch - 1}: your cluster file is outdated. "
+            "Update it, and try again: quorumcache admin fetch"
+        )
     if draft.previous == config.previous and draft.cluster_id == config.cluster_id and draft != config:
         raise ConfigurationError(
             f"{file} does not follow epoch {config.epoch}. If it is an edited copy of the cluster file, rename it to "
@@ -78,7 +124,8 @@ def show_plan(draft: SignedConfiguration, config: Configuration, file: Path, clu
     from rich.markup import escape
 
     from quorumcache.core.config import warnings_of
-    from quorumcache.core.config.succession import changes, check_successor
+    from quorumcache.core.config.parties import parties_in, risks_for_parties
+    from quorumcache.core.config.succession import changes, check_successor, shards_losing_quorum
     from quorumcache.core.proofs.seals import check_movable
 
     after = draft.configuration
@@ -91,8 +138,13 @@ def show_plan(draft: SignedConfiguration, config: Configuration, file: Path, clu
     )
     for line in changes(after, config):
         console.print(f"  {escape(line)}")
-    before = set(warnings_of(config))
-    for warning in warnings_of(after):
+    before, now = warnings_of(config), warnings_of(after)
+    if parties_in(config):
+        before, now = before + risks_for_parties(config), now + risks_for_parties(after)
+    if count := shards_losing_quorum(after, config, q=after.q):
+        consent = ". admin apply needs --accept-outage" if after.f > config.f else ""
+        now.append(f"in {count} shards, reads miss and writes fail until the joining nodes have the data{consent}")
+    for warning in now:
         if warning not in before:
             console.print(f"  [yellow]Warning:[/yellow] {escape(warning)}")
     if 1 < len(after.admins) == after.admins_needed and len(config.admins) > config.admins_needed:
@@ -129,7 +181,7 @@ def show_signatures(signed: SignedConfiguration, config: Configuration, cluster_
     what = "all that are needed" if found.complete else f"{missing} more needed"
     if found.missing_before != found.missing_own:
         what = f"missing: {found.missing_before} of the present administrators, {found.missing_own} of the new list"
-    console_of().print(f"  signed by {short(found.signed)}; {what}")
+    console_of().print(f"  signed by {short(config, found.signed)}; {what}")
     if not found.complete:
         _show_obstacles(signed, found.signed, config, cluster_file)
     return found.complete
@@ -152,12 +204,14 @@ def _show_obstacles(
     by, lacking = withdrawals.by(digest), withdrawals.lacking(digest)
     if not lacking:
         console.print(
-            f"  [yellow]Withdrawn[/yellow] by {short(by)}: it can never be completed. Administrators who signed it may "
-            "sign another draft, also one with the same change"
+            f"  [yellow]Withdrawn[/yellow] by {short(config, by)}: it can never be completed. Administrators who "
+            "signed it may sign another draft, also one with the same change"
         )
         return
     if by:
-        console.print(f"  withdrawn by {short(by)}; after {lacking} more withdrawal(s) it can never be completed")
+        console.print(
+            f"  withdrawn by {short(config, by)}; after {lacking} more withdrawal(s) it can never be completed"
+        )
     elsewhere: dict[bytes, Path] = {}
     for file, other in drafts_beside(cluster_file, config).items():
         if other.configuration.digest == digest or withdrawals.is_withdrawn(other.configuration.digest):
@@ -174,7 +228,7 @@ def _show_obstacles(
     if len(config.admins) - len(by) - len(bound) < config.admins_needed:
         first = str(elsewhere[bound[0]])
         command = shlex.join(["quorumcache", "admin", "withdraw", first, "--cluster", str(cluster_file)])
-        signed_what = ", ".join(f"{short((key,))} signed {escape(str(elsewhere[key]))}" for key in bound)
+        signed_what = ", ".join(f"{short(config, (key,))} signed {escape(str(elsewhere[key]))}" for key in bound)
         console.print(
             f"  [yellow]It cannot be completed at the moment:[/yellow] {signed_what}. To let them sign this draft, "
             f"the other administrators have to withdraw {escape(first)}: {escape(command)} --key ADMIN_KEY_FILE"

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Annotated, TypeAlias
 
 import typer
 
-from quorumcache.cli.admin.drafts import OutOption, WriterArgument, draft_change
+from quorumcache.cli.admin.drafts import ApplyOption, OutOption, WriterArgument, draft_change
 from quorumcache.cli.admin.plan import current
 from quorumcache.cli.options import ClusterOption
 
@@ -50,6 +50,7 @@ def set_limits(
         ),
     ],
     out: OutOption = None,
+    apply_with: ApplyOption = None,
     cluster: ClusterOption = None,
 ) -> None:
     """Draft new limits for a writer. Limits that you do not name stay as they are.
@@ -61,10 +62,16 @@ def set_limits(
 
     file, config = current(cluster)
     wanted = dict.fromkeys(LIMIT_NAMES, 0) if limits == "none" else limits_of(writer, [limits])
-    draft_change(file, config, amend.set_limits(config, writer, wanted), out)
+    draft_change(file, config, amend.set_limits(config, writer, wanted), out, apply_with)
 
 
-def add_right(who: WhoArgument, rights: RightsArgument, out: OutOption = None, cluster: ClusterOption = None) -> None:
+def add_right(
+    who: WhoArgument,
+    rights: RightsArgument,
+    out: OutOption = None,
+    apply_with: ApplyOption = None,
+    cluster: ClusterOption = None,
+) -> None:
     """Draft more rights for writers. Their present rights stay.
 
     Example: [bold]quorumcache admin add-right bob read+write:orders/incoming/ delete:orders/drafts/[/bold]
@@ -72,11 +79,15 @@ def add_right(who: WhoArgument, rights: RightsArgument, out: OutOption = None, c
     from quorumcache.core.config import amend
 
     file, config = current(cluster)
-    draft_change(file, config, _each(amend.add_right, config, who, rights), out)
+    draft_change(file, config, _each(amend.add_right, config, who, rights), out, apply_with)
 
 
 def remove_right(
-    who: WhoArgument, rights: RightsArgument, out: OutOption = None, cluster: ClusterOption = None
+    who: WhoArgument,
+    rights: RightsArgument,
+    out: OutOption = None,
+    apply_with: ApplyOption = None,
+    cluster: ClusterOption = None,
 ) -> None:
     """Draft that writers lose rights.
 
@@ -87,7 +98,7 @@ def remove_right(
     from quorumcache.core.config import amend
 
     file, config = current(cluster)
-    draft_change(file, config, _each(amend.remove_right, config, who, rights), out)
+    draft_change(file, config, _each(amend.remove_right, config, who, rights), out, apply_with)
 
 
 def set_writers(
@@ -99,6 +110,7 @@ def set_writers(
         ),
     ],
     out: OutOption = None,
+    apply_with: ApplyOption = None,
     cluster: ClusterOption = None,
 ) -> None:
     """Draft a new list of the writers who may write and delete in a whole namespace. add-right can allow others.
@@ -109,7 +121,7 @@ def set_writers(
     from quorumcache.core.config import amend
 
     file, config = current(cluster)
-    draft_change(file, config, amend.set_writers(config, *readers_in(namespace)), out)
+    draft_change(file, config, amend.set_writers(config, *readers_in(namespace)), out, apply_with)
 
 
 def set_readers(
@@ -122,6 +134,7 @@ def set_readers(
         ),
     ],
     out: OutOption = None,
+    apply_with: ApplyOption = None,
     cluster: ClusterOption = None,
 ) -> None:
     """Draft a new list of the clients that may read a whole namespace. add-right can allow others.
@@ -132,7 +145,7 @@ def set_readers(
     from quorumcache.core.config import amend
 
     file, config = current(cluster)
-    draft_change(file, config, amend.set_readers(config, *readers_in(namespace)), out)
+    draft_change(file, config, amend.set_readers(config, *readers_in(namespace)), out, apply_with)
 
 
 def _each(

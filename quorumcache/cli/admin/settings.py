@@ -8,7 +8,7 @@ from typing import Annotated
 
 import typer
 
-from quorumcache.cli.admin.drafts import OutOption, draft_change, given
+from quorumcache.cli.admin.drafts import ApplyOption, OutOption, draft_change, given
 from quorumcache.cli.admin.plan import current
 from quorumcache.cli.options import ClusterOption
 from quorumcache.errors import Misuse
@@ -27,6 +27,7 @@ def set_cluster(
         int | None, typer.Option(help="Drop all entries that were written in epochs below this number.")
     ] = None,
     out: OutOption = None,
+    apply_with: ApplyOption = None,
     cluster: ClusterOption = None,
 ) -> None:
     """Draft new settings for the whole cluster. Settings that you do not name stay as they are.
@@ -38,10 +39,10 @@ def set_cluster(
     grace_us = None if grace_ms is None else 1000 * grace_ms
     settings = given(f=f, shards=shards, admins_needed=admins_needed, grace_us=grace_us, oldest_epoch=oldest_epoch)
     file, config = current(cluster)
-    draft_change(file, config, amend.set_cluster(config, **settings), out)
+    draft_change(file, config, amend.set_cluster(config, **settings), out, apply_with)
 
 
-def form_teams(out: OutOption = None, cluster: ClusterOption = None) -> None:
+def form_teams(out: OutOption = None, apply_with: ApplyOption = None, cluster: ClusterOption = None) -> None:
     """Draft one step towards full teams. The nodes of a team serve the same shards, which makes writes cheaper.
 
     Sign and apply the draft. Repeat this until the command says that the teams are full.
@@ -51,10 +52,10 @@ def form_teams(out: OutOption = None, cluster: ClusterOption = None) -> None:
     from quorumcache.core.config import amend
 
     file, config = current(cluster)
-    draft_change(file, config, amend.form_teams(config), out)
+    draft_change(file, config, amend.form_teams(config), out, apply_with)
 
 
-def accept_loss(out: OutOption = None, cluster: ClusterOption = None) -> None:
+def accept_loss(out: OutOption = None, apply_with: ApplyOption = None, cluster: ClusterOption = None) -> None:
     """Draft that blocked exact keys can be written again, as after more than f nodes of a group lost their memory.
 
     Nodes cannot know whether the remaining values of such keys are the latest ones, so they refuse to change them. With
@@ -70,12 +71,13 @@ def accept_loss(out: OutOption = None, cluster: ClusterOption = None) -> None:
     from quorumcache.core.config import amend
 
     file, config = current(cluster)
-    draft_change(file, config, amend.accept_loss(config), out)
+    draft_change(file, config, amend.accept_loss(config), out, apply_with)
 
 
 def draft(
     edited: Annotated[Path, typer.Argument(help="A copy of cluster.toml that you have edited.")],
     out: OutOption = None,
+    apply_with: ApplyOption = None,
     cluster: ClusterOption = None,
 ) -> None:
     """Draft all changes in an edited copy of cluster.toml. Leave its epoch and its signatures as they are.
@@ -97,4 +99,4 @@ def draft(
     if wanted == config:
         raise Misuse(f"{edited} changes nothing: it has the same settings as {file}")
     successor = replace(wanted, epoch=config.epoch + 1, previous=config.digest)
-    draft_change(file, config, replace(successor, removal_epoch=removal_epoch_for(successor, config)), out)
+    draft_change(file, config, replace(successor, removal_epoch=removal_epoch_for(successor, config)), out, apply_with)

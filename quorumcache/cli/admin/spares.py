@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Annotated, Final, TypeAlias
 
 import typer
 
-from quorumcache.cli.admin.drafts import SignedOption, record_at
 from quorumcache.cli.admin.plan import current, show_spares
+from quorumcache.cli.admin.records import SignedOption, record_at
 from quorumcache.cli.admin.withdraw import signed_another
 from quorumcache.cli.options import ClusterOption, names_in
 from quorumcache.errors import Misuse

@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from quorumcache.cli.admin.drafts import SignedOption, record_at
 from quorumcache.cli.admin.plan import console_of, current, short, show_plan, show_spares
+from quorumcache.cli.admin.records import SignedOption, record_at
 from quorumcache.cli.options import ClusterOption
 from quorumcache.errors import ConfigurationError, Misuse
 
@@ -154,7 +154,7 @@ def withdraw(
     withdrawals = Withdrawals(file, config)
     lacking = withdrawals.lacking(digest)
     console = console_of()
-    console.print(f"\nWithdrawn by {short(withdrawals.by(digest))}: {escape(str(written))}")
+    console.print(f"\nWithdrawn by {short(config, withdrawals.by(digest))}: {escape(str(written))}")
     if lacking:
         console.print(
             f"  after {lacking} more withdrawal(s) it can never be completed. "

@@ -238,12 +238,13 @@ def _source(config: Configuration, wanted: Permission) -> str:
     return f"as one of the {what} of {wanted.namespace}; quorumcache admin set-{what} says who they are"
 
 
-def add_admin(config: Configuration, key: bytes, *, needed: int | None = None) -> Configuration:
+def add_admin(config: Configuration, key: bytes, *, needed: int | None = None, name: str = "") -> Configuration:
     """Add an administrator. `needed` is how many have to sign from then on.
 
     Without `needed`, the number stays, unless it has to rise to be more than half.
     """
-    return _with_admins(config, (*config.admins, key), needed)
+    after = _with_admins(config, (*config.admins, key), needed)
+    return replace(after, admin_names=(*after.admin_names, (name, key))) if name else after
 
 
 def remove_admin(config: Configuration, key: bytes, *, needed: int | None = None) -> Configuration:
@@ -261,13 +262,16 @@ def replace_admin(config: Configuration, key: bytes, new: bytes) -> Configuratio
         raise fault(
             "admins", f"{key.hex()} is not one of the {len(config.admins)}; to see them: quorumcache admin show"
         )
-    return _with_admins(config, tuple(new if other == key else other for other in config.admins), config.admins_needed)
+    admins = tuple(new if other == key else other for other in config.admins)
+    names = tuple((name, new if other == key else other) for name, other in config.admin_names)
+    return successor_of(config, admins=admins, admin_names=names)
 
 
 def _with_admins(config: Configuration, admins: tuple[bytes, ...], needed: int | None) -> Configuration:
     if needed is None:
         needed = min(max(config.admins_needed, len(admins) // 2 + 1), len(admins))
-    return successor_of(config, admins=admins, admins_needed=needed)
+    names = tuple((name, key) for name, key in config.admin_names if key in admins)
+    return successor_of(config, admins=admins, admin_names=names, admins_needed=needed)
 
 
 def add_node(

@@ -67,6 +67,7 @@ def from_document(document: dict[str, object]) -> Configuration:
         tls=top.boolean("tls", True),
         rights=tuple(_right(table) for table in top.tables("rights", RIGHTS_MAX, [])),
         admins=tuple(_hex(key, at) for key, at in top.texts("admins", ADMINS_MAX)),
+        admin_names=tuple(_admin_name(table) for table in top.tables("admin_names", ADMINS_MAX, [])),
         admins_needed=top.integer("admins_needed"),
         nodes=tuple(_node(index, table) for index, table in enumerate(top.tables("nodes", NODES_MAX))),
         writers=tuple(_writer(table) for table in top.tables("writers", WRITERS_MAX, [])),
@@ -149,6 +150,12 @@ def _toml(value: object) -> str:
         line = f"[{', '.join(items)}]"
         return line if len(line) <= 80 else "[\n" + "".join(f"    {item},\n" for item in items) + "]"
     return json.dumps(value)
+
+
+def _admin_name(table: "_Table") -> tuple[str, bytes]:
+    pair = table.text("name"), table.data("key")
+    table.done()
+    return pair
 
 
 def _node(index: int, table: "_Table") -> NodeInfo:

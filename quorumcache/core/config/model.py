@@ -63,6 +63,8 @@ class Configuration:
     loss_accepted_epoch: int = 0
     #: The last epoch that removed a namespace and kept the entries of the others, or 0.
     removal_epoch: int = 0
+    #: Pairs of a name and an administrator's key. An administrator need not have a name.
+    admin_names: tuple[tuple[str, bytes], ...] = ()
 
     def __post_init__(self) -> None:
         rules.check_name("cluster_id", self.cluster_id)
@@ -82,6 +84,7 @@ class Configuration:
         rules.check_range("valid_until_us", self.valid_until_us, 0, rules.INTEGER_MAX)
 
         rules.check_admins(self.admins, self.admins_needed)
+        rules.check_admin_names(self.admin_names)
         rules.check_nodes(self.nodes, self.f, self.shards)
         rules.check_writers(self.writers)
         rules.check_namespaces(self.namespaces, self.writers, self.n)
@@ -106,7 +109,7 @@ class Configuration:
     @property
     def protocol_min(self) -> int:
         """Return the earliest version of the protocol that can read this configuration."""
-        if self.removal_epoch:
+        if self.removal_epoch or self.admin_names:
             return 5
         return 2 if self.loss_accepted_epoch or self.has_teams else 1
 
@@ -119,6 +122,19 @@ class Configuration:
     def digest(self) -> bytes:
         """Return the BLAKE2b-256 hash of ``b"quorumcache configuration 1\\0"`` and the canonical bytes."""
         return blake2b(CONFIGURATION_TAG + canonical(self), digest_size=DIGEST_BYTES).digest()
+
+    @property
+    def fingerprint(self) -> str:
+        """Return the first 128 bits of the digest, in groups that people can read to each other."""
+        return self.digest[:16].hex("-", 2)
+
+    def admin_name(self, key: bytes) -> str:
+        """Return the name of an administrator, or an empty string."""
+        return next((name for name, named in self.admin_names if named == key), "")
+
+    def admin_text(self, key: bytes) -> str:
+        """Return the beginning of an administrator's key, with its name if it has one."""
+        return f"{name} ({key.hex()[:16]})" if (name := self.admin_name(key)) else key.hex()[:16]
 
     @cached_property
     def groups(self) -> dict[bytes, Group]:
@@ -302,6 +318,8 @@ def to_document(config: Configuration) -> dict[str, object]:
         later["loss_accepted_epoch"] = config.loss_accepted_epoch
     if config.removal_epoch:
         later["removal_epoch"] = config.removal_epoch
+    if config.admin_names:
+        later["admin_names"] = [{"name": name, "key": key.hex()} for name, key in config.admin_names]
     if config.rights:
         later["rights"] = [
             {"writers": list(x.writers), "namespace": x.namespace, "may": list(x.may), "prefix": x.prefix}

@@ -63,6 +63,16 @@ def check_admins(admins: Sequence[bytes], admins_needed: int) -> None:
     check_range("admins_needed", admins_needed, len(admins) // 2 + 1, len(admins))
 
 
+def check_admin_names(names: Sequence[tuple[str, bytes]]) -> None:
+    """Raise ConfigurationError unless the administrators' names and their keys are valid and distinct."""
+    check_range("admin_names (how many)", len(names), 0, ADMINS_MAX)
+    for index, (name, key) in enumerate(names):
+        check_name(f"admin_names[{index}].name", name)
+        check_bytes(f"admin_names[{index}].key", key, KEY_BYTES)
+    _check_distinct("admin_names, name", (name for name, _ in names))
+    _check_keys("admin_names, key", names)
+
+
 def check_nodes(nodes: Sequence[NodeInfo], f: int, shards: int) -> None:
     """Raise ConfigurationError unless the nodes are valid, distinct, and enough for `f`."""
     check_range("nodes (how many)", len(nodes), 3 * f + 1, NODES_MAX)
@@ -75,7 +85,7 @@ def check_nodes(nodes: Sequence[NodeInfo], f: int, shards: int) -> None:
             raise fault(f"{at}.index", f"{node.index}, but the node is number {index} in the list")
         check_name(f"{at}.name", node.name)
         check_bytes(f"{at}.key", node.key, KEY_BYTES)
-        _check_address(f"{at}.address", node.address)
+        check_address(f"{at}.address", node.address)
         if node.zone:
             check_name(f"{at}.zone", node.zone)
         check_range(f"{at}.weight", node.weight, 1, WEIGHT_MAX)
@@ -174,7 +184,8 @@ def check_name(field: str, name: str) -> None:
         raise fault(field, f"{name[:80]!r} is not allowed; 1 to 64 of the characters a-z A-Z 0-9 _ . -")
 
 
-def _check_address(field: str, address: str) -> None:
+def check_address(field: str, address: str) -> None:
+    """Raise ConfigurationError unless `address` is host:port, or empty."""
     match = _HOST_AND_PORT.fullmatch(address)
     if address and (match is None or not 1 <= int(match[1]) <= 65_535):
         raise fault(field, f"{address[:80]!r} is not allowed; host:port with a port of 1 to 65535, or empty")

@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 from itertools import pairwise
 
 from quorumcache.core.config.model import Configuration, SignedConfiguration
-from quorumcache.core.config.parts import Limits, NamespaceInfo, WriterInfo
+from quorumcache.core.config.parts import Limits, NamespaceInfo, NodeInfo, WriterInfo
 from quorumcache.core.config.permissions import limit_changes, right_changes
 from quorumcache.core.config.rules import ADMINS_MAX, fault
 from quorumcache.core.model import Verify
@@ -256,11 +256,7 @@ def changes(successor: Configuration, after: Configuration) -> tuple[str, ...]:
         lines.append(
             f"all nodes and clients have to speak protocol {successor.protocol_min}: see docs/operate/upgrade.md"
         )
-    if (successor.admins, successor.admins_needed) != (after.admins, after.admins_needed):
-        lines += _members(
-            "administrator", [x.hex()[:16] for x in after.admins], [x.hex()[:16] for x in successor.admins]
-        )
-        lines.append(f"signatures needed: {successor.admins_needed} of {len(successor.admins)}")
+    lines += _admins(successor, after)
     for node in after.nodes:
         if successor.node_by_key(node.key) is None:
             lines.append(f"node {node.name} ({node.key.hex()[:16]}) leaves")
@@ -270,24 +266,28 @@ def changes(successor: Configuration, after: Configuration) -> tuple[str, ...]:
         if old is None:
             first = ", once the leaving node at that address is stopped" if node.address in taken else ""
             where = node.address or "an unknown address"
-            lines.append(f"node {node.name} ({node.key.hex()[:16]}) joins, at {where}{first}")
-        elif (old.name, old.address, old.zone, old.weight) != (node.name, node.address, node.zone, node.weight):
-            lines.append(f"node {old.name} changes its name, address, zone or weight: {_node_text(node)}")
+            lines.append(f"node {node.name} ({node.key.hex()[:16]}) joins, at {where}{first}; {place_text(node)}")
+            continue
+        for name in ("name", "address", "zone", "weight"):
+            if (was := getattr(old, name)) != (now := getattr(node, name)):
+                lines.append(f"node {old.name} changes its {name}: {was or 'none'} -> {now or 'none'}")
     lines += _teams(successor, after)
     lines += _many_change(successor, after)
     lines += _writers(successor.writers, after.writers)
     lines += _namespaces(successor.namespaces, after.namespaces)
     lines += right_changes(successor, after)
+    if after.namespaces and successor.namespaces and after.namespaces[0].name != successor.namespaces[0].name:
+        lines.append(f"clients that name no namespace use {successor.namespaces[0].name}")
     if not lines and replace(successor, epoch=after.epoch, previous=after.previous) != after:
         lines.append("only the order in which nodes, writers or namespaces are listed changes")
     return tuple(lines)
 
 
-def shards_losing_quorum(successor: Configuration, after: Configuration) -> int:
+def shards_losing_quorum(successor: Configuration, after: Configuration, *, q: int = 0) -> int:
     """Return in how many shards more than f members change at once.
 
     New members need answers of q old members. In these shards fewer than q stay, so the members that leave have to
-    answer too.
+    answer too. `q` defaults to the quorum of `after`.
     """
     if all_nodes_rejoin(successor, after):
         return 0
@@ -295,7 +295,7 @@ def shards_losing_quorum(successor: Configuration, after: Configuration) -> int:
     for old, new in zip(after.shard_groups, successor.shard_groups, strict=True):
         keys = {after.nodes[member].key for member in old.members}
         stay = sum(successor.nodes[member].key in keys for member in new.members)
-        count += stay < after.q
+        count += stay < (q or after.q)
     return count
 
 
@@ -341,13 +341,21 @@ def _namespaces(now: Iterable[NamespaceInfo], before: Iterable[NamespaceInfo]) -
     return [f"namespace {name} leaves: its entries are dropped" for name in old] + lines
 
 
-def _node_text(node: object) -> str:
-    return ", ".join(str(getattr(node, name)) for name in ("name", "address", "zone", "weight"))
+def place_text(node: NodeInfo) -> str:
+    """Return the zone and the weight of `node` in words."""
+    return f"{f'zone {node.zone}' if node.zone else 'no zone'}, weight {node.weight}"
 
 
-def _members(what: str, before: Iterable[str], now: Iterable[str]) -> list[str]:
-    old, new = dict.fromkeys(before), dict.fromkeys(now)
-    return [f"{what} {x} leaves" for x in old if x not in new] + [f"{what} {x} is new" for x in new if x not in old]
+def _admins(successor: Configuration, after: Configuration) -> list[str]:
+    lines = [f"administrator {after.admin_text(key)} leaves" for key in after.admins if key not in successor.admins]
+    for key in successor.admins:
+        if key not in after.admins:
+            lines.append(f"administrator {successor.admin_text(key)} is new")
+        elif (name := successor.admin_name(key)) != after.admin_name(key):
+            lines.append(f"administrator {after.admin_text(key)} gets {f'the name {name}' if name else 'no name'}")
+    if (successor.admins, successor.admins_needed) != (after.admins, after.admins_needed):
+        lines.append(f"signatures needed: {successor.admins_needed} of {len(successor.admins)}")
+    return lines
 
 
 _STATUS_WORDS = {

@@ -30,6 +30,7 @@ from sim.product.stage import Stage
 _CHECKER: Final = "former-keys"
 #: A correct node is this late in the last calls, so that clients have to look at the liar's answers.
 _DELAY_US: Final = 120_000
+_BLOCKED_S: Final = 20.0
 _HOUR_US: Final = 3_600_000_000
 #: Nobody writes the first of these keys after epoch 1, and the last one never.
 _TARGETS: Final = ("old", "busy", "absent")
@@ -53,6 +54,8 @@ class _Forger:
         keys = [node.machine.key for node in cluster.nodes]
         self._keys = FormerKeys(cluster.signed.configuration, keys, FastKey("leaked"))
         self._back_then_us = cluster.stage.world.now_us
+        #: A forged entry would discredit the lock beside it, so one slot gets none.
+        self._only_locked = slot_of(b"exact", self._draw.choice(_TARGETS).encode())
         self.liar = self._draw.randrange(len(keys))
 
     async def attack(self) -> None:
@@ -64,7 +67,11 @@ class _Forger:
             for entry in [self._forge(space, name) for space in _FORGED_SPACES for name in _TARGETS]:
                 slot, instances = header_slot(entry.header), node.slots.instances
                 request: m.Request = commit_of(sessions.new_id(), digest, entry)
-                if instances is not None and instances.of(slot) and self._draw.random() < 0.5:
+                if (
+                    instances is not None
+                    and instances.of(slot)
+                    and (slot == self._only_locked or self._draw.random() < 0.3)
+                ):
                     lock = self._keys.lock(entry, entry.stamp)
                     instances.put(slot, Instance(lock.ballot, b"", lock))
                     ballot = stamp_of(max(self._cluster.stage.world.now_us, entry.time_us + 1), helper.public, 1)
@@ -161,7 +168,11 @@ async def run(stage: Stage) -> None:
     liar = cluster.nodes[forger.liar].machine
     liar.behaviour = _ConfirmsNothing(liar.key.sign)
     for call in calls:
-        await programs.insist(partial(with_late_node, call))
+        try:
+            await asyncio.wait_for(programs.insist(partial(with_late_node, call)), _BLOCKED_S)
+        except TimeoutError:
+            stage.report.verdict(_CHECKER, f"a forgery blocks the key {call.args[-2:]}")
+            return
     liar.behaviour = None  # It reports its forgeries to its successor.
     await cluster.replace([forger.liar])
     forger.check_nodes()

@@ -181,7 +181,7 @@ def _set(*path: Any, to: Any) -> Callable[[dict[str, Any]], None]:
 
 
 BAD: list[tuple[Callable[[dict[str, Any]], None], str]] = [
-    (_set("colour", to=1), r"colour: unknown field; allowed here: admins, admins_needed, cluster_id"),
+    (_set("colour", to=1), r"colour: unknown field; allowed here: admin_names, admins, admins_needed, cluster_id"),
     (
         _set("nodes", 3, "wieght", to=1),
         r"nodes\[3\]\.wieght: unknown field; allowed here: address, key, name",

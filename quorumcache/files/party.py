@@ -1,0 +1,114 @@
+"""A party's directory with its secret keys, and the public file that the party hands over.
+
+All three keys sign that file. So an edit is noticed, and nobody can claim the key of another party.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Final
+
+from quorumcache.core.config.parties import Party
+from quorumcache.core.config.rules import check_address, check_name
+from quorumcache.errors import ConfigurationError
+from quorumcache.files.disk import replace_file
+from quorumcache.files.founding import KEYS_DIRECTORY, admin_key_path, node_key_path, writer_key_path
+from quorumcache.files.key_files import read_key_file, write_key_file
+from quorumcache.files.sealrecord import SealRecord, record_beside
+from quorumcache.files.text_file import NotText, read_text
+from quorumcache.wire.keys import PUBLIC_BYTES, SIGNATURE_BYTES, SigningKey, verify
+
+_PARTY_FORMAT: Final = "quorumcache party 1"
+_KEY_PATHS: Final = {"node": node_key_path, "admin": admin_key_path, "writer": writer_key_path}
+_PARTY_FIELDS: Final = ["name", "address", *_KEY_PATHS, *(f"{role} signature" for role in _KEY_PATHS)]
+_PARTY_CHARS_MAX: Final = 1 << 14
+
+
+def create_party(directory: Path, name: str, address: str) -> Path:
+    """Make a party's missing keys, write its public file, and return that file's path.
+
+    A second call keeps the keys, and may correct the address. Raises ConfigurationError and KeyFileError.
+    """
+    _check_place(name, address)
+    if (other := _name_in(directory)) not in (None, name):
+        raise ConfigurationError(f"{directory}: has the keys of {other}. Each party needs a directory of its own")
+    file = directory / f"{name}.party"
+    try:
+        (directory / KEYS_DIRECTORY).mkdir(mode=0o700, parents=True, exist_ok=True)
+        keys = [_own_key(path_of(directory, name), role) for role, path_of in _KEY_PATHS.items()]
+        values = [name, address, *(key.public.hex() for key in keys)]
+        values += [key.sign(_signed_string(values)).hex() for key in keys]
+        lines = [f"{field}: {value}\n" for field, value in zip(_PARTY_FIELDS, values, strict=True)]
+        replace_file(file, "".join([f"{_PARTY_FORMAT}\n", *lines]))
+    except OSError as problem:
+        raise ConfigurationError(f"{directory}: cannot be written: {problem.strerror}.") from None
+    return file
+
+
+def read_party(file: Path) -> Party:
+    """Return the party in a public file. Raises ConfigurationError, which names the file."""
+    try:
+        lines = [" ".join(line.split()) for line in read_text(file, _PARTY_CHARS_MAX).splitlines() if line.strip()]
+    except OSError as problem:
+        raise ConfigurationError(f"{file}: cannot be read: {problem.strerror}.") from None
+    except NotText as problem:
+        raise ConfigurationError(f"{file}: is not a party's file: {problem}") from None
+    if lines[:1] != [_PARTY_FORMAT]:
+        is_secret = any(line.startswith("secret:") for line in lines)
+        what = "is a secret key, which must never leave its machine" if is_secret else "is not a party's file"
+        raise ConfigurationError(f"{file}: {what}. Use the file NAME.party that quorumcache party new writes")
+    pairs = [line.partition(":") for line in lines[1:]]
+    values = [value.strip() for _, _, value in pairs]
+    if [field.strip() for field, _, _ in pairs] != _PARTY_FIELDS or not _is_signed(values):
+        raise ConfigurationError(
+            f"{file}: was edited or damaged, so its signatures do not fit. Its party has to run quorumcache party new"
+        )
+    try:
+        _check_place(values[0], values[1])
+    except ConfigurationError as problem:
+        raise ConfigurationError(f"{file}: {problem}") from None
+    return Party(values[0], values[1], *map(bytes.fromhex, values[2:5]))
+
+
+def own_party(directory: Path) -> Party:
+    """Return the party whose secret keys are in `directory`. Raises ConfigurationError and KeyFileError."""
+    if (name := _name_in(directory)) is None:
+        raise ConfigurationError(f"{directory}: has no keys of a party. Name the directory of quorumcache party new")
+    party = read_party(file := directory / f"{name}.party")
+    for role, path_of in _KEY_PATHS.items():
+        if read_key_file(path_of(directory, name), role=role).public != getattr(party, role):
+            raise ConfigurationError(f"{file}: does not have your keys. Write it again with quorumcache party new")
+    return party
+
+
+def _name_in(directory: Path) -> str | None:
+    return min((x.stem.removeprefix("node-") for x in (directory / KEYS_DIRECTORY).glob("node-*.key")), default=None)
+
+
+def _check_place(name: str, address: str) -> None:
+    check_name("name", name)
+    check_address("address", address)
+    if not address:
+        raise ConfigurationError("a party needs the HOST:PORT at which the others reach its node")
+
+
+def _own_key(path: Path, role: str) -> SigningKey:
+    if path.exists():
+        return read_key_file(path, role=role)
+    write_key_file(path, key := SigningKey.generate(), role=role)
+    if role == "node":
+        SealRecord(record_beside(path), key.public).begin(is_new=True)
+    return key
+
+
+def _signed_string(values: list[str]) -> bytes:
+    return "\0".join([_PARTY_FORMAT, *values[:5]]).encode()
+
+
+def _is_signed(values: list[str]) -> bool:
+    try:
+        pairs = [(bytes.fromhex(key), bytes.fromhex(sig)) for key, sig in zip(values[2:5], values[5:], strict=True)]
+    except ValueError:
+        return False
+    sizes, message = (PUBLIC_BYTES, SIGNATURE_BYTES), _signed_string(values)
+    return all((len(key), len(sig)) == sizes and verify(key, message, sig) for key, sig in pairs)
