@@ -121,7 +121,7 @@ class NodeServer:
         self._listener = Listener(host, port, context=context, for_sessions=True)
         self.sessions_count = 0
         #: Open sessions of clients and nodes that speak only earlier versions of the protocol.
-        self._outdated_count = 0
+        self.outdated_count = 0
         self.sessions_refused_count = 0
         #: The reason for the last refusal, for the log.
         self.last_refusal = ""
@@ -149,7 +149,7 @@ class NodeServer:
         return {
             "open": self.sessions_count,
             "clients": self._admission.clients_count,
-            "outdated": self._outdated_count,
+            "outdated": self.outdated_count,
             "refused": self.sessions_refused_count,
             "broken": self.sessions_broken_count,
         }
@@ -272,7 +272,7 @@ class NodeServer:
                     admission.enter_extra(client, websocket, give_up)
                 else:
                     admission.enter(client)
-                self._outdated_count += PROTOCOL not in protocols
+                self.outdated_count += PROTOCOL not in protocols
                 await self._serve(websocket, channel, connection)
         except Unreadable as fault:
             # The client caused this error, so only its session ends.
@@ -291,7 +291,7 @@ class NodeServer:
                     admission.leave_extra(client, websocket)
                 else:
                     admission.leave(client)
-                self._outdated_count -= PROTOCOL not in protocols
+                self.outdated_count -= PROTOCOL not in protocols
             self._sockets.discard(websocket)
             connection.on_large = None
             self._large.discard(connection)

@@ -333,6 +333,7 @@ class RunningNode:
                         task.result()
                 if self.node.slots.frozen:
                     self._thaw()
+                self.node.has_outdated_sessions = self.server.outdated_count > 0
                 self.lifecycle.tick(self.clock_us())
                 self._tasks.update()
                 self._tasks.check()

@@ -15,6 +15,7 @@ from quorumcache.core.config import Configuration
 from quorumcache.core.config.model import EXACT
 from quorumcache.core.model import PUT, slot_parts
 from quorumcache.core.types import FIELD_TYPES
+from quorumcache.core.types.counter import writers_of
 from quorumcache.core.types.siblings import SIBLINGS_OF_WRITER_MAX
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.runtime.outcomes import check_written
@@ -174,7 +175,9 @@ class Restorer:
             return "expired"
         if pages is None:
             return "damaged"
-        writers = {entry.certificate.writer for entry in key.entries} | {page.writer for page in pages}
+        writers = {x for entry in key.entries for x in writers_of(entry.header, entry.salted)} | {
+            page.writer for page in pages
+        }
         if excluded := writers.intersection(self._distrusted):
             self.excluded |= excluded
             return "revoked"

@@ -36,6 +36,7 @@ from quorumcache.core.model import (
 )
 from quorumcache.core.types import FIELD_TYPES
 from quorumcache.core.types.base import base_slot_of, is_base_slot
+from quorumcache.core.types.counter import writers_of
 from quorumcache.driver.exact.transaction import read_versions
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.runtime.outcomes import check_written, error_of
@@ -94,8 +95,8 @@ async def count_losses(
             if not isinstance(found, Found):
                 operations.check_miss(found, strict=not operations.configuration.is_primary(slot))
                 continue
-            headers = (found.header, *(header for header, _ in found.fields or ()))
-            is_lost = any(header_writer(header) in writers for header in headers)
+            entries = ((found.header, found.salted), *(found.fields or ()))
+            is_lost = any(writer in writers for entry in entries for writer in writers_of(*entry))
             losses.lost += is_lost or (operations.is_exact and await _has_page_of(reader, found, writers))
             losses.examined += 1
         show(f"{operations.namespace}: looked at {losses.examined:,} keys")
@@ -207,7 +208,7 @@ class Keeper:
         return [self._epoch_of(entry) for entry in doubted if entry.header not in saved]
 
     def _theirs(self, entries: Sequence[Entry]) -> list[Entry]:
-        return [entry for entry in entries if entry.certificate.writer == self._writer]
+        return [entry for entry in entries if self._writer in writers_of(entry.header, entry.salted)]
 
     def _note(self, operations: Operations, slot: bytes, result: Result) -> None:
         if _is_visible(operations, slot):
@@ -441,7 +442,7 @@ class Keeper:
         operations, entries = reader.operations, (await reader.read_one(key.slot)).entries
         if not entries or self._theirs(entries) or operations.left_s(key.content.expires_at_us) is None:
             return False
-        is_own = all(entry.certificate.writer == operations.writer for entry in entries)
+        is_own = all(writers_of(entry.header, entry.salted) == [operations.writer] for entry in entries)
         if is_own and await rewrite.unfinished_fields(operations, key) is not None:
             return False
         now = rewrite.value_of_fields(operations, key._replace(entries=entries))

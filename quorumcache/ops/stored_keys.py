@@ -18,10 +18,14 @@ from quorumcache.core.client.outcome import Found, Listed, Missed, Outcome
 from quorumcache.core.client.transaction.marks import Seen, seen_in
 from quorumcache.core.client.transaction.runner import Callback
 from quorumcache.core.config import Configuration, SignedConfiguration
-from quorumcache.core.model import Entry, Malformed, header_slot, header_stamp, slot_of
+from quorumcache.core.model import Entry, Malformed, header_is_delete, header_slot, header_stamp, slot_of
 from quorumcache.core.proofs.certificate import Verifier
 from quorumcache.core.types import FIELD_TYPES
 from quorumcache.core.types.base import field_slot, generation_of, name_field
+from quorumcache.core.types.checkpoints import (
+    is_checkpoint,
+)
+from quorumcache.core.types.siblings import visible
 from quorumcache.driver.listing import Listing, Pages
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.runtime.backoff import backoff_s
@@ -230,19 +234,26 @@ class KeyReader:
         kind = FIELD_TYPES[self.operations.type]
         members = self._sessions.configuration.group_of(header_slot(base.header)).members
         newest: dict[bytes, Entry] = {}
-        read = set(wanted)
+        read, slots = set(wanted), set(map(header_slot, wanted))
+        shown = visible(wanted) if kind.replaces else []
+
+        def counts(entry: Entry) -> bool:
+            """Leave out what the read does not lead to. It may be void, or only this node may vouch for it."""
+            if entry.header in read:
+                return True
+            if is_checkpoint(entry.header) or self._verifier.is_orphan(entry.certificate, entry.position):
+                return False
+            return header_slot(entry.header) in slots or any(kind.replaced(raw, (entry.header,)) for raw in shown)
 
         def is_covered(header: bytes) -> bool:
             if (entry := newest.get(header_slot(header))) is not None:
                 return entry.stamp >= header_stamp(header)
-            return kind.replaced(header, (other.header for other in newest.values()))
+            return header_is_delete(header) or kind.replaced(header, (other.header for other in newest.values()))
 
         for node in random.sample(members, len(members)):
             async for entry in self._fields_at(node, base):
-                if entry.header not in read and self._verifier.is_orphan(entry.certificate, entry.position):
-                    continue  # Only this node vouches for the field.
                 slot = header_slot(entry.header)
-                if slot not in newest or newest[slot].stamp < entry.stamp:
+                if counts(entry) and (slot not in newest or newest[slot].stamp < entry.stamp):
                     newest[slot] = entry
             if all(map(is_covered, wanted)):
                 return [newest[slot] for slot in sorted(newest)]

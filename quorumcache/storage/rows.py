@@ -23,8 +23,9 @@ from quorumcache.storage.interface import Identity
 from quorumcache.storage.progress import Progress
 
 #: Format 2 has the column `gone` in the table `shards`, and exact entries may share a batch (`granted_together`).
-#: In format 3, exact entries may be packed (`Held.packed`). `upgrade` converts older databases.
-DATABASE_FORMAT: Final = 3
+#: In format 3, exact entries may be packed (`Held.packed`). Format 4 has checkpoints of keys with fields, separate
+#: floors for plain and exact entries, and lapsed locks. `upgrade` converts older databases.
+DATABASE_FORMAT: Final = 4
 #: Queries for values are padded to one of these sizes, so that only a few statements have to be prepared.
 _VALUES_COUNTS: Final = (1, 8, 64, 512)
 _SUM_MASK: Final = (1 << 63) - 1
@@ -416,7 +417,7 @@ def read_about(database: sqlite3.Connection) -> tuple[int, Identity]:
     if len(found) != 1:
         raise Damaged("it does not name its node")
     number, raw, crc = found[0]
-    if number not in (1, 2, DATABASE_FORMAT) or not isinstance(raw, bytes) or crc != _crc((number,), raw):
+    if number not in range(1, DATABASE_FORMAT + 1) or not isinstance(raw, bytes) or crc != _crc((number,), raw):
         raise Damaged("its format is unknown, or the name of its node is unreadable")
     return number, _identity_of(raw)
 

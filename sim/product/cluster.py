@@ -35,7 +35,9 @@ def signed_by_admin(configuration: Configuration) -> SignedConfiguration:
 class Cluster:
     """A running cluster with a namespace of each common type. `quota_bytes` limits the exact one."""
 
-    def __init__(self, stage: Stage, name: str = "main", *, quota_bytes: int = 0) -> None:
+    def __init__(
+        self, stage: Stage, name: str = "main", *, quota_bytes: int = 0, more: Sequence[NamespaceInfo] = ()
+    ) -> None:
         self.stage = stage
         self._draw = stage.world.random(f"cluster {name}")
         node_keys = [FastKey(f"{name} {number}") for number in range(_NODES)]
@@ -56,6 +58,7 @@ class Cluster:
                 NamespaceInfo("maps", type="map"),
                 NamespaceInfo("sets", type="set"),
                 NamespaceInfo("counters", type="counter"),
+                *more,
             ),
             writers=tuple(WriterInfo(writer, FastKey(writer).public) for writer in _WRITER_NAMES),
         )

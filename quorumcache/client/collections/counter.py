@@ -7,14 +7,10 @@ from typing import ClassVar, Final
 from quorumcache.client.collections.handle import Handle, Snapshot, generation_text
 from quorumcache.client.collections.strictness import always_strict
 from quorumcache.core.types import FIELD_TYPES
-from quorumcache.driver.runtime.increments import Adder
 from quorumcache.driver.values.arguments import integer_of
 
 #: The largest amount of one increment. The sum of all increments in flight then cannot overflow a field's totals.
 AMOUNT_MAX: Final = 1 << 46
-#: How many counters a client remembers. In each counter, the client writes its totals to a field of its own. If it adds
-#: to a counter that it has forgotten, it starts another field.
-ADDERS_MAX: Final = 4096
 _COUNTER: Final = FIELD_TYPES["counter"]
 
 
@@ -35,15 +31,7 @@ class CounterHandle(Handle):
             return
         if not engine.window.take():
             await engine.window.wait()
-        adders = self._operations.connection.adders
-        adder = adders.get(self._base)
-        if adder is None:
-            if len(adders) >= ADDERS_MAX:
-                idle = next((slot for slot, other in adders.items() if other.is_idle), None)
-                if idle is not None:
-                    del adders[idle]
-            adder = adders[self._base] = Adder(engine, self._base)
-        await adder.add(amount, expires_at_us)
+        await self._operations.connection.adders.of(engine, self._base).add(amount, expires_at_us)
 
     increment = add
 

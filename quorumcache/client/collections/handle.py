@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Sequence
 from typing import Any, ClassVar, Final, NamedTuple
 
 from quorumcache.client.collections.strictness import always_strict
-from quorumcache.core.client.outcome import Found, Missed, Outcome
+from quorumcache.core.client.fields.generations import only_if_present
+from quorumcache.core.client.outcome import NO_PERMISSION, Failed, Found, Missed, Outcome, Written
 from quorumcache.core.model import DELETE, KIND_AT, PUT, header_expires_at
 from quorumcache.core.types.base import (
+    KEY_IS_FULL,
     NAME_BYTES_MAX,
+    ROOM_COMES,
     FieldEntry,
     field_name,
     field_of,
@@ -19,9 +23,9 @@ from quorumcache.core.types.base import (
 )
 from quorumcache.core.types.ranges import COUNT, Range
 from quorumcache.driver.namespace.operations import Operations
-from quorumcache.driver.runtime.engine import Token
+from quorumcache.driver.runtime.engine import Token, now_us
 from quorumcache.driver.runtime.outcomes import check_all_written, check_written
-from quorumcache.driver.values.arguments import Duration, Key, integer_of
+from quorumcache.driver.values.arguments import Duration, Key, integer_of, seconds_of
 from quorumcache.errors import InvalidKey, Misuse
 
 Name = str | bytes
@@ -31,6 +35,9 @@ FieldChange = tuple[bytes, int, bytes, bytes | Callable[[bytes], bytes]]
 FIELDS_IN_CALL_MAX: Final = 65_536
 #: The default number of fields in a page of `scan`.
 PAGE: Final = 1000
+#: A write to a full key waits this many times the age at which a checkpoint drops waste.
+_ROOM_WAIT_FACTOR: Final = 4
+_ROOM_PAUSE_S: Final = 0.5
 #: A field that no writer can create.
 _NO_FIELD: Final = b"\0"
 
@@ -172,10 +179,34 @@ class Handle:
         if len(changes) > FIELDS_IN_CALL_MAX:
             raise Misuse(f"{len(changes)} fields in one call; at most {FIELDS_IN_CALL_MAX} are allowed: split it")
         outcomes = await self._write(changes, 0, await self._operations.expiry(self._ttl))
+        if any(type(outcome) is not Written for outcome in outcomes):
+            outcomes = await self._after_refusals(changes, list(outcomes))
         if len(outcomes) == 1:
             check_written(outcomes[0])
         else:
             check_all_written(list(names), outcomes)
+
+    async def _remove(self, names: Sequence[Name]) -> None:
+        slots = [field_slot(self._base, name_field(self._name(name))) for name in names]
+        await self._change([(slot, DELETE, b"", only_if_present) for slot in slots], names)
+
+    async def _after_refusals(self, changes: Sequence[FieldChange], outcomes: list[Outcome]) -> list[Outcome]:
+        """Return the final outcomes. Repeat the writes for which a checkpoint will make room, for a bounded time."""
+        operations, configuration = self._operations, self._operations.configuration
+        wait_s = _ROOM_WAIT_FACTOR * (configuration.op_time_us + 3 * configuration.max_skew_us) / 1e6
+        timeout = operations.settings.timeout
+        end_us = now_us() + 1e6 * (wait_s if timeout is None else min(wait_s, seconds_of(timeout, "timeout")))
+        if refused := [i for i in _denied(outcomes, KEY_IS_FULL) if changes[i][1] == DELETE]:
+            # A full key has no room for the tombstone of an absent name, and needs none.
+            fields = await self._read_fields([field_name(field_of(changes[i][0])) for i in refused])
+            for i, field in zip(refused, fields, strict=True):
+                outcomes[i] = Missed(0) if field is None else outcomes[i]
+        while (refused := _denied(outcomes, ROOM_COMES)) and now_us() + 1e6 * _ROOM_PAUSE_S < end_us:
+            await asyncio.sleep(_ROOM_PAUSE_S)
+            again = await self._write([changes[i] for i in refused], 0, await operations.expiry(self._ttl))
+            for i, outcome in zip(refused, again, strict=True):
+                outcomes[i] = outcome
+        return [Written(b"") if type(outcome) is Missed else outcome for outcome in outcomes]
 
     async def _write(
         self, changes: Sequence[FieldChange], expires_at_us: int, base_expires_at_us: int
@@ -188,6 +219,11 @@ class Handle:
 
     def _name(self, name: Name) -> bytes:
         return name_bytes(name, self.type)
+
+
+def _denied(outcomes: list[Outcome], reason: str) -> list[int]:
+    """Return the places of the writes that nodes have denied for `reason`. None of them has taken effect."""
+    return [i for i, x in enumerate(outcomes) if type(x) is Failed and x.kind == NO_PERMISSION and reason in x.detail]
 
 
 def live_field(outcome: Outcome | None) -> FieldEntry | None:

@@ -87,11 +87,8 @@ class MapHandle(SharedHandle):
         await self._change(changes, list(items))
 
     async def remove(self, *names: Name) -> None:
-        """Remove names, whether they are there or not. A removed name still counts among the key's 65,536 fields."""
-        wanted = distinct_keys(names)
-        await self._change(
-            [(field_slot(self._base, name_field(self._name(name))), DELETE, b"", b"") for name in wanted], wanted
-        )
+        """Remove names, whether they are there or not. This never creates the key."""
+        await self._remove(distinct_keys(names))
 
     def _items(self, fields: list[tuple[bytes, bytes]]) -> dict[str, Any]:
         found = {name_of(header_slot(entry[0])): entry for entry in fields if entry[0][KIND_AT] != DELETE}

@@ -21,11 +21,12 @@ class SetHandle(SharedHandle):
 
     async def add(self, *elements: Name) -> None:
         """Add `elements` in one batch. When this returns, every reader sees them."""
-        await self._put(PUT, elements)
+        wanted = list(dict.fromkeys(elements))
+        await self._change([(field_slot(self._base, name_field(self._name(x))), PUT, b"", b"") for x in wanted], wanted)
 
     async def remove(self, *elements: Name) -> None:
-        """Remove elements, whether they are there or not. A removed one still counts among the key's 65,536 fields."""
-        await self._put(DELETE, elements)
+        """Remove elements, whether they are there or not. This never creates the key."""
+        await self._remove(list(dict.fromkeys(elements)))
 
     @always_strict
     async def contains(self, element: Name, *, strict: bool = True) -> bool:
@@ -55,12 +56,6 @@ class SetHandle(SharedHandle):
         """Return all elements with the key's generation, or None if the key does not exist."""
         found = await self._found()
         return None if found is None else Snapshot(_members(found.fields or []), generation_text(found))
-
-    async def _put(self, kind: int, elements: tuple[Name, ...]) -> None:
-        wanted = list(dict.fromkeys(elements))
-        await self._change(
-            [(field_slot(self._base, name_field(self._name(element))), kind, b"", b"") for element in wanted], wanted
-        )
 
 
 def _members(fields: list[tuple[bytes, bytes]]) -> set[str]:

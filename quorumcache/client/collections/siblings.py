@@ -13,7 +13,7 @@ from quorumcache.client.collections.strictness import always_strict
 from quorumcache.core.model import PUT, header_slot, header_time, header_writer
 from quorumcache.core.types import FIELD_TYPES
 from quorumcache.core.types.base import FieldEntry, field_slot, highest
-from quorumcache.core.types.siblings import SIBLING_FIELD_BYTES, Siblings, encode_seen, standing
+from quorumcache.core.types.siblings import SIBLING_FIELD_BYTES, Siblings, encode_seen, visible
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.values.arguments import Duration, Key
 from quorumcache.errors import InvalidValue, Misuse, PermissionDenied
@@ -164,7 +164,7 @@ class SiblingsHandle(Handle):
 
     def _values_in(self, fields: list[FieldEntry], skip_unreadable: bool) -> Values:
         operations, by_header, siblings = self._operations, dict(highest(fields).values()), []
-        for raw in standing(by_header):
+        for raw in visible(by_header):
             writer = operations.configuration.rights_table.name_of(header_writer(raw))
             try:
                 value = operations.serializer.loads(operations.decrypt(header_slot(raw), raw, by_header[raw]))

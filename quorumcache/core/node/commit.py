@@ -5,7 +5,7 @@ from __future__ import annotations
 from quorumcache.core import messages as m
 from quorumcache.core.messages.verification import check_leaves, check_position
 from quorumcache.core.model import SLOT_WITHOUT_METADATA_AT, STAMP_AT, Header, Malformed, digest_of, stamp_time
-from quorumcache.core.node import exact, fields, misbehaviour, primary
+from quorumcache.core.node import checkpoints, exact, fields, misbehaviour, primary
 from quorumcache.core.node.state import NodeState
 from quorumcache.core.node.store import bulk
 from quorumcache.core.node.store.held import Held, Promise
@@ -173,7 +173,7 @@ def _store_fast(
 
 
 def _note_code(node: NodeState, code: int, header: Header, codes: bytearray, floors: list[int]) -> None:
-    if code == m.OK and header.metadata and fields.is_contested(node, header):
-        code = m.RECOVERING
+    if code == m.OK and header.metadata:
+        code = m.RECOVERING if fields.is_contested(node, header) else checkpoints.confirmation(node, header)
     codes.append(code)
     floors.append(node.slots.floor_of(header.slot) if code == m.EVICTED else 0)

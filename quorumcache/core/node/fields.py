@@ -1,7 +1,7 @@
 """The node's rules for keys with fields: prepare, commit and reads (§6).
 
 A node stores a field only under its key's current generation, and drops a key only as a whole. A node that reports a
-generation therefore has every field that it ever stored under it.
+generation therefore has every field that it ever stored under it, except those that its checkpoint makes void.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from quorumcache.core.model import (
     slot_parts,
     stamp_time,
 )
-from quorumcache.core.node import misbehaviour
+from quorumcache.core.node import checkpoints, misbehaviour
 from quorumcache.core.node.state import NodeState
 from quorumcache.core.node.store.field_keys import Key, value_of_range
 from quorumcache.core.node.store.held import Held, Promise
@@ -27,7 +27,9 @@ from quorumcache.core.node.store.slots import Slots
 from quorumcache.core.types.base import (
     GENERATION_BYTES,
     KEY_FIELDS_MAX,
+    KEY_IS_FULL,
     KEY_SIZE_MAX,
+    ROOM_COMES,
     FieldType,
     base_fault,
     base_slot_of,
@@ -35,6 +37,10 @@ from quorumcache.core.types.base import (
     is_base_slot,
     rank_of,
 )
+from quorumcache.core.types.checkpoints import (
+    is_checkpoint_slot,
+)
+from quorumcache.core.types.counter import writers_of
 from quorumcache.core.types.digests import PACKED_BYTES_EACH, bucket_of, pack
 from quorumcache.core.types.ranges import range_of
 
@@ -109,13 +115,27 @@ def refusal_of(node: NodeState, kind: FieldType, wanted: Promise, now_us: int) -
         return m.Refusal(position, m.DENIED, 0, None, fault)
     if key is None or not is_current:
         return None
-    if held is None and not kind.fits(
-        header, [field.header for field in key.fields.values()] if kind.replaces else key.fields
-    ):
-        return m.Refusal(position, m.DENIED, 0, None, kind.full_detail)
-    if key.size + len(header.raw) + header.size > KEY_SIZE_MAX:
-        return m.Refusal(position, m.DENIED, 0, None, f"the key would have more than {KEY_SIZE_MAX} bytes")
-    return None
+    if checkpoints.is_void(kind, key, header.raw) or checkpoints.is_doomed(kind, key, header):
+        return m.Refusal(position, m.DENIED, 0, None, "a checkpoint has ended this client's field: try again")
+    fault = _lack_of_room(kind, key, header, held)
+    return m.Refusal(position, m.DENIED, 0, None, fault) if fault else None
+
+
+def _lack_of_room(kind: FieldType, key: Key, header: Header, held: Held | None) -> str:
+    """Return why a field does not fit into its key, or an empty string. An entry that frees room always fits."""
+    growth = len(header.raw) + header.size - (0 if held is None else held.size)
+    if held is None and not kind.fits(header, list(key.headers()) if kind.replaces else key.fields):
+        fault = kind.full_detail
+    elif growth > 0 and key.size + growth > KEY_SIZE_MAX and growth > _replaced_bytes(kind, key, header):
+        fault = f"the key would have more than {KEY_SIZE_MAX} bytes"
+    else:
+        return ""
+    return KEY_IS_FULL + fault + (ROOM_COMES if key.removed_count else "")
+
+
+def _replaced_bytes(kind: FieldType, key: Key, header: Header) -> int:
+    others = key.fields.values() if kind.replaces else ()
+    return sum(other.size for other in others if kind.replaced(other.header, (header.raw,)))
 
 
 def _refusal_to_begin(node: NodeState, wanted: Promise, key: Key | None, now_us: int) -> m.Refusal | None:
@@ -212,35 +232,74 @@ def store(node: NodeState, kind: FieldType, header: Header, held: Held, now_us: 
             return m.NO_BASE
         if generation < key.generation or key.is_deleted:
             return m.OTHER
-        if before is not None and stamp <= before.stamp:
-            if stamp == before.stamp:
-                misbehaviour.accuse_both_certified(node, before, held)
-            return m.OK
-        if kind.replaces and kind.replaced(header.raw, [field.header for field in key.fields.values()]):
-            if slots.frozen and slot in slots.open:
-                return m.COMMIT_FULL
-            # The field is not stored, so only the barrier keeps its stamp from being promised again.
-            key.raise_barrier(header.time_us)
-            slots.settle_promises(slot, stamp, rank)
-            return m.OK
+        if (code := _code_if_outdated(node, kind, key, header, held, now_us)) is not None:
+            return code
     if not slots.store(slot, held, now_us):
         return m.COMMIT_FULL
     here = slots.open.get(slot)
     if here is not None and here[0].header.digest != held.digest:
         misbehaviour.check_against_promises(node, header, held, here)
     slots.settle_promises(slot, stamp, rank)
-    if kind.replaces and slot != base_slot:
-        key = slots.keys[base_slot]
-        for other in [s for s, field in key.fields.items() if s != slot and kind.replaced(field.header, (header.raw,))]:
-            slots.replace_field(other)
+    if is_checkpoint_slot(slot):
+        checkpoints.stored(node, base_slot)
+    elif key is not None and slot != base_slot:
+        if before is not None:
+            _note_replaced(node, key, before.header, header.time_us)
+        if kind.replaces:
+            for other, field in list(key.fields.items()):
+                if other != slot and kind.replaced(field.header, (header.raw,)):
+                    _note_replaced(node, key, field.header, header.time_us)
+                    slots.replace_field(other)
+        if key.wear is not None and checkpoints.is_doomed(kind, key, header):
+            key.wear.is_unsure = True
+        slots.note_waste(base_slot)
     return m.OK
 
 
-def outline(node: NodeState, request: m.Outline, now_us: int) -> m.Reply:
+def _code_if_outdated(
+    node: NodeState, kind: FieldType, key: Key, header: Header, held: Held, now_us: int
+) -> int | None:
+    """Return the commit code for a field of the key's generation that is void or replaced. Otherwise None."""
+    slots, slot, stamp = node.slots, header.slot, header.stamp
+    before = slots.current.get(slot)
+    if is_checkpoint_slot(slot):
+        is_revoked = any(map(node.configuration.is_revoked, writers_of(header.raw, held.salted)))
+        return m.REVOKED if is_revoked or (before is not None and stamp <= before.stamp) else None
+    if checkpoints.is_void(kind, key, header.raw):
+        return m.OK if header.kind == DELETE else m.REVOKED
+    if before is not None and stamp <= before.stamp:
+        if stamp == before.stamp:
+            misbehaviour.accuse_both_certified(node, before, held)
+        _note_replaced(node, key, header.raw, before.time_us)
+        return m.OTHER if may_be_void_elsewhere(node, kind, header, now_us) else m.OK
+    if kind.replaces and kind.replaced(header.raw, key.headers()):
+        if slots.frozen and slot in slots.open:
+            return m.COMMIT_FULL
+        # The field is not stored, so only the barrier keeps its stamp from being promised again.
+        key.raise_barrier(header.time_us)
+        slots.settle_promises(slot, stamp, rank_of(header.raw))
+        _note_replaced(node, key, header.raw, key.newest_us)
+        return m.OK
+    return None
+
+
+def may_be_void_elsewhere(node: NodeState, kind: FieldType, header: Header, now_us: int) -> bool:
+    """Return whether other nodes may have dropped a later tombstone of a put, so that its reader has not seen that."""
+    return not kind.has_own_fields and header.kind != DELETE and header.time_us <= now_us - node.slots.promise_age_us
+
+
+def _note_replaced(node: NodeState, key: Key, raw: bytes, at_us: int) -> None:
+    if key.wear is not None:
+        key.wear.note_replaced(raw, at_us, node.slots.rounds)
+
+
+def outline(node: NodeState, request: m.Outline, now_us: int, client: bytes | None) -> m.Reply:
     """Answer an `Outline` with all entries of a small key, or with the digests of a large key's buckets."""
     key, floor_us = _key_at(node, request.slot), node.shown_floor_us(request.slot, now_us)
     if key is None:
         return m.OutlineReply(request.id, now_us, None, floor_us, [], b"")
+    if (refusal := checkpoints.abstention(node, request, [request.slot], now_us, client)) is not None:
+        return refusal
     base = node.slots.entry_of(key.base)
     proof_bytes = m.OUTLINE_BYTES_MAX
     if len(key.fields) <= 512:
@@ -253,14 +312,19 @@ def outline(node: NodeState, request: m.Outline, now_us: int) -> m.Reply:
         return m.OutlineReply(request.id, now_us, base, floor_us, entries, b"")
     known = key.buckets()
     buckets = b"".join([bytes((number,)) + known[number] for number in sorted(known)])
-    return m.OutlineReply(request.id, now_us, base, floor_us, [], buckets)
+    shown = [] if key.shown_checkpoint is None else [key.shown_checkpoint.entry()]
+    return m.OutlineReply(request.id, now_us, base, floor_us, shown, buckets)
 
 
-def fields(node: NodeState, request: m.Fields, now_us: int) -> m.Reply:
+def fields(node: NodeState, request: m.Fields, now_us: int, client: bytes | None) -> m.Reply:
     """Answer a `Fields` request with a page of the fields in some buckets of a key."""
     key = _key_at(node, request.slot)
     if key is None:
         return m.FieldsReply(request.id, now_us, b"", b"", [], False)
+    if (refusal := checkpoints.abstention(node, request, [request.slot], now_us, client)) is not None:
+        return refusal
+    # Pages of two checkpoints of a counter must not be mixed, just like those of two generations.
+    version = key.generation if key.shown_checkpoint is None else key.shown_checkpoint.stamp
     if len(request.known) % 8:
         raise Malformed("each known digest of a field has to have 8 bytes")
     known = {request.known[at : at + 8] for at in range(0, len(request.known), 8)}
@@ -282,12 +346,12 @@ def fields(node: NodeState, request: m.Fields, now_us: int) -> m.Reply:
                     batches.add(id(held.batch))
                     size += len(held.batch.leaves)  # The leaves are hashed to make the path.
                 if entries and size > m.REPLY_VALUES_BYTES_MAX:
-                    return m.FieldsReply(request.id, now_us, key.generation, b"".join(digests), entries, True)
+                    return m.FieldsReply(request.id, now_us, version, b"".join(digests), entries, True)
                 entries.append(node.slots.entry_of(held))
             digests.append(held.digest)
             if len(digests) == KEY_FIELDS_MAX:
-                return m.FieldsReply(request.id, now_us, key.generation, b"".join(digests), entries, True)
-    return m.FieldsReply(request.id, now_us, key.generation, b"".join(digests), entries, False)
+                return m.FieldsReply(request.id, now_us, version, b"".join(digests), entries, True)
+    return m.FieldsReply(request.id, now_us, version, b"".join(digests), entries, False)
 
 
 def _key_at(node: NodeState, slot: bytes) -> Key | None:
@@ -307,7 +371,9 @@ def read_keys(node: NodeState, request: m.Read, now_us: int) -> m.Reply:
     slots = node.slots
     for slot in request.slots:
         slot_parts(slot)  # Raises Malformed.
-    digests = b"".join([slots.digest_at(slot) for slot in request.slots])
+    unsure = checkpoints.unsure_among(node, request.slots)
+    # No other node names this node's key as a digest, so that counts towards no quorum.
+    digests = b"".join([node.key if slot in unsure else slots.digest_at(slot) for slot in request.slots])
     values: list[bytes] = []
     size = 0
     for slot in request.slots[request.values_from : request.values_to]:
@@ -334,7 +400,7 @@ def _value_at(slots: Slots, slot: bytes) -> tuple[bytes, bytes]:
         if key.size + PACKED_BYTES_EACH * len(key.fields) > WHOLE_BYTES_MAX:
             return b"", b""
         return key.base.header, pack((key.fields[s].header, slots.value_of(key.fields[s])) for s in sorted(key.fields))
-    here = range_of(slot)
+    here = range_of(slot) if key.shown_checkpoint is None else None
     if here is not None:
         value = value_of_range(key, here, slots.value_of, m.REPLY_VALUES_BYTES_MAX)
         return (key.base.header, value) if value else (b"", b"")

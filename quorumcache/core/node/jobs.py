@@ -15,6 +15,7 @@ from quorumcache.core.config import Configuration
 from quorumcache.core.node.membership import Membership
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.upkeep.anti_entropy import AntiEntropy
+from quorumcache.core.node.upkeep.compaction import Compaction
 from quorumcache.core.node.upkeep.exact_recovery import ExactRecovery
 from quorumcache.core.node.upkeep.questions import Questions
 from quorumcache.core.node.upkeep.recovery import Recovery
@@ -133,6 +134,21 @@ class QuestionsJob(Job):
         if self._rests:
             self._rests = False
             self.on_work()
+
+
+class CompactionJob(Job):
+    """Proposes checkpoints to `peers`."""
+
+    def __init__(self, compaction: Compaction, peers: list[int], now_us: int) -> None:
+        super().__init__(compaction, compaction.node.configuration, now_us)
+        self._compaction = compaction
+        self._peers = peers
+
+    def peers(self) -> list[int]:
+        return self._peers
+
+    def pause_us(self, now_us: int) -> int:
+        return max(TICK_US, self._compaction.deadline_us - now_us)
 
 
 class ForwardingJob(Job):

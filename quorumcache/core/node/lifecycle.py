@@ -23,7 +23,16 @@ from quorumcache.core.model import Sign, Verify
 from quorumcache.core.node.applicant import left_cluster_error
 from quorumcache.core.node.ballot_signer import BallotSigner
 from quorumcache.core.node.forwarding import Forwarding
-from quorumcache.core.node.jobs import AntiEntropyJob, EpochJob, ForwardingJob, Job, Outbox, QuestionsJob, RecoveryJob
+from quorumcache.core.node.jobs import (
+    AntiEntropyJob,
+    CompactionJob,
+    EpochJob,
+    ForwardingJob,
+    Job,
+    Outbox,
+    QuestionsJob,
+    RecoveryJob,
+)
 from quorumcache.core.node.key_record import KeyRecord, chain_from
 from quorumcache.core.node.membership import Membership, Moved
 from quorumcache.core.node.node import Node
@@ -32,6 +41,7 @@ from quorumcache.core.node.store.journal import Journal
 from quorumcache.core.node.stored_state import Resumed, StoredState, carry_with, resume, write_changes
 from quorumcache.core.node.upkeep.adoption import Adoption
 from quorumcache.core.node.upkeep.anti_entropy import AntiEntropy
+from quorumcache.core.node.upkeep.compaction import Compaction
 from quorumcache.core.node.upkeep.epoch_state import Joining, join_without_state, still_joining, to_ask
 from quorumcache.core.node.upkeep.exact_recovery import ExactRecovery
 from quorumcache.core.node.upkeep.leftovers import Leftovers
@@ -269,6 +279,12 @@ class Lifecycle:
         for suspects, kind in ((node.suspects, Leftovers), (node.orphans, Adoption)):
             if suspects and self.anti_entropy and not any(isinstance(job.machine, kind) for job in self.jobs):
                 self.jobs.append(QuestionsJob(kind(node, first_id=self._first_id()), self.anti_entropy.peers, now_us))
+        if node.slots.worn and self.anti_entropy and not any(isinstance(job, CompactionJob) for job in self.jobs):
+            compaction = Compaction(node, self._handle_own, first_id=self._first_id())
+            self.jobs.append(CompactionJob(compaction, self.anti_entropy.peers, now_us))
+
+    def _handle_own(self, request: m.Request, now_us: int) -> m.Reply | None:
+        return self.handle(request, now_us, self._key)
 
     def _get_stuck(self, fault: DiskFailed) -> None:
         """Stop all answers and jobs. The next start finds the new epoch in the record, and moves the stored state."""

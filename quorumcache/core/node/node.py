@@ -95,8 +95,6 @@ ANSWERS: Final[dict[type[m.Request], Callable[..., m.Reply]]] = {
     m.Prepare: prepare.prepare,
     m.Commit: commit.commit,
     m.Report: reports.report,
-    m.Outline: fields.outline,
-    m.Fields: fields.fields,
     m.ShardSums: reports.shard_sums,
     m.ShardList: reports.shard_list,
     m.Scan: listing.scan,
@@ -113,6 +111,8 @@ ANSWERS: Final[dict[type[m.Request], Callable[..., m.Reply]]] = {
 #: The same for requests whose answer depends on the peer. The last argument is its proven key, as in `Node.handle`.
 ANSWERS_BY_CLIENT: Final[dict[type[m.Request], Callable[..., m.Reply]]] = {
     m.ReadFull: read.read_full,
+    m.Outline: fields.outline,
+    m.Fields: fields.fields,
     m.Confirm: read.confirm,
     m.Evidence: misbehaviour.evidence,
     m.Put: primary.put,

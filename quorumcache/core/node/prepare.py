@@ -26,14 +26,18 @@ from quorumcache.core.model import (
     header_stamp,
     parse_header,
 )
-from quorumcache.core.node import admission, fields, misbehaviour
+from quorumcache.core.node import admission, checkpoints, fields, misbehaviour
 from quorumcache.core.node.state import NodeState
 from quorumcache.core.node.store import bulk
 from quorumcache.core.node.store.held import Promise
 from quorumcache.core.proofs.certificate import grant_string, intent_string
 from quorumcache.core.quorum import bitmap_of, full_bitmap
 from quorumcache.core.types.base import base_slot_of, generation_of
+from quorumcache.core.types.checkpoints import (
+    is_checkpoint_slot,
+)
 
+_NO_MORE_PROMISES: Final = "the node's table of promises is full"
 _FROZEN: Final = "the node's storage takes no writes, perhaps because its disk is full; see its log"
 
 
@@ -52,6 +56,10 @@ def prepare(node: NodeState, request: m.Prepare, now_us: int) -> m.Reply:
 def refusal_of(node: NodeState, wanted: Promise, now_us: int) -> m.Refusal | None:
     """Apply the prepare rules of §3 in order. Return None if the header is granted."""
     position, header = wanted.position, wanted.header
+    if is_checkpoint_slot(header.slot) and (kind := node.slots.type_of(header.slot)) is not None:
+        if not admission.may_promise(node.slots, header.writer, now_us):
+            return m.Refusal(position, m.BUSY, 0, None, _NO_MORE_PROMISES)
+        return checkpoints.refusal_of(node, kind, wanted, now_us)
     denial = admission.denial(node, header, now_us)
     if denial:
         return m.Refusal(position, m.DENIED, 0, None, denial)
@@ -117,7 +125,7 @@ def _refusal_for_room(node: NodeState, wanted: Promise, now_us: int) -> m.Refusa
             return m.Refusal(position, code, 0, None, over)
     floor_us = shard.floor_us
     if not admission.may_promise(slots, header.writer, now_us):
-        return m.Refusal(position, m.BUSY, 0, None, "the node's table of promises is full")
+        return m.Refusal(position, m.BUSY, 0, None, _NO_MORE_PROMISES)
     if not admission.may_store(slots, header, now_us):
         why = _FROZEN if slots.frozen else slots.memory.why_full(header.slot, admission.cost_of(header))
         return m.Refusal(position, m.FULL, 0, None, why)

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from quorumcache.core import messages as m
 from quorumcache.core.model import ABSENT_DIGEST, HASH_BYTES, header_salted_bytes, slot_parts
-from quorumcache.core.node import fields
+from quorumcache.core.node import checkpoints, fields
 from quorumcache.core.node.state import NodeState
 
 
@@ -95,6 +95,8 @@ def read_full(node: NodeState, request: m.ReadFull, now_us: int, client: bytes |
     """Answer a `ReadFull` with the entries, their certificates, and their shards' floors. Raises Malformed."""
     unknown = unknown_slots(node, request.slots)
     if unknown and (refusal := refusal_while_joining(node, request, unknown, now_us)) is not None:
+        return refusal
+    if (refusal := checkpoints.abstention(node, request, request.slots, now_us, client)) is not None:
         return refusal
     answers, instances = [], node.slots.instances
     is_client = client is not None and node.configuration.node_by_key(client) is None

@@ -90,7 +90,7 @@ def page_of(
     size = 0
     if after and slots.types:
         key = slots.keys.get(base_slot_of(after))
-        rest = () if key is None else heapq.nsmallest(count_max, (s for s in key.fields if s > after))
+        rest = () if key is None else heapq.nsmallest(count_max, (s for s in key.entries() if s > after))
         if key is not None and rest:
             page, size, whole = _part_of(key, list(rest), count_max, bytes_max)
             if not whole or len(page) >= count_max:
@@ -105,24 +105,24 @@ def page_of(
         if len(page) >= count_max or (page and size > bytes_max):
             return page, True, False
         key = slots.keys.get(slot) if slots.types else None
-        if key is None or not key.fields:
+        if key is None or not (entries := key.entries()):
             page.append(held)
             continue
         room = count_max - len(page)
         if room < 2 or (page and _needs_own_page(slots, slot, key, room, count_max, bytes_max - size, bytes_max)):
             return page, True, False
-        rest = heapq.nsmallest(room, key.fields)
+        rest = heapq.nsmallest(room, entries)
         part, more_size, whole = _part_of(key, list(rest), room, bytes_max - size)
         page += part
         size += more_size
-        if not whole or len(rest) < len(key.fields):
+        if not whole or len(rest) < len(entries):
             return page, True, True
     return page, len(following) > count_max, False
 
 
 def _needs_own_page(slots: Slots, slot: bytes, key: Key, room: int, count_max: int, left: int, bytes_max: int) -> bool:
     """Return whether the key has to wait for the next page to avoid being split."""
-    kind, count = slots.type_of(slot), 1 + len(key.fields)
+    kind, count = slots.type_of(slot), 1 + len(key.entries())
     if kind is None or not kind.replaces or (count <= room and key.size <= left):
         return False
     return count <= count_max and key.size <= bytes_max
@@ -130,9 +130,9 @@ def _needs_own_page(slots: Slots, slot: bytes, key: Key, room: int, count_max: i
 
 def _part_of(key: Key, chosen: list[bytes], count_max: int, bytes_max: int) -> tuple[list[Held], int, bool]:
     """Return the base with the `chosen` fields that fit (at least one), their size, and whether all of them fit."""
-    page, size = [key.base], 0
+    page, size, entries = [key.base], 0, key.entries()
     for slot in chosen:
-        held = key.fields[slot]
+        held = entries[slot]
         size += held.size
         if len(page) > 1 and (size > bytes_max or len(page) >= count_max):
             return page, size, False

@@ -98,6 +98,8 @@ class NodeState:
         #: Absent keys that the node may take from its peers, each with the highest rank that the node has confirmed
         #: meanwhile (§8, rule 10).
         self.missed: dict[bytes, bytes] = {}
+        #: Whether a client or node of an earlier protocol is connected. The driver sets this.
+        self.has_outdated_sessions = False
         self.suspects = Suspects()
         #: Slots for which somebody has shown an entry that former keys could have made (§9).
         self.orphans = Suspects()

@@ -13,6 +13,9 @@ from quorumcache.core.config.rights import DELETE_ROLE, WRITE
 from quorumcache.core.model import DELETE, Certificate, Grant, Header, Malformed, slot_parts
 from quorumcache.core.types import FIELD_TYPES
 from quorumcache.core.types.base import is_base_slot
+from quorumcache.core.types.checkpoints import (
+    is_checkpoint_slot,
+)
 
 
 def has_correct_signer(signers: Sequence[Grant], then: Configuration, trusted: Iterable[Configuration]) -> bool:
@@ -28,6 +31,8 @@ def grants_for(certificate: Certificate, position: int) -> list[Grant]:
 
 def has_right(configuration: Configuration, header: Header) -> bool:
     """Return whether `configuration` lets the writer of `header` write it."""
+    if is_checkpoint_slot(header.slot):
+        return configuration.node_by_key(header.writer) is not None
     namespace, name, _ = slot_parts(header.slot)
     role = DELETE_ROLE if header.kind == DELETE else WRITE
     return configuration.rights_table.may(header.writer, role, namespace, name)

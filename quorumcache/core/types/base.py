@@ -12,14 +12,22 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from typing import Any, ClassVar, Final
 
 from quorumcache.core.model import DELETE, FIELD_BYTES_MAX, KIND_AT, SLOT_AT, STAMP_AT, STAMP_BYTES, Header
+from quorumcache.core.types.checkpoints import (
+    CHECKPOINT_FIELD,
+    WASTE_MIN,
+    Checkpoint,
+)
 
 GENERATION_BYTES: Final = STAMP_BYTES
-#: The most fields of one key. Removed fields count, because their tombstones stay until the whole key goes.
+#: The most fields of one key. Removed fields count, until a checkpoint drops their tombstones.
 KEY_FIELDS_MAX: Final = 65_536
 #: The most bytes of headers and values of one key.
 KEY_SIZE_MAX: Final = 16 << 20
 #: The longest name in a map or set. Its field is one byte longer, because the empty field is the base's.
 NAME_BYTES_MAX: Final = FIELD_BYTES_MAX - 1
+#: The start of the refusal for a full key, and its end if a checkpoint will make room.
+KEY_IS_FULL: Final = "no room: "
+ROOM_COMES: Final = "; the nodes will drop its waste within seconds"
 _NAME_MARK: Final = b"="
 _LAST: Final = b"\xff" * STAMP_BYTES
 
@@ -49,6 +57,11 @@ def field_of(slot: bytes) -> bytes:
 def field_slot(base_slot: bytes, field: bytes) -> bytes:
     """Return the slot of a field of the key whose base is in `base_slot`."""
     return base_slot[:-2] + len(field).to_bytes(2, "big") + field
+
+
+def checkpoint_slot(base_slot: bytes) -> bytes:
+    """Return the slot of the key's checkpoint."""
+    return field_slot(base_slot, CHECKPOINT_FIELD)
 
 
 def metadata_of(raw: bytes) -> bytes:
@@ -118,6 +131,8 @@ class FieldType:
     fields_max: ClassVar[int] = KEY_FIELDS_MAX
     #: The most open promises in one key, of all writers together.
     promised_max: ClassVar[int] = KEY_FIELDS_MAX // 4
+    #: The fewest entries of waste that are worth a checkpoint.
+    waste_min: ClassVar[int] = WASTE_MIN
 
     def fault(self, header: Header) -> str:
         """Return why no node may promise this header of a field, judged by its form alone, or an empty string."""
@@ -176,6 +191,25 @@ class FieldType:
     def replaces(self) -> bool:
         """Return whether a field of this type can replace another."""
         return False
+
+    def waste_count(self, headers: Iterable[bytes], count: int, removed_count: int) -> int:
+        """Return how many of a key's `count` fields are or will be waste. This runs for each commit."""
+        raise NotImplementedError
+
+    def waste_times(self, headers: Iterable[bytes]) -> list[int]:
+        """Return, for each field in `headers` that is or will be waste, the first cut that makes it void."""
+        raise NotImplementedError
+
+    def checkpoint_of(self, headers: list[bytes], cut_us: int, before: Checkpoint | None) -> Checkpoint | None:
+        """Return the checkpoint that follows `before`, or None if this cut cannot have one.
+
+        `headers` has the key's fields, and the entries that were replaced after the cut.
+        """
+        raise NotImplementedError
+
+    def is_void(self, checkpoint: Checkpoint, raw: bytes) -> bool:
+        """Return whether `checkpoint` makes the field with the header `raw` void."""
+        raise NotImplementedError
 
     def value_of(self, fields: Iterable[FieldEntry]) -> Any:
         """Return the value of a key.

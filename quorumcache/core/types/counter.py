@@ -1,6 +1,7 @@
 """Counters: each client object has its own field, with the totals that it added and subtracted (§6).
 
-Totals only grow, so a field's newest entry includes all earlier ones. The value is the sum over all fields.
+Totals only grow, so a field's newest entry includes all earlier ones. The value is the sum over all fields. A field's
+name says when its *lease* ends. Nobody can write it afterwards, so a checkpoint can take over its totals.
 """
 
 from __future__ import annotations
@@ -9,19 +10,30 @@ import struct
 from collections.abc import Iterable, Iterator, Sequence
 from typing import ClassVar, Final
 
-from quorumcache.core.model import DELETE, Header
+from quorumcache.core.model import DELETE, TIME_US_MAX, Header, header_slot, header_time, header_writer
 from quorumcache.core.types.base import (
     GENERATION_BYTES,
     FieldEntry,
     FieldType,
     NewField,
     OwnField,
+    field_of,
     highest,
     metadata_of,
+)
+from quorumcache.core.types.checkpoints import (
+    Checkpoint,
+    first_item,
+    is_checkpoint,
+    items_of,
+    tag_of,
 )
 
 #: A field is its writer's key and 8 random bytes from its client object.
 COUNTER_FIELD_BYTES: Final = 40
+#: The end of its lease follows, except in the fields of protocols 1 to 4.
+LEASED_FIELD_BYTES: Final = 48
+_RETIRED_TAG_BYTES: Final = 8
 TOTAL_MAX: Final = (1 << 63) - 1
 _TOTALS: Final = struct.Struct(">QQ")
 
@@ -39,6 +51,29 @@ def encode_totals(added: int, taken: int) -> bytes:
     return _TOTALS.pack(added, taken)
 
 
+def lease_end_us(field: bytes) -> int | None:
+    """Return the latest stamp time that a field may have, or None if it has no lease."""
+    return int.from_bytes(field[COUNTER_FIELD_BYTES:]) if len(field) == LEASED_FIELD_BYTES else None
+
+
+def _lease_in(raw: bytes) -> int | None:
+    return lease_end_us(field_of(header_slot(raw)))
+
+
+def _parts_of(checkpoint: Checkpoint) -> tuple[memoryview, memoryview]:
+    """Return the keys of the writers whose totals a checkpoint has, and the tags of its fields without a lease."""
+    body = checkpoint.body
+    end = 4 + 32 * int.from_bytes(body[:4])
+    return body[4:end], body[end:]
+
+
+def writers_of(raw: bytes, salted: bytes) -> list[bytes]:
+    """Return the writers whose data an entry of any type has. Only a counter's checkpoint names others than its own."""
+    if is_checkpoint(raw) and len(metadata_of(raw)) > GENERATION_BYTES:
+        return items_of(_parts_of(Checkpoint(salted))[0], 32)
+    return [header_writer(raw)]
+
+
 class Counter(FieldType):
     """A sum that many writers increase and decrease."""
 
@@ -48,8 +83,10 @@ class Counter(FieldType):
 
     def fault_of_form(self, header: Header, field: bytes, details: bytes) -> str:
         """Require the writer's own field, two totals and no value. Deleting a field would undo increments."""
-        if len(field) != COUNTER_FIELD_BYTES or field[:32] != header.writer:
-            return "a counter's field must have 40 bytes, and begin with its writer's key"
+        if len(field) not in (COUNTER_FIELD_BYTES, LEASED_FIELD_BYTES) or field[:32] != header.writer:
+            return "a counter's field must have 40 or 48 bytes, and begin with its writer's key"
+        if (end_us := lease_end_us(field)) is not None and not header.time_us <= end_us <= TIME_US_MAX:
+            return "the lease of the counter's field has ended"
         if header.kind == DELETE or header.size:
             return "a counter's field must not be deleted or have a value"
         if len(details) != _TOTALS.size or max(_TOTALS.unpack(details)) > TOTAL_MAX:
@@ -71,6 +108,35 @@ class Counter(FieldType):
             elif added > other_added or taken > other_taken:
                 return "a counter's totals must not be above those promised under a later stamp"
         return ""
+
+    def waste_count(self, headers: Iterable[bytes], count: int, removed_count: int) -> int:
+        """Return `count`, because each field ends."""
+        return count
+
+    def waste_times(self, headers: Iterable[bytes]) -> list[int]:
+        """Return the end of each lease, or the time of the last write for a field without one."""
+        return [_lease_in(raw) or header_time(raw) for raw in headers]
+
+    def checkpoint_of(self, headers: list[bytes], cut_us: int, before: Checkpoint | None) -> Checkpoint | None:
+        """Add up the fields whose leases have ended, and all without a lease. None of those may be after the cut."""
+        ended = [(raw, b"") for raw in headers if (_lease_in(raw) or 0) <= cut_us]
+        before = before or Checkpoint.of(0, b"", encode_totals(0, 0))
+        added, taken = _TOTALS.unpack(before.details)
+        total = added - taken + self.value_of(ended)
+        if abs(total) >> 64 or any(header_time(raw) > cut_us for raw, _ in ended):
+            return None
+        keys, tags = _parts_of(before)
+        writers = {*items_of(keys, 32), *(header_writer(raw) for raw, _ in ended)}
+        retired = {tag_of(raw, _RETIRED_TAG_BYTES) for raw, _ in ended if _lease_in(raw) is None}
+        retired.update(items_of(tags, _RETIRED_TAG_BYTES))
+        body = b"".join([len(writers).to_bytes(4), *sorted(writers), *sorted(retired)])
+        return Checkpoint.of(cut_us, body, _TOTALS.pack(max(total, 0), max(-total, 0)))
+
+    def is_void(self, checkpoint: Checkpoint, raw: bytes) -> bool:
+        """Return whether the checkpoint has taken over the field."""
+        if (end_us := _lease_in(raw)) is not None:
+            return end_us <= checkpoint.cut_us
+        return bool(first_item(_parts_of(checkpoint)[1], _RETIRED_TAG_BYTES, tag_of(raw, _RETIRED_TAG_BYTES)))
 
     def value_of(self, fields: Iterable[FieldEntry]) -> int:
         """Return the added totals minus the subtracted totals of all fields."""

@@ -3,10 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from typing import ClassVar
+from typing import ClassVar, Final
 
-from quorumcache.core.model import DELETE, KIND_AT, SALT_BYTES, Header
+from quorumcache.core.model import DELETE, KIND_AT, SALT_BYTES, TIME_AT, Header, header_time
 from quorumcache.core.types.base import FieldEntry, FieldType, NewField, OwnField, field_name, highest, name_field
+from quorumcache.core.types.checkpoints import (
+    Checkpoint,
+    first_item,
+    tag_of,
+)
+
+#: A checkpoint has a tag and a time for each live field. If two tags collide, the lower time counts, and less is void.
+_NAME_TAG_BYTES: Final = 6
 
 
 def fault_of_name(field: bytes, details: bytes) -> str:
@@ -16,7 +24,33 @@ def fault_of_name(field: bytes, details: bytes) -> str:
     return "a field of this type must have no metadata beside its generation" if details else ""
 
 
-class Map(FieldType):
+class NamedFields(FieldType):
+    """The common part of maps and sets. Their waste is the tombstones of removed names."""
+
+    def waste_count(self, headers: Iterable[bytes], count: int, removed_count: int) -> int:
+        """Return the number of tombstones."""
+        return removed_count
+
+    def waste_times(self, headers: Iterable[bytes]) -> list[int]:
+        """Return the times of the tombstones."""
+        return [header_time(raw) for raw in headers if raw[KIND_AT] == DELETE]
+
+    def checkpoint_of(self, headers: list[bytes], cut_us: int, before: Checkpoint | None) -> Checkpoint:
+        """List the names that were live at the cut, each with the time of its entry."""
+        cut = cut_us.to_bytes(8)
+        tops = highest((raw, b"") for raw in headers if raw[TIME_AT] <= cut).values()
+        live = [tag_of(raw, _NAME_TAG_BYTES) + raw[TIME_AT] for raw, _ in tops if raw[KIND_AT] != DELETE]
+        return Checkpoint.of(cut_us, b"".join(sorted(live)))
+
+    def is_void(self, checkpoint: Checkpoint, raw: bytes) -> bool:
+        """Return whether `raw` is not after the cut, and its name was absent then or had a later entry."""
+        if header_time(raw) > checkpoint.cut_us:
+            return False
+        item = first_item(checkpoint.body, _NAME_TAG_BYTES + 8, tag_of(raw, _NAME_TAG_BYTES))
+        return not item or raw[TIME_AT] < item[_NAME_TAG_BYTES:]
+
+
+class Map(NamedFields):
     """A map of names (up to 1,023 bytes) to values."""
 
     name: ClassVar[str] = "map"

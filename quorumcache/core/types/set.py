@@ -6,11 +6,11 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import ClassVar
 
 from quorumcache.core.model import DELETE, KIND_AT, Header
-from quorumcache.core.types.base import FieldEntry, FieldType, NewField, OwnField, field_name, highest, name_field
-from quorumcache.core.types.map import fault_of_name
+from quorumcache.core.types.base import FieldEntry, NewField, OwnField, field_name, highest, name_field
+from quorumcache.core.types.map import NamedFields, fault_of_name
 
 
-class Set(FieldType):
+class Set(NamedFields):
     """A set of elements (up to 1,023 bytes each)."""
 
     name: ClassVar[str] = "set"

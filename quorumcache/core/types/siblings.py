@@ -1,8 +1,9 @@
 """Siblings: every write is kept until another write says that it has seen it (§6).
 
 Each write has its own field, which no other writer can write. Its metadata holds the vector `seen`: for each client
-object, the latest stamp time that the author had seen. An entry is replaced if another entry's vector covers it and
-everything that it had seen. This follows Riak's siblings and dotted version vectors (Preguica et al., 2010).
+object, the latest stamp time that the author had seen. Readers leave out an entry that another one has seen. It is
+*replaced* if that other vector also covers everything that it had seen. Otherwise it is only *hidden*, and nodes keep
+it for its vector until the next checkpoint. This follows Riak's dotted version vectors (Preguica et al., 2010).
 """
 
 from __future__ import annotations
@@ -33,13 +34,15 @@ from quorumcache.core.types.base import (
     highest,
     metadata_of,
 )
+from quorumcache.core.types.checkpoints import (
+    Checkpoint,
+)
 
 #: A field is its writer's key and 8 random bytes from its author.
 SIBLING_FIELD_BYTES: Final = 40
 #: This is small, because each write is compared with all siblings.
 SIBLINGS_MAX: Final = 256
-#: This limit keeps a hostile writer from filling a key with siblings that nobody can replace. Such a sibling has
-#: `SEEN_MAX` items in its vector. A write that replaces it would need all these items, and one more for the sibling.
+#: This limit keeps one writer from filling a key.
 SIBLINGS_OF_WRITER_MAX: Final = 64
 _ITEM: Final = struct.Struct(">40sQ")
 #: As many client objects as the metadata has room for.
@@ -110,6 +113,18 @@ def standing(headers: Iterable[bytes]) -> list[bytes]:
     return left
 
 
+def visible(headers: Iterable[bytes]) -> list[bytes]:
+    """Return the headers that no other one in `headers` has seen, in the order of their stamps."""
+    known = sorted(set(headers), key=lambda raw: (raw[STAMP_AT], raw))
+    seen = join(map(seen_of, known)) if len(known) > 1 else {}
+    return [raw for raw in known if seen.get(author_of(raw), 0) < header_time(raw)]
+
+
+def _latest_us(raw: bytes) -> int:
+    """Return the latest time in a header's stamp and vector."""
+    return max([header_time(raw), *seen_of(raw).values()])
+
+
 class Siblings(FieldType):
     """All values that nobody has replaced."""
 
@@ -118,6 +133,7 @@ class Siblings(FieldType):
     has_own_fields: ClassVar[bool] = True
     fields_max: ClassVar[int] = SIBLINGS_MAX
     promised_max: ClassVar[int] = SIBLINGS_MAX // 4
+    waste_min: ClassVar[int] = 1
 
     def writes_for(
         self, value: list[bytes], present: Sequence[FieldEntry], own_field: OwnField
@@ -168,8 +184,11 @@ class Siblings(FieldType):
         """Return whether key and writer stay within their bounds, without the siblings that `header` replaces."""
         seen = seen_of(header.raw)
         standing = [raw for raw in others if not covers(seen, raw)]
-        own = sum(raw[WRITER_AT] == header.writer for raw in standing)
-        return len(standing) < self.fields_max and own < SIBLINGS_OF_WRITER_MAX
+        if len(standing) < SIBLINGS_OF_WRITER_MAX:
+            return True
+        shown = [raw for raw in visible([*standing, header.raw]) if raw != header.raw]
+        own = sum(raw[WRITER_AT] == header.writer for raw in shown)
+        return len(standing) < 2 * self.fields_max and len(shown) < self.fields_max and own < SIBLINGS_OF_WRITER_MAX
 
     @property
     def full_detail(self) -> str:
@@ -181,12 +200,39 @@ class Siblings(FieldType):
         """Return True: siblings replace each other."""
         return True
 
+    def waste_count(self, headers: Iterable[bytes], count: int, removed_count: int) -> int:
+        """Return the number of hidden siblings."""
+        return count - len(visible(headers))
+
+    def waste_times(self, headers: Iterable[bytes]) -> list[int]:
+        """Return the times of the hidden siblings."""
+        known = set(headers)
+        return [header_time(raw) for raw in known.difference(visible(known))]
+
+    def checkpoint_of(self, headers: list[bytes], cut_us: int, before: Checkpoint | None) -> Checkpoint | None:
+        """List the siblings that were visible at the cut. No vector of that time may reach beyond the cut."""
+        old = [raw for raw, _ in highest((raw, b"") for raw in headers if header_time(raw) <= cut_us).values()]
+        if any(_latest_us(raw) > cut_us for raw in old):
+            return None
+        return Checkpoint.of(cut_us, b"".join(_ITEM.pack(author_of(raw), header_time(raw)) for raw in visible(old)))
+
+    def is_void(self, checkpoint: Checkpoint, raw: bytes) -> bool:
+        """Return whether `raw` is not after the cut, is not listed, and has seen no listed sibling."""
+        seen, own = seen_of(raw), (author_of(raw), header_time(raw))
+        return _latest_us(raw) <= checkpoint.cut_us and not any(
+            (author, time_us) == own or seen.get(author, 0) >= time_us
+            for author, time_us in _ITEM.iter_unpack(checkpoint.body)
+        )
+
     def value_of(self, fields: Iterable[FieldEntry]) -> list[bytes]:
         """Return the values that are not replaced, in the order of their stamps."""
         found = dict(highest(fields).values())
-        return [found[raw][SALT_BYTES:] for raw in standing(found)]
+        return [found[raw][SALT_BYTES:] for raw in visible(found)]
 
     def seen_in(self, fields: Iterable[FieldEntry]) -> Seen:
-        """Return the vector with which a write replaces all of `fields`."""
+        """Return the vector with which a write replaces all of `fields`. If that is too long, it hides some."""
         headers = [raw for raw, _ in highest(fields).values()]
-        return join([*(seen_of(raw) for raw in headers), *({author_of(raw): header_time(raw)} for raw in headers)])
+        shown = visible(headers)
+        writes = [{author_of(raw): header_time(raw)} for raw in shown]
+        choices = (join([*writes, *map(seen_of, replaced)]) for replaced in (headers, shown))
+        return next((seen for seen in choices if len(seen) <= SEEN_MAX), None) or join(writes)

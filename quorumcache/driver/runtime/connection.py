@@ -16,7 +16,7 @@ from typing import Final, NoReturn, Protocol
 from weakref import WeakValueDictionary
 
 from quorumcache.driver.runtime.engine import Engine
-from quorumcache.driver.runtime.increments import Adder
+from quorumcache.driver.runtime.increments import Adders
 from quorumcache.driver.runtime.loader_limit import LoaderLimit
 from quorumcache.driver.runtime.process import leave_to_parent
 from quorumcache.driver.runtime.single_flight import SharedCall, SingleFlight
@@ -57,7 +57,7 @@ class Connection:
         #: The part of `Client.counts` that the core does not know.
         self.counts = {"results_too_large": 0, "reads_missed_uncertain": 0}
         #: The increments of each counter, by its base slot.
-        self.adders: dict[bytes, Adder] = {}
+        self.adders = Adders()
         #: The lock that was taken last in each slot.
         self.locks: WeakValueDictionary[bytes, HeldLock] = WeakValueDictionary()
         #: Held while a sibling is written, by the base slot of its key.

@@ -4,13 +4,61 @@ from __future__ import annotations
 
 import asyncio
 import os
+from collections import OrderedDict
+from itertools import islice
+from typing import Final
 
-from quorumcache.core.client.outcome import Outcome, Written
+from quorumcache.core.client.outcome import NO_PERMISSION, Failed, Outcome, Written
 from quorumcache.core.model import PUT
 from quorumcache.core.types.base import field_slot
+from quorumcache.core.types.checkpoints import (
+    CHECKPOINT_PROTOCOL,
+)
 from quorumcache.core.types.counter import CounterTotals
-from quorumcache.driver.runtime.engine import Engine
+from quorumcache.driver.runtime.engine import Engine, now_us
 from quorumcache.driver.runtime.outcomes import error_of
+
+#: How many counters a client remembers. If it adds to a counter that it has forgotten, it starts another field.
+ADDERS_MAX: Final = 65_536
+#: A field is used for this many times the client's age, and for `_USE_US_EACH` for each field that it has started.
+_USE_FACTOR: Final = 4
+_USE_US_EACH: Final = 250_000
+_USE_US_MAX: Final = 7 * 86_400_000_000
+
+
+class Adders:
+    """The adders of one connection, by the counter's slot.
+
+    A field stays at the nodes until its lease ends. So a client that has done little takes short leases, and leaves
+    little behind. One that has lasted takes long ones, and seldom needs a second field.
+    """
+
+    def __init__(self) -> None:
+        self._adders: OrderedDict[bytes, Adder] = OrderedDict()
+        self._since_us = self._fields_count = 0
+
+    def of(self, engine: Engine, base: bytes) -> Adder:
+        """Return the adder of the counter in the slot `base`."""
+        adders = self._adders
+        if base not in adders:
+            for slot, oldest in list(islice(adders.items(), 2)):
+                if oldest.is_idle and (oldest.has_ended or len(adders) >= ADDERS_MAX):
+                    del adders[slot]
+                    if not oldest.has_ended:
+                        self.note_abandoned()
+            adders[base] = Adder(engine, base, self)
+        adders.move_to_end(base)
+        return adders[base]
+
+    def use_us(self) -> int:
+        """Return for how long to use a field that starts now."""
+        self._since_us = self._since_us if self._fields_count else now_us()
+        self._fields_count += 1
+        return min(_USE_US_MAX, _USE_FACTOR * (now_us() - self._since_us) + _USE_US_EACH * (self._fields_count + 3))
+
+    def note_abandoned(self) -> None:
+        """Go back to short leases, because the client has left a field before its end, and may do so again."""
+        self._fields_count = 0
 
 
 class Adder:
@@ -21,17 +69,48 @@ class Adder:
     lower ones. The old field keeps its count.
     """
 
-    def __init__(self, engine: Engine, base: bytes) -> None:
+    __slots__ = (
+        "_adders",
+        "_base",
+        "_engine",
+        "_expires_at_us",
+        "_is_retry",
+        "_sent",
+        "_tally",
+        "_until_us",
+        "_waiting",
+    )
+
+    def __init__(self, engine: Engine, base: bytes, adders: Adders) -> None:
+        self._adders = adders
+        self._is_retry = False
+        #: The cluster time until which a write may begin in the present field.
+        self._until_us = 0
         self._engine = engine
         self._base = base
-        self._tally = self._fresh()
+        self._tally = CounterTotals(b"")
         self._expires_at_us = 0
         #: The increments for the next write and those in the current one, each with its caller's future.
         self._waiting: list[tuple[int, asyncio.Future[None]]] = []
         self._sent: list[tuple[int, asyncio.Future[None]]] = []
 
-    def _fresh(self) -> CounterTotals:
-        return CounterTotals((self._engine.core.writer or bytes(32)) + os.urandom(8))
+    def _start_field(self) -> None:
+        engine, configuration = self._engine, self._engine.configuration
+        field = (engine.core.writer or bytes(32)) + os.urandom(8)
+        self._until_us = engine.core.clock.time_us(now_us()) + self._adders.use_us()
+        links = [engine.links[node] for node in configuration.group_of(self._base).members]
+        unable = [
+            link.is_away for link in links if link.is_away or 0 < max(link.protocols, default=0) < CHECKPOINT_PROTOCOL
+        ]
+        # Leave out the lease only if each quorum needs a node of an earlier protocol.
+        if all(unable) or len(links) - len(unable) >= configuration.q:
+            field += (self._until_us + configuration.op_time_us + 2 * configuration.max_skew_us).to_bytes(8)
+        self._tally = CounterTotals(field)
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether the next write needs another field."""
+        return self._until_us <= self._engine.core.clock.time_us(now_us())
 
     @property
     def is_idle(self) -> bool:
@@ -49,8 +128,8 @@ class Adder:
 
     def _send(self) -> None:
         self._sent, self._waiting = self._waiting, []
-        if self._tally.is_near_bound:
-            self._tally = self._fresh()
+        if self._tally.is_near_bound or self.has_ended:
+            self._start_field()
         self._tally.begin([amount for amount, _ in self._sent])
         engine = self._engine
         slot = field_slot(self._base, self._tally.field)
@@ -66,11 +145,24 @@ class Adder:
         """Give the outcome of the current write to its callers, and send the next write."""
         sent, self._sent = self._sent, []
         engine = self._engine
+        self._is_retry = (
+            isinstance(outcome, Failed)
+            and outcome.kind == NO_PERMISSION
+            and "field" in outcome.detail
+            and not self._is_retry
+        )
+        if self._is_retry and not engine.closed:
+            # Nothing was counted. The field may have ended while the process was paused, so try a fresh one.
+            engine.window.leave(-1)
+            self._waiting, self._until_us = sent + self._waiting, 0
+            self._send()
+            return
         engine.window.leave(len(sent) - 1)
         if isinstance(outcome, Written):
             self._tally.confirm(outcome.generation)
         else:
-            self._tally = self._fresh()
+            self._until_us = 0
+            self._adders.note_abandoned()
         for _, future in sent:
             if future.done():
                 continue

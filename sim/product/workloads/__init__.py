@@ -28,6 +28,7 @@ from sim.product.workloads import (
     revocation,
     skew,
     strings,
+    wear,
 )
 
 WORKLOADS: Final[dict[str, Callable[[Stage], Coroutine[Any, Any, None]]]] = {
@@ -52,4 +53,5 @@ WORKLOADS: Final[dict[str, Callable[[Stage], Coroutine[Any, Any, None]]]] = {
     "large": large.run,
     "lasting": lasting.run,
     "former": former.run,
+    "wear": wear.run,
 }

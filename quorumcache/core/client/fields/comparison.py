@@ -18,6 +18,9 @@ from quorumcache.core.model import Entry, Malformed, digest_of, header_slot
 from quorumcache.core.proofs.certificate import Verifier
 from quorumcache.core.round_trips import VALUE_COST
 from quorumcache.core.types.base import KEY_FIELDS_MAX, base_slot_of, generation_of, rank_of
+from quorumcache.core.types.checkpoints import (
+    is_checkpoint_slot,
+)
 from quorumcache.core.types.digests import bucket_digest, bucket_of
 from quorumcache.core.types.ranges import Range
 
@@ -54,6 +57,7 @@ class View:
         "_by_bucket",
         "base",
         "buckets",
+        "checkpoint",
         "fields",
         "floor_us",
         "generation",
@@ -70,11 +74,18 @@ class View:
         self.rank = NO_RANK if base is None else rank_of(base.header)
         self.generation = b"" if base is None else generation_of(base.header)
         self.fields: dict[bytes, Entry] = {}
+        #: Only counters show their checkpoints.
+        self.checkpoint: Entry | None = None
         self.buckets: dict[int, bytes] | None = None
         self.listed: set[int] = set()
         #: The digest of each bucket: from its listing if there is one, else from the outline.
         self.sums: dict[int, bytes] = {}
         self._by_bucket: dict[int, dict[bytes, Entry]] | None = None
+
+    @property
+    def version(self) -> bytes:
+        """Return the stamp of the checkpoint, or else the generation. Only views of one version may be combined."""
+        return self.generation if self.checkpoint is None else self.checkpoint.stamp
 
     def entries(self) -> Iterator[Entry]:
         """Yield the base and all fields that the node has shown."""
@@ -303,7 +314,7 @@ class Comparison:
         self._context.trips.heard(node, now_us - listing.asked_us, LISTING_COST)
         if view is None:
             return None
-        if reply.generation != view.generation:
+        if reply.generation != view.version:
             return False
         for entry in reply.entries:
             entry = verify_once(self._pool, self._context.verifier, entry, self._slot)
@@ -348,6 +359,8 @@ class Comparison:
             slot = header_slot(entry.header)
             if bucket_of(slot) not in chosen or generation_of(entry.header) != view.generation:
                 raise Malformed("a listing of other fields than were asked for")
+            if is_checkpoint_slot(slot) and entry is not view.checkpoint:
+                return False
             fields[slot] = entry
         before = view.buckets
         view.take_buckets(chosen, fields)

@@ -13,6 +13,7 @@ from quorumcache.core import messages as m
 from quorumcache.core.client.context import Context
 from quorumcache.core.client.failures import rejection, too_few
 from quorumcache.core.client.fields.comparison import NO_RANK, Comparison, Tops, View, verify_once
+from quorumcache.core.client.fields.relay import CheckpointRelay
 from quorumcache.core.client.full_read import commit_of, plain_vouchers, wait_before_miss_us
 from quorumcache.core.client.operation import NEVER_US, Operation
 from quorumcache.core.client.outcome import UNAVAILABLE, Failed, Found, Missed, Outcome, is_gone
@@ -30,6 +31,9 @@ from quorumcache.core.model import (
 from quorumcache.core.quorum import nth_lowest
 from quorumcache.core.round_trips import VALUE_COST
 from quorumcache.core.types.base import generation_of, rank_of
+from quorumcache.core.types.checkpoints import (
+    is_checkpoint_slot,
+)
 from quorumcache.core.types.digests import bucket_of
 from quorumcache.core.types.ranges import WHOLE, Range, count_of
 
@@ -70,6 +74,7 @@ class FullKeyRead(Operation):
         "_pool",
         "_progressed",
         "_range",
+        "_relay",
         "_replied",
         "_revokers",
         "_settled",
@@ -116,6 +121,7 @@ class FullKeyRead(Operation):
         self._asked: dict[int, int] = {}  # request id -> node that was asked again for its view
         self._asks: dict[int, int] = {}  # node -> how often it was asked again
         self._comparison = Comparison(self, context, group, slot, self._pool, here)
+        self._relay = CheckpointRelay(self, context, slot)
         #: The fields that q nodes hold, or None until the views are compared. `_open` has the other fields.
         self._settled: dict[bytes, Entry] | None = None
         self._open: Tops = {}
@@ -182,6 +188,11 @@ class FullKeyRead(Operation):
 
     def _take(self, request_id: int, node: int, reply: m.Reply, now_us: int) -> bool:
         """Take one reply, and return whether it changes anything. Raises Malformed for a lie."""
+        if request_id in self._relay.requests:
+            if self._relay.take(node, reply):
+                self._progressed = True
+                self._ask_again(node)
+            return True
         if isinstance(reply, m.CommitReply):
             return self._take_commit(request_id, node, reply, now_us)
         if isinstance(reply, m.FieldsReply):
@@ -206,7 +217,7 @@ class FullKeyRead(Operation):
         return True
 
     def _ban(self, digest: bytes, node: int) -> None:
-        """Count that `node` calls the entry's writer revoked. After f+1 such nodes, drop all views with the entry.
+        """Count that `node` calls the entry void or revoked. After f+1 such nodes, drop all views with the entry.
 
         Otherwise a liar that kept the entry would make every read of the key miss. Dropping views is safe, because
         any q other views include a correct node that stored the latest complete write. That node shows the write, a
@@ -237,6 +248,13 @@ class FullKeyRead(Operation):
         self._tally.withdraw(node)
         self._comparison.forget(node)
         self._settled = None
+        if self._written_back and self._context.type_of(self._slot).replaces:
+            # A confirmed sibling may be hidden by one that only this view shows, and that others drop as void.
+            for request_id in self._commits.keys() - {self._base_id}:
+                del self._commits[request_id]
+                self._context.forget(request_id)
+            self._holders.clear()
+            self._written_back.clear()
 
     def _extend_grace(self, now_us: int) -> None:
         self._progressed = False
@@ -265,9 +283,8 @@ class FullKeyRead(Operation):
             view.buckets = {}
             for at in range(0, len(reply.buckets), 33):
                 view.buckets[reply.buckets[at]] = reply.buckets[at + 1 : at + 33]
-        else:
-            for entry in reply.entries:
-                self._add(view, entry, None)
+        for entry in reply.entries[: 1 if reply.buckets else None]:
+            self._add(view, entry, None)
         return view
 
     def _bare_view(self, base: Entry | None, floor_us: int, clock_us: int) -> View:
@@ -291,6 +308,8 @@ class FullKeyRead(Operation):
         if generation_of(entry.header) != view.generation:
             raise Malformed("a field of another generation than its base")
         view.fields[here] = entry
+        if is_checkpoint_slot(here):
+            view.checkpoint = entry
 
     # --- judging ---
 
@@ -318,9 +337,14 @@ class FullKeyRead(Operation):
                 self.tombstone = generation
             self._end(Missed(q), now_us)
             return
-        holders = {node: view for node, view in views.items() if view.generation == generation}
+        holders = self._of_one_version({node: view for node, view in views.items() if view.generation == generation})
         if len(holders) < q:
             return
+        if any(view.checkpoint is not None for view in holders.values()):
+            self.divide = None
+            if self._range != WHOLE:  # A checkpoint moves totals between ranges, so the caller has to read all at once.
+                self._end(Found(target.header, b"", target), now_us)
+                return
         # Divide only if more than f nodes call the key large. Each range gets its own op_time, so liars could otherwise
         # prolong the read.
         outlines = sum(view.buckets is not None for view in holders.values())
@@ -331,6 +355,16 @@ class FullKeyRead(Operation):
         fields = self._fields_of(holders, now_us)
         if fields is not None:
             self._end(Found(target.header, b"", target, fields, count_of(fields)), now_us)
+
+    def _of_one_version(self, views: dict[int, View]) -> dict[int, View]:
+        """Return the views with the commonest checkpoint. If they are too few, spread the checkpoints."""
+        versions = [view.version for view in views.values()]
+        commonest = max(versions, key=versions.count, default=b"")
+        if versions.count(commonest) < self._tally.needed <= len(views):
+            for view in views.values():
+                if view.checkpoint is not None:
+                    self._relay.spread(view.checkpoint)
+        return {node: view for node, view in views.items() if view.version == commonest}
 
     def _vouchers(self) -> int:
         views = self._tally.answers.values()
@@ -484,6 +518,7 @@ class FullKeyRead(Operation):
         for digest, code in zip(digests, reply.codes, strict=True):
             if code == m.REVOKED:
                 self._ban(digest, node)
+                self._relay.fetch(node)
             elif code == m.ORPHAN and self._context.is_orphan(self._pool[digest]):
                 self._doubt(digest, node)
                 self._unanswered.add((request_id, node))  # The node asks its peers, and may confirm later.
@@ -503,7 +538,7 @@ class FullKeyRead(Operation):
                 self._ask_again(node)
             return True
         for digest, code in zip(digests, reply.codes, strict=True):
-            if code == m.OK:
+            if code == m.OK and request_id in self._commits:
                 self._confirm(digest, node)
         if m.OTHER in reply.codes and first:
             self._ask_again(node)
@@ -520,7 +555,7 @@ class FullKeyRead(Operation):
 
     def _close(self) -> None:
         self.finished = True
-        for request_id in (self._id, *self._asked, *self._comparison.requests, *self._commits):
+        for request_id in (self._id, *self._asked, *self._comparison.requests, *self._relay.requests, *self._commits):
             self._context.forget(request_id)
 
     def wake(self, now_us: int) -> None:
@@ -550,7 +585,7 @@ class FullKeyRead(Operation):
     def _silent(self) -> list[int]:
         """Return the nodes that owe a view or the answer to a write-back."""
         first = [node for node in self._tally.silent() if node not in self._answered]
-        return [*first, *self._asked.values(), *(node for _, node in self._unanswered)]
+        return [*first, *self._relay.silent(), *self._asked.values(), *(node for _, node in self._unanswered)]
 
     def _resend(self) -> None:
         silent = tuple(node for node in self._tally.to_ask_again() if node not in self._answered)
@@ -559,6 +594,7 @@ class FullKeyRead(Operation):
         for request_id, node in self._asked.items():
             self._ask((node,), request_id)
         self._comparison.resend()
+        self._relay.resend()
         q = self._context.configuration.q
         for request_id, digests in self._commits.items():
             if request_id != self._base_id and all(len(self._holders.get(d, ())) >= q for d in digests):

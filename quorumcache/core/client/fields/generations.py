@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable
+from itertools import filterfalse
 from typing import Final
 
 import msgspec
@@ -68,6 +69,15 @@ class OnlyIn(msgspec.Struct, frozen=True):
     def __call__(self, generation: bytes) -> bytes:
         assert generation == self.generation
         return b""
+
+
+def only_if_present(generation: bytes) -> bytes:
+    """Serve as the `details` of a field that must not create its key. If the key is absent, the write is a miss."""
+    return b""
+
+
+def _may_create(write: FieldWrite) -> bool:
+    return write.details is not only_if_present and not is_base_slot(write.slot)
 
 
 def _is_concurrent_end(write: FieldWrite, end: bytes) -> bool:
@@ -168,7 +178,7 @@ class Generations:
                 self._use_base(write, entry)
                 ready.append([write])
                 continue
-            if self._vacant.get(slot, 0) > now_us and write.slot != slot:
+            if self._vacant.get(slot, 0) > now_us and _may_create(write):
                 fresh.setdefault(slot, []).append(write)
                 continue
             waiting = self._learning.get(slot)
@@ -227,10 +237,13 @@ class Generations:
                 else:
                     context.finish_write(write, outcome)
             return
-        touches = [write for write in writes if write.slot == slot]
-        writes = [write for write in writes if write.slot != slot]
-        for write in touches:
-            context.finish_write(write, outcome)
+        for write in filterfalse(_may_create, writes):
+            if write.slot == slot or outcome.vouchers > context.configuration.f:
+                context.finish_write(write, outcome)
+            else:
+                write.reason = _DISAGREEMENT
+                self._later(write, now_us)
+        writes = list(filter(_may_create, writes))
         if not writes:
             return
         patient_until_us = min(map(self.patient_until_us, writes))
@@ -250,7 +263,7 @@ class Generations:
             refused_us = now_us if write.committed == generation else write.tried_us
             if _is_for_another(write, generation):
                 self._context.finish_write(write, Missed(0))
-            elif write.tried == generation and write.slot != slot and refused_us >= self.patient_until_us(write):
+            elif write.tried == generation and _may_create(write) and refused_us >= self.patient_until_us(write):
                 write.tried = b""
                 refused.append(write)
             elif self._was_tried(write, base):
@@ -409,14 +422,14 @@ class Generations:
             write.tried, write.tried_us = generation, now_us
         if shown is not None and (creates is not None or generation_of(shown.header) > generation):
             if header_is_delete(shown.header) or self._has_expired(shown, now_us):
-                is_news = write.slot != slot
+                is_news = _may_create(write)
                 if is_news:
                     self._vacate(slot, now_us + configuration.grace_us)
             elif generation_of(shown.header) != write.tried:
                 is_news = True
                 self.remember(shown)
             write.time_min_us = max(write.time_min_us, stamp_time(shown.stamp) + 1)
-        elif conflict is not None and conflict.absent >= configuration.q and write.slot != slot:
+        elif conflict is not None and conflict.absent >= configuration.q and _may_create(write):
             is_news = True
             self._vacate(slot, now_us + configuration.grace_us)
         self._later(write, now_us, is_news=is_news)

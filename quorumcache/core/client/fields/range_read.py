@@ -97,7 +97,7 @@ class RangeRead:
             self._end(reader, outcome)
             return
         if outcome.fields is None:
-            # Nodes of protocol version 1 do not support ranges.
+            # A counter with a checkpoint has no ranges, and nor have nodes of protocol version 1.
             self.attempt += 1
             reader.settle_key(self._slot, self._tokens, now_us, now_us, divides=False)
             return

@@ -5,11 +5,16 @@ core/types/ says what fields mean. node/fields.py has the rules of prepare and c
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 
-from quorumcache.core.model import ABSENT_DIGEST, DELETE, KIND_AT
+from quorumcache.core.model import ABSENT_DIGEST, DELETE, KIND_AT, VALUE_BYTES_MAX, header_slot
 from quorumcache.core.node.store.held import Held
-from quorumcache.core.types.base import generation_of
+from quorumcache.core.node.store.wear import Wear
+from quorumcache.core.types.base import GENERATION_BYTES, KEY_FIELDS_MAX, KEY_SIZE_MAX, generation_of, metadata_of
+from quorumcache.core.types.checkpoints import (
+    Checkpoint,
+    is_checkpoint_slot,
+)
 from quorumcache.core.types.digests import (
     bucket_digest,
     bucket_of,
@@ -37,13 +42,17 @@ class Key:
         "_known",
         "barrier_us",
         "base",
+        "checkpoint",
+        "checkpoint_held",
         "counts",
         "fields",
         "generation",
         "is_given_up",
         "newest_us",
+        "removed_count",
         "size",
         "suspected_us",
+        "wear",
     )
 
     def __init__(self, base: Held) -> None:
@@ -51,6 +60,11 @@ class Key:
         self.generation = generation_of(base.header)
         self.fields: dict[bytes, Held] = {}
         self.size = 0
+        self.removed_count = 0
+        #: The checkpoint, and its entry. Only a counter has that among its `fields` too.
+        self.checkpoint: Checkpoint | None = None
+        self.checkpoint_held: Held | None = None
+        self.wear: Wear | None = None
         self.barrier_us = 0
         #: True if the generation is a leftover (§8, rule 11), so that a new one may begin.
         self.is_given_up = False
@@ -69,6 +83,30 @@ class Key:
         """Return whether the base is a tombstone."""
         return self.base.header[KIND_AT] == DELETE
 
+    @property
+    def is_unsure(self) -> bool:
+        """Return whether the node must not show the key to readers until its next checkpoint."""
+        return self.wear is not None and self.wear.is_unsure
+
+    @property
+    def is_nearly_full(self) -> bool:
+        """Return whether a further field may not fit."""
+        return len(self.fields) >= KEY_FIELDS_MAX or self.size > KEY_SIZE_MAX - 2 * VALUE_BYTES_MAX
+
+    @property
+    def shown_checkpoint(self) -> Held | None:
+        """Return the checkpoint's entry if readers get it as a field, because it has totals."""
+        return self.checkpoint_held if self.checkpoint is not None and self.checkpoint.details else None
+
+    def entries(self) -> dict[bytes, Held]:
+        """Return the fields and the checkpoint, by slot."""
+        held = self.checkpoint_held
+        return self.fields if held is None else {**self.fields, header_slot(held.header): held}
+
+    def headers(self) -> Iterator[bytes]:
+        """Yield the headers of the fields, without the checkpoint."""
+        return (held.header for held in self.fields.values() if held is not self.checkpoint_held)
+
     def raise_barrier(self, time_us: int) -> None:
         """Refuse stamps up to `time_us`, because the node may have promised and forgotten them."""
         self.barrier_us = max(self.barrier_us, time_us)
@@ -78,11 +116,12 @@ class Key:
         gone: list[Held] = []
         generation = generation_of(base.header)
         if generation != self.generation or base.header[KIND_AT] == DELETE:
-            gone = list(self.fields.values())
+            gone = list(self.entries().values())
             for held in (self.base, *gone):
                 self.raise_barrier(held.time_us)
             self.fields = {}
-            self.size = 0
+            self.size = self.removed_count = 0
+            self.checkpoint = self.checkpoint_held = self.wear = None
             self.generation = generation
             self.is_given_up = False
             self._buckets = None
@@ -92,23 +131,40 @@ class Key:
         return gone
 
     def put(self, slot: bytes, held: Held) -> None:
-        """Make `held` a field's entry."""
+        """Make `held` a field's entry, or the checkpoint."""
+        self.newest_us = max(self.newest_us, held.time_us)
+        if is_checkpoint_slot(slot):
+            self.checkpoint = Checkpoint(held.salted, metadata_of(held.header)[GENERATION_BYTES:])
+            self.checkpoint_held = held
+            self.raise_barrier(self.checkpoint.cut_us)
+            if self.shown_checkpoint is None:
+                return
         before = self.fields.get(slot)
         if before is not None:
             self.size -= before.size
+            self.removed_count -= before.header[KIND_AT] == DELETE
         self.fields[slot] = held
         self.size += held.size
-        self.newest_us = max(self.newest_us, held.time_us)
+        self.removed_count += held.header[KIND_AT] == DELETE
         self._changed(slot, held.digest)
 
     def remove(self, slot: bytes) -> Held:
         """Remove a field, and return its entry."""
+        if is_checkpoint_slot(slot) and (held := self.checkpoint_held) is not None:
+            self.checkpoint = self.checkpoint_held = None
+            if slot not in self.fields:
+                return held
         held = self.fields.pop(slot)
+        self.removed_count -= held.header[KIND_AT] == DELETE
         self.size -= held.size
         # The field's stamp must not be promised again.
         self.raise_barrier(held.time_us)
         self._changed(slot, None)
         return held
+
+    def shrink(self) -> None:
+        """Free the room of many removed fields. A dict keeps it otherwise, and each pass over it stays slow."""
+        self.fields, self._buckets = dict(self.fields), None
 
     def _changed(self, slot: bytes, digest: bytes | None) -> None:
         self._digest = b""

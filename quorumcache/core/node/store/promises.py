@@ -17,6 +17,9 @@ from quorumcache.core.node.store.journal import Journal
 from quorumcache.core.node.store.memory import Memory
 from quorumcache.core.types import FieldType, types_by_prefix
 from quorumcache.core.types.base import base_slot_of, generation_of, is_base_slot, rank_of
+from quorumcache.core.types.checkpoints import (
+    is_checkpoint_slot,
+)
 
 
 class Promises:
@@ -230,9 +233,19 @@ class Promises:
             promise = next(iter(self.promises))
             if promise.recorded_us + self.promise_age_us >= now_us:
                 break
+            if self.binds(promise):
+                promise.recorded_us = now_us
+                self.promises.move_to_end(promise)
+                continue
             self.drop_promise(promise)
             dropped += 1
         return dropped
+
+    def binds(self, promise: Promise) -> bool:
+        """Return whether `promise` is for a checkpoint that can still come. Only a checkpoint ends such a promise."""
+        header = promise.header
+        key = self.keys.get(base_slot_of(header.slot)) if is_checkpoint_slot(header.slot) else None
+        return key is not None and key.generation == generation_of(header.raw)
 
     def put_back_promises(self, slot: bytes, promises: Sequence[Promise]) -> None:
         """Set the slot's open promises without a note in the journal."""

@@ -8,7 +8,7 @@ Promises and floors are in promises.py. The rules are in node/prepare.py and nod
 from __future__ import annotations
 
 import heapq
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import islice
 from typing import Final, cast
 
@@ -30,7 +30,7 @@ from quorumcache.core.node.store.departure import Departure
 from quorumcache.core.node.store.feed import Feed
 from quorumcache.core.node.store.field_keys import Key, digest_of_range
 from quorumcache.core.node.store.graveyard import Graveyard
-from quorumcache.core.node.store.held import PACKED, Held, Shard
+from quorumcache.core.node.store.held import PACKED, Held, Promise, Shard
 from quorumcache.core.node.store.instances import EXACT_FLOOR_NOTE, LOST_NOTE, Instances
 from quorumcache.core.node.store.journal import Journal
 from quorumcache.core.node.store.memory import (
@@ -44,7 +44,11 @@ from quorumcache.core.node.store.memory import (
 from quorumcache.core.node.store.promises import Promises
 from quorumcache.core.node.store.tombstones import BURIED_BYTES, Buried, graves_of
 from quorumcache.core.node.store.values import HOT_OVERHEAD_BYTES, USES_OVERHEAD_BYTES, Values
+from quorumcache.core.node.store.wear import Rounds, Wear
 from quorumcache.core.types.base import base_slot_of, generation_of, is_base_slot
+from quorumcache.core.types.checkpoints import (
+    is_checkpoint_slot,
+)
 from quorumcache.core.types.ranges import range_of
 
 #: Cost of a key with fields beside the entries of its base and fields.
@@ -108,6 +112,9 @@ class Slots(Promises):
         #: Keys with fields get no promise at or below this time. Storage does not keep the barrier of each key, so a
         #: start with stored state sets this one to the present time + 2 max_skew.
         self.key_barrier_us = 0
+        #: The base slots of the keys that have a `Wear`, and of some that no longer do.
+        self.worn: dict[bytes, None] = {}
+        self.rounds = Rounds(configuration)
         self.feed = Feed()
         self.graveyard = Graveyard(self)
         self._reap: list[tuple[int, bytes, bytes]] = []
@@ -120,7 +127,7 @@ class Slots(Promises):
         if self.keys and (key := self.keys.get(base_slot_of(slot))) is not None:
             if is_base_slot(slot):
                 return key.digest()
-            here = range_of(slot)
+            here = range_of(slot) if key.shown_checkpoint is None else None
             return key.digest_of(slot) if here is None else digest_of_range(key, here)
         held = self.current.get(slot)
         return ABSENT_DIGEST if held is None else held.digest
@@ -239,7 +246,8 @@ class Slots(Promises):
         if keyed:
             self._place_in_key(slot, place, held)
         self._place(slot, held)
-        self.feed.note(held.header)
+        if not (keyed and is_checkpoint_slot(slot)):
+            self.feed.note(held.header)
         return True
 
     def freed_by(self, slot: bytes, header: bytes) -> int:
@@ -286,6 +294,39 @@ class Slots(Promises):
         base_slot = base_slot_of(slot)
         self._forget_field(self.keys[base_slot].remove(slot), base_slot)
 
+    def follow_wear(self, base_slot: bytes) -> Wear:
+        """Return the `Wear` of a key. The node remembers the key's past from the first call on."""
+        key = self.keys[base_slot]
+        if key.wear is None:
+            key.wear, self.worn[base_slot] = Wear(max(key.newest_us, key.barrier_us)), None
+        return key.wear
+
+    def note_waste(self, base_slot: bytes) -> None:
+        """Follow the wear of a key whose fields have changed, if it may need a checkpoint."""
+        key, kind = self.keys[base_slot], self.type_of(base_slot)
+        assert kind is not None
+        if key.wear is not None:
+            key.wear.due_us = 0
+        elif (count := kind.waste_count(key.headers(), len(key.fields), key.removed_count)) and (
+            count >= kind.waste_min or key.is_nearly_full
+        ):
+            self.follow_wear(base_slot)
+
+    def drop_void_fields(self, base_slot: bytes) -> None:
+        """Remove the fields that the key's checkpoint makes void."""
+        key, kind = self.keys[base_slot], self.type_of(base_slot)
+        if kind is not None and key.checkpoint is not None:
+            for raw in [raw for raw in key.headers() if kind.is_void(key.checkpoint, raw)]:
+                self._forget_field(key.remove(header_slot(raw)), base_slot)
+            key.shrink()
+        self.note_waste(base_slot)
+
+    def _doubt_grants(self, promises: Iterable[Promise]) -> None:
+        """Become unsure of each key with an open grant, because the node no longer knows what it has granted."""
+        for promise in filter(self.binds, promises):
+            wear = self.follow_wear(base_slot_of(promise.header.slot))
+            wear.granted, wear.is_unsure = None, True
+
     def drop(self, slot: bytes, *, evicted: bool = False) -> None:
         """Evict or reap a key, and raise its shard's floor to the time of its stamp.
 
@@ -319,7 +360,7 @@ class Slots(Promises):
             note = self.journal.entries.setdefault
             note(slot, self.current[slot])
             key = self.keys.get(slot)
-            for field_slot, held in key.fields.items() if key is not None else ():
+            for field_slot, held in key.entries().items() if key is not None else ():
                 note(field_slot, held)
         self._remove(slot, evicted=evicted)
 
@@ -344,7 +385,7 @@ class Slots(Promises):
         entries = {slot: self.current[slot]}
         if (key := self.keys.get(slot)) is not None:
             departure.keys[slot] = key
-            entries.update(key.fields)
+            entries.update(key.entries())
         departure.current.update(entries)
         self.shard(slot).slots[slot] = None  # `_remove` expects the slot there.
         self._remove(slot)
@@ -370,7 +411,7 @@ class Slots(Promises):
         del shard.slots[slot]
         key = self.keys.pop(slot, None) if self.types else None
         if key is not None:
-            for field_slot, field in key.fields.items():
+            for field_slot, field in key.entries().items():
                 del self.current[field_slot]
                 self._release(field, field_slot)
 
@@ -387,6 +428,7 @@ class Slots(Promises):
             self.put_back(slot, journal.entries[slot])
         for slot, promises in journal.promises.items():
             self.put_back_promises(slot, promises)
+            self._doubt_grants(promises)
         for slot, instance in journal.instances.items():
             if self.instances is not None:
                 self.instances.put_back(slot, instance)
@@ -434,7 +476,9 @@ class Slots(Promises):
         if key is None:
             return  # Without its base, a field means nothing.
         self.shard(slot).sum = b""
-        if slot in key.fields:
+        if key.wear is not None:
+            key.wear.forget_until(key.newest_us)
+        if slot in self.current:
             before = key.remove(slot)
             del self.current[slot]
             self.memory.charge(base_slot, -self.cost_of(before))
@@ -486,6 +530,9 @@ class Slots(Promises):
         # Promises start to age again, so that the node has time to ask other nodes about them.
         for promise in self.promises:
             promise.recorded_us = now_us
+        self._doubt_grants(self.promises)
+        for base_slot in self.keys:
+            self.drop_void_fields(base_slot)  # An earlier version stores a checkpoint as an ordinary field.
         if self.instances is not None:
             self.instances.isolation.returned_us = now_us
 
@@ -499,6 +546,10 @@ class Slots(Promises):
         self.current, self.keys, self.journal, self.frozen = old.current, old.keys, old.journal, old.frozen
         self.open, self.promises, self.promised_in_key = old.open, old.promises, old.promised_in_key
         self._reap, self._reap_max, self.key_barrier_us = old._reap, old._reap_max, old.key_barrier_us
+        self.worn = old.worn
+        for key in map(self.keys.get, self.worn) if self.rounds.length_us != old.rounds.length_us else ():
+            if key is not None and key.wear is not None:
+                key.wear.forget_until(key.newest_us)
         self.evicted_count, self.reaped_count = old.evicted_count, old.reaped_count
         self.dropped_promises_count = old.dropped_promises_count
         is_same = self.memory.take_over(old.memory)

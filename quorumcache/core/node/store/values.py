@@ -19,6 +19,9 @@ from quorumcache.core.node.store.eviction import Place
 from quorumcache.core.node.store.held import Held
 from quorumcache.core.node.store.memory import Pool
 from quorumcache.core.node.store.promises import Promises
+from quorumcache.core.types.checkpoints import (
+    is_checkpoint,
+)
 
 #: The further cost of a value that may leave memory: its place in the queue.
 HOT_OVERHEAD_BYTES: Final = 140
@@ -105,8 +108,8 @@ class Values:
     # --- moving values between memory and disk ---
 
     def may_leave(self, held: Held) -> bool:
-        """Return whether the value is in memory, and large enough to leave it."""
-        return len(held.salted) > self.kept_bytes_max
+        """Return whether the value is in memory, and large enough to leave it. Commits need a checkpoint's value."""
+        return len(held.salted) > self.kept_bytes_max and not is_checkpoint(held.header)
 
     def is_large(self, held: Held) -> bool:
         """Return whether the value is large enough to leave memory, wherever it is."""

@@ -12,7 +12,7 @@ from collections import deque
 from typing import Final
 
 from quorumcache.core import messages as m
-from quorumcache.core.model import Entry, Malformed, slot_parts
+from quorumcache.core.model import Entry, Malformed, header_slot, slot_parts
 from quorumcache.core.node import commit
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.reports import RECOVERING_SUM, SUM_BYTES, SUM_WORK_MAX, sum_of
@@ -22,7 +22,7 @@ from quorumcache.core.node.upkeep.exact_repair import ExactRepair
 from quorumcache.core.node.upkeep.missed_keys import MissedKeys
 from quorumcache.core.node.upkeep.overdue_promises import OverduePromises
 from quorumcache.core.node.upkeep.received_entries import ENTRY_COST, check_entry, held_of
-from quorumcache.core.types.base import is_base_slot
+from quorumcache.core.types.base import checkpoint_slot, is_base_slot
 
 IN_FLIGHT_MAX: Final = 8
 #: A round ends if the peer is silent for this time.
@@ -310,6 +310,7 @@ class AntiEntropy:
                 for entry in reply.entries:
                     self._store(entry, None, now_us)
                 self._want_buckets(request.slot, reply.buckets)
+                self._want_checkpoint(request.slot, reply, now_us)
         elif isinstance(request, m.Fields) and isinstance(reply, m.FieldsReply):
             for entry in reply.entries:
                 self._store(entry, None, now_us)
@@ -402,6 +403,15 @@ class AntiEntropy:
                 self.missed.note(slot, self._peer, now_us)
         elif here is None or slot in slots.keys or here.time_us <= item.time_us:
             self._to_read.append(slot)
+
+    def _want_checkpoint(self, slot: bytes, outline: m.OutlineReply, now_us: int) -> None:
+        """Ask for the peer's checkpoint if the peer may lack old fields that this node has."""
+        key, old_us = self.node.slots.keys.get(slot), now_us - self.node.slots.promise_age_us
+        shown = {header_slot(entry.header) for entry in outline.entries}
+        if key is not None and any(held.time_us <= old_us and x not in shown for x, held in key.fields.items()):
+            request = m.ReadFull(self._new_id(), self.node.configuration.digest, [checkpoint_slot(slot)])
+            self._requests[request.id] = request
+            self._send(self._peer, request)
 
     def _want_buckets(self, slot: bytes, buckets: bytes) -> None:
         """Ask for the buckets of a large key that differ from the local ones."""

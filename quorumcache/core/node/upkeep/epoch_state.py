@@ -23,6 +23,7 @@ from quorumcache.core.node.store.memory import Memory, Pool
 from quorumcache.core.node.store.slots import Slots
 from quorumcache.core.node.store.values import Values
 from quorumcache.core.proofs.seals import drops_entries
+from quorumcache.core.types.counter import writers_of
 
 #: To report shards that it left, a node loads values from disk. They may take 1 / `LEFT_PART` of its memory.
 LEFT_PART: Final = 4
@@ -269,6 +270,8 @@ def _uncounted(old: Slots, after: Configuration, counting: Container[bytes]) -> 
     revoked = {writer.key for writer in after.writers if writer.status == "revoked"}
     if revoked:
         found += [slot for slot, held in current.items() if header_writer(held.header) in revoked]
+        shown = ((slot, key.shown_checkpoint) for slot, key in old.keys.items())
+        found += [slot for slot, x in shown if x is not None and revoked.intersection(writers_of(x.header, x.salted))]
     return dict.fromkeys(map(old.place_of, found))
 
 

@@ -19,7 +19,12 @@ from quorumcache.core.node.node import Node
 from quorumcache.core.node.store.held import Shard
 from quorumcache.core.node.upkeep.received_entries import SharedCertificates, check_entry, held_of
 from quorumcache.core.node.upkeep.shard_reports import PeerReport, ReportCollector, Round
-from quorumcache.core.types.base import base_slot_of, generation_of, is_base_slot, rank_of
+from quorumcache.core.types.base import FieldType, base_slot_of, generation_of, is_base_slot, rank_of
+from quorumcache.core.types.checkpoints import (
+    Checkpoint,
+    is_checkpoint_slot,
+)
+from quorumcache.core.types.counter import writers_of
 
 #: This is small, so that clients' requests do not wait behind many reports.
 SHARDS_AT_ONCE_MAX: Final = 8
@@ -384,6 +389,7 @@ class Recovery(ReportCollector[EntryReport, m.ReportReply]):
                 chosen.append(max(here, key=lambda pair: pair[0].stamp))
         kind = slots.type_of(base_slot)
         assert kind is not None
+        chosen = [chosen[0], *_without_void(kind, chosen[1:])]
         gone: list[Header] = []
         if kind.replaces:
             if len(chosen) > REPLACING_MAX * kind.fields_max:
@@ -398,7 +404,8 @@ class Recovery(ReportCollector[EntryReport, m.ReportReply]):
             return
         if not self._may_take(header, now_us) or self._is_doubtful(base_slot, stamp_time(generation), reports):
             return
-        if any(is_revoked(each.writer) for each in (*gone, *(pair[0] for pair in chosen))):
+        writers = [writer for _, entry in chosen for writer in writers_of(entry.header, entry.salted)]
+        if any(map(is_revoked, [*writers, *(each.writer for each in gone)])):
             return
         for header, entry in chosen:
             if not slots.store(header.slot, held_of(node, header, entry), now_us):
@@ -409,4 +416,14 @@ class Recovery(ReportCollector[EntryReport, m.ReportReply]):
         for header in gone:
             slots.keys[base_slot].raise_barrier(header.time_us)
             slots.settle_promises(header.slot, header.stamp, rank_of(header.raw))
+        slots.note_waste(base_slot)
         self.recovered_count += 1
+
+
+def _without_void(kind: FieldType, fields: list[tuple[Header, Entry]]) -> list[tuple[Header, Entry]]:
+    """Return `fields` without those that a checkpoint among them makes void."""
+    for header, entry in fields:
+        if is_checkpoint_slot(header.slot):
+            checkpoint = Checkpoint(entry.salted)
+            return [pair for pair in fields if pair[0] is header or not kind.is_void(checkpoint, pair[0].raw)]
+    return fields

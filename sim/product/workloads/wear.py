@@ -1,0 +1,185 @@
+"""Short-lived clients wear out keys of all types, while commits are held back and repeated seconds later.
+
+The checker knows nothing of checkpoints. It follows numbered items, each added once and perhaps removed once.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection
+from typing import Final
+
+from quorumcache.client import Client
+from quorumcache.client.collections.siblings import Found
+from quorumcache.core import messages as m
+from quorumcache.core.config import NamespaceInfo
+from quorumcache.core.model import header_slot, slot_of
+from quorumcache.core.node.node import Node
+from quorumcache.core.types import FieldType, siblings
+from quorumcache.core.types.base import is_base_slot
+from quorumcache.core.types.checkpoints import is_checkpoint
+from quorumcache.driver.runtime import increments
+from sim.product.cluster import Cluster
+from sim.product.programs import Programs
+from sim.product.stage import HEALING_S_MAX, Stage
+
+_WORN_SPACES: Final = ("counters", "sets", "maps", "siblings")
+#: Each item is one bit of a counter.
+_BITS: Final = 46
+_LITTLE_WASTE: Final = 2
+_SHORT_VECTOR: Final = 3
+_HELD_S_MAX: Final = 3.0
+
+
+class _Key:
+    """A key that nobody deletes. An item is *certain* once its addition was acknowledged, or read."""
+
+    def __init__(self, stage: Stage, space: str, name: str) -> None:
+        self._stage = stage
+        self._draw = stage.world.random(f"wear of {name}")
+        self.space, self.name, self.count = space, name, 0
+        self._certain: set[int] = set()
+        #: The items whose removal has begun, and those whose removal was acknowledged or read.
+        self._leaving: set[int] = set()
+        self._gone: set[int] = set()
+
+    async def add(self, client: Client) -> None:
+        number, self.count = self.count, self.count + 1
+        if self.space == "counters":
+            if number >= _BITS:
+                return
+            await client.counter(self.name).add(1 << number)
+        elif self.space == "sets":
+            await client.set_(self.name).add(str(number))
+        elif self.space == "maps":
+            await client.map_(self.name).set_many({str(number): 0, "overwritten": number})
+        else:
+            await self._replace(client, number)
+        self._certain.add(number)
+        self._stage.report.event(f"{number} is added to {self.name}")
+
+    async def _replace(self, client: Client, number: int) -> None:
+        """Write a sibling whose value is its number, followed by the numbers of all its ancestors."""
+        values, context = await self._read_siblings(client)
+        client._operations.engine.core._renew_nonce()  # As if the program had started again.
+        replaced = {value[0] for value in values}
+        self._leaving |= replaced
+        await client.siblings(self.name).write([number, *sorted(set[int]().union(*values))], context)
+        if len(context.seen) <= _SHORT_VECTOR:
+            self._gone |= replaced
+
+    async def remove(self, client: Client) -> None:
+        if self.space not in ("sets", "maps") or not (present := sorted(self._certain - self._gone)):
+            return await self.add(client)
+        self._leaving.add(number := self._draw.choice(present))
+        await (client.set_ if self.space == "sets" else client.map_)(self.name).remove(str(number))
+        self._gone.add(number)
+        return self._stage.report.event(f"{number} is removed from {self.name}")
+
+    async def read(self, client: Client) -> int:
+        """Check the key's items, and return how many fields they need."""
+        certain, gone = self._certain.copy(), self._gone.copy()
+        if self.space == "siblings":
+            return len((await self._read_siblings(client)).values)
+        if self.space == "counters":
+            total = await client.counter(self.name).value()
+            self._judge({bit for bit in range(total.bit_length()) if total >> bit & 1}, certain, gone)
+            return 1
+        names: Collection[str]
+        names = await (client.set_(self.name).members() if self.space == "sets" else client.map_(self.name).names())
+        self._verdict(self.space == "maps" and "overwritten" not in names, "has lost a name")
+        self._judge({int(name) for name in names if name.isdigit()}, certain, gone)
+        return len(names)
+
+    async def _read_siblings(self, client: Client) -> Found:
+        certain, gone = self._certain.copy(), self._gone.copy()
+        found = await client.siblings(self.name).read()
+        self._verdict(lost := certain.difference(*found.values), f"has no descendant of {sorted(lost)}")
+        self._judge({value[0] for value in found.values}, certain, gone)
+        return found
+
+    def _judge(self, found: set[int], certain: set[int], gone: set[int]) -> None:
+        """Compare the result of a read with what was known when it began."""
+        self._stage.report.event(f"{self.name} has {sorted(found)}")
+        self._verdict(lost := certain - self._leaving - found, f"has lost {sorted(lost)}")
+        self._verdict(found & gone, f"has the removed {sorted(found & gone)} again")
+        self._verdict(max(found, default=-1) >= self.count, "has counted something twice")
+        self._certain |= found
+        self._gone |= certain - found
+
+    def _verdict(self, is_wrong: object, text: str) -> None:
+        self._stage.report.verdict("worn-keys", f"{self.name} {text}" if is_wrong else "")
+
+
+def _hold_back_commits(stage: Stage, cluster: Cluster) -> None:
+    """Keep some commits of fields and checkpoints from some nodes, as lying writers and proposers would.
+
+    Each commit also reaches one node again, long after its operation has ended.
+    """
+    draw, handle = stage.world.random("held commits"), Node.handle
+    chance, left_out = draw.choice((0.1, 0.3)), dict[bytes, list[int]]()
+
+    async def repeat(request: m.Commit) -> None:
+        await asyncio.sleep(draw.uniform(0.2, _HELD_S_MAX))
+        left_out[request.bundles[0].certificate.root] = []
+        program = draw.choice(cluster.nodes)
+        if not program.process.is_dead:
+            program.process.call_soon(lambda: (program._handle(request, b""), program._store()))
+
+    def handle_some(node: Node, request: m.Request, now_us: int, client: bytes | None = None) -> m.Reply:
+        if stage.is_faulty and isinstance(request, m.Commit) and (bundle := request.bundles[0]).leaves:
+            root, header = bundle.certificate.root, bundle.items[0].header
+            if root not in left_out and not is_base_slot(header_slot(header)):
+                stage.report.result.counts["checkpoints"] += is_checkpoint(header)
+                is_held = draw.random() < (0.6 if is_checkpoint(header) else chance)
+                left_out[root] = draw.sample(range(4), draw.choice((1, 1, 3, 4, 4))) if is_held else []
+                stage.spawn(repeat(request))
+            if node.index in left_out.get(root, ()):
+                return m.Reject(request.id, now_us, m.OVERLOADED)
+        return handle(node, request, now_us, client)
+
+    stage.patches.set(Node, "handle", handle_some)
+
+
+async def _shrinks(stage: Stage, cluster: Cluster, programs: Programs[Client], key: _Key) -> None:
+    slot = slot_of(key.space.encode(), key.name.encode())
+    for _ in range(int(HEALING_S_MAX) // 4):
+        needed = await programs.insist(key.read)
+        held = [each for node in cluster.nodes if (each := node.node.slots.keys.get(slot))]
+        counts = sorted(len(each.fields) for each in held if not each.is_unsure)
+        if len(counts) >= 3 and counts[2] <= needed * 3 // 2 + _LITTLE_WASTE:
+            return stage.report.verdict("worn-keys", "")
+        await asyncio.sleep(1)
+    return stage.report.verdict("worn-keys", f"{key.name} needs {needed} fields at rest, but nodes have {counts}")
+
+
+async def run(stage: Stage) -> None:
+    """Check that no item is lost, doubled or brought back, and that keys at rest shrink to their content."""
+    draw = stage.world.random("workload")
+    stage.patches.set(FieldType, "waste_min", _LITTLE_WASTE)
+    stage.patches.set(siblings, "SEEN_MAX", _SHORT_VECTOR)
+    stage.patches.set(increments, "_USE_US_MAX", draw.choice((1, 300_000)))
+    if draw.random() < 0.3:
+        stage.patches.set(m, "OUTLINE_BYTES_MAX", 3000)  # Keys count as large.
+        stage.patches.set(m, "REPORT_ENTRIES_MAX", 40)
+    cluster, space = Cluster(stage, more=[NamespaceInfo("siblings", type="siblings")]), draw.choice(_WORN_SPACES)
+    programs = Programs(cluster, lambda client: client.namespace(space, serializer="json"))
+    keys = [_Key(stage, space, f"{space} {number}") for number in range(2)]
+
+    async def use() -> None:
+        while stage.is_faulty:
+            key = draw.choice(keys)
+            await programs.call(draw.choice((key.add, key.remove, key.read, key.read)), patience_s=0.2)
+            await asyncio.sleep(draw.expovariate(12))
+
+    for key in keys:
+        await programs.insist(key.add)
+    _hold_back_commits(stage, cluster)
+    stage.start_faults(0.6)
+    cluster.start_faults()
+    await asyncio.gather(use(), use())
+    await stage.healed()
+    for key in keys:
+        await programs.insist(key.add)
+    for key in keys:
+        await _shrinks(stage, cluster, programs, key)
