@@ -39,12 +39,13 @@ from quorumcache.redis_store.keyspace import pages
 from quorumcache.redis_store.records import Record
 from quorumcache.redis_store.structures.long_string import LongString
 from sim.mutants.base import Catalogue, Patches
-from sim.product import nodes
+from sim.product import nodes, wear_mutants
 from sim.product.process import current
 
 _CATALOGUE: Final = Catalogue()
 _mutant: Final = _CATALOGUE.add
 PRODUCT_MUTANTS: Final = _CATALOGUE.mutants
+PRODUCT_MUTANTS.update(wear_mutants.catalogue.mutants)
 
 
 async def _succeed(*_arguments: object) -> bool:

@@ -17,7 +17,7 @@ CHECKPOINT_FIELD: Final = b"\xff" * FIELD_BYTES_MAX
 CHECKPOINT_PROTOCOL: Final = 5
 #: A counter, set or map with fewer entries of waste gets no checkpoint, unless it is full.
 WASTE_MIN: Final = 16
-_BODY_AT: Final = SALT_BYTES + 8
+_CUT_END: Final = SALT_BYTES + 8
 
 
 class Checkpoint(NamedTuple):
@@ -29,17 +29,17 @@ class Checkpoint(NamedTuple):
     @classmethod
     def of(cls, cut_us: int, body: bytes, details: bytes = b"") -> Checkpoint:
         """Return a checkpoint. The salt is zero, so that each node computes the same hash."""
-        return cls(cut_us.to_bytes(_BODY_AT) + body, details)
+        return cls(cut_us.to_bytes(_CUT_END) + body, details)
 
     @property
     def cut_us(self) -> int:
         """The checkpoint describes its key as of this time."""
-        return int.from_bytes(self.salted[SALT_BYTES:_BODY_AT])
+        return int.from_bytes(self.salted[SALT_BYTES:_CUT_END])
 
     @property
     def body(self) -> memoryview:
         """The part of the value that depends on the type."""
-        return memoryview(self.salted)[_BODY_AT:]
+        return memoryview(self.salted)[_CUT_END:]
 
 
 def is_checkpoint_slot(slot: bytes) -> bool:

@@ -25,7 +25,7 @@ from sim.product.stage import HEALING_S_MAX, Stage
 
 _WORN_SPACES: Final = ("counters", "sets", "maps", "siblings")
 #: Each item is one bit of a counter.
-_BITS: Final = 46
+_ITEM_BITS: Final = 46
 _LITTLE_WASTE: Final = 2
 _SHORT_VECTOR: Final = 3
 _HELD_S_MAX: Final = 3.0
@@ -46,7 +46,7 @@ class _Key:
     async def add(self, client: Client) -> None:
         number, self.count = self.count, self.count + 1
         if self.space == "counters":
-            if number >= _BITS:
+            if number >= _ITEM_BITS:
                 return
             await client.counter(self.name).add(1 << number)
         elif self.space == "sets":

@@ -37,6 +37,7 @@ CHECKERS = {
     "journal": {"journal", "pages-whole", "pages-freed"},
     "plain": {"plain-keys"},
     "former": {"former-keys"},
+    "wear": {"worn-keys"},
     "lasting": {"lasting-data"},
     "strings": {"linearizable", "pages-whole", "pages-freed"},
 }

@@ -1,0 +1,52 @@
+"""Mutants of the rules of checkpoints (§6)."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from quorumcache.core.client.fields.full_read import FullKeyRead
+from quorumcache.core.node import checkpoints
+from quorumcache.core.node.store.field_keys import Key
+from quorumcache.core.node.store.slots import Slots
+from quorumcache.core.node.store.wear import Wear
+from quorumcache.core.node.upkeep import recovery
+from sim.mutants.base import Catalogue, Patches
+
+catalogue = Catalogue()
+add = partial(catalogue.add, workload="wear")
+
+
+@add("6, checkpoints: a node grants a checkpoint without comparing it with its own")
+def _checkpoint_unchecked(patches: Patches) -> None:
+    patches.set(checkpoints, "is_same", lambda node, header, own: True)
+
+
+@add("6, checkpoints: a node forgets the entries that were replaced after the cut")
+def _past_forgotten(patches: Patches) -> None:
+    patches.set(Wear, "note_replaced", lambda *_: None)
+
+
+@add("6, checkpoints: a node takes void entries again")
+def _void_entry_stored(patches: Patches) -> None:
+    patches.set(checkpoints, "is_void", lambda kind, key, raw: False)
+
+
+@add("6, checkpoints: a node keeps void entries")
+def _void_entry_kept(patches: Patches) -> None:
+    patches.set(Slots, "drop_void_fields", Slots.note_waste)
+
+
+@add("6, checkpoints: a grant does not bind")
+def _grant_does_not_bind(patches: Patches) -> None:
+    patches.set(checkpoints, "is_doomed", lambda kind, key, header: False)
+    patches.set(Key, "is_unsure", False)
+
+
+@add("6, checkpoints: a reader combines answers with different checkpoints")
+def _checkpoints_mixed(patches: Patches) -> None:
+    patches.set(FullKeyRead, "_of_one_version", lambda self, views: views)
+
+
+@add("6, checkpoints: a recovery takes void entries", node_fault="wiped")
+def _void_entry_recovered(patches: Patches) -> None:
+    patches.set(recovery, "_without_void", lambda kind, fields: fields)
