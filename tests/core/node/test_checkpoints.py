@@ -103,7 +103,7 @@ def test_a_removed_member_does_not_return_from_a_node_that_lags():
 @pytest.mark.parametrize("restarts", [False, True])
 def test_no_read_shows_a_late_write_that_a_held_back_checkpoint_would_undo(restarts):
     worn = Worn("counter")
-    worn.count(99, 100)
+    worn.count(0, 101)
     late, held = worn.withheld(), worn.propose(3, [0, 1])
     worn.cluster.now_us += 3600 * S
     for node in worn.cluster.nodes.values():
