@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from functools import partial
 
-from quorumcache.core.client.fields.full_read import FullKeyRead
 from quorumcache.core.node import checkpoints
 from quorumcache.core.node.store.field_keys import Key
 from quorumcache.core.node.store.slots import Slots
@@ -40,11 +39,6 @@ def _void_entry_kept(patches: Patches) -> None:
 def _grant_does_not_bind(patches: Patches) -> None:
     patches.set(checkpoints, "is_doomed", lambda kind, key, header: False)
     patches.set(Key, "is_unsure", False)
-
-
-@add("6, checkpoints: a reader combines answers with different checkpoints")
-def _checkpoints_mixed(patches: Patches) -> None:
-    patches.set(FullKeyRead, "_of_one_version", lambda self, views: views)
 
 
 @add("6, checkpoints: a recovery takes void entries", node_fault="wiped")

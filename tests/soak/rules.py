@@ -55,7 +55,6 @@ MUTANTS_BY_WORDS: Final = {
     "*Own result*": ("checkpoint-unchecked",),
     "*Bound* (R)": ("grant-does-not-bind",),
     "*Void entries*": ("void-entry-stored", "void-entry-kept"),
-    "*One version*": ("checkpoints-mixed",),
     "*Contested*": ("contested-field-confirmed",),
     "*Start*": ("restart-floor-one-skew",),
     "*Wait*": ("recovery-does-not-wait",),

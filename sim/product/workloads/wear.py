@@ -6,20 +6,21 @@ The checker knows nothing of checkpoints. It follows numbered items, each added 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection
+from collections.abc import Awaitable, Callable, Collection
 from typing import Final
 
 from quorumcache.client import Client
 from quorumcache.client.collections.siblings import Found
 from quorumcache.core import messages as m
 from quorumcache.core.config import NamespaceInfo
-from quorumcache.core.model import header_slot, slot_of
+from quorumcache.core.model import header_slot, header_time, slot_of
 from quorumcache.core.node.node import Node
 from quorumcache.core.types import FieldType, siblings
-from quorumcache.core.types.base import is_base_slot
+from quorumcache.core.types.base import base_slot_of, is_base_slot
 from quorumcache.core.types.checkpoints import is_checkpoint
 from quorumcache.driver.runtime import increments
 from sim.product.cluster import Cluster
+from sim.product.plan import OP_TIME_US
 from sim.product.programs import Programs
 from sim.product.stage import HEALING_S_MAX, Stage
 
@@ -111,20 +112,45 @@ class _Key:
         self._stage.report.verdict("worn-keys", f"{self.name} {text}" if is_wrong else "")
 
 
-def _hold_back_commits(stage: Stage, cluster: Cluster) -> None:
+def _is_ripe(field: bytes, checkpoint: bytes) -> bool:
+    """Return whether `field` is of the checkpoint's key, and long before it."""
+    is_old = header_time(field) < header_time(checkpoint) - 3 * OP_TIME_US
+    return is_old and base_slot_of(header_slot(field)) == base_slot_of(header_slot(checkpoint))
+
+
+def _hold_back_commits(stage: Stage, cluster: Cluster, read: Callable[[], Awaitable[object]]) -> None:
     """Keep some commits of fields and checkpoints from some nodes, as lying writers and proposers would.
 
-    Each commit also reaches one node again, long after its operation has ended.
+    Each commit also reaches one node again, long after its operation has ended. One that no node got may instead
+    appear between a checkpoint's grants and its commit, with a `read` before and after that commit.
     """
     draw, handle = stage.world.random("held commits"), Node.handle
     chance, left_out = draw.choice((0.1, 0.3)), dict[bytes, list[int]]()
 
-    async def repeat(request: m.Commit) -> None:
-        await asyncio.sleep(draw.uniform(0.2, _HELD_S_MAX))
+    unseen: list[m.Commit] = []
+
+    def deliver(request: m.Commit, count: int) -> None:
         left_out[request.bundles[0].certificate.root] = []
-        program = draw.choice(cluster.nodes)
-        if not program.process.is_dead:
-            program.process.call_soon(lambda: (program._handle(request, b""), program._store()))
+        for program in draw.sample(cluster.nodes, count):
+            if not program.process.is_dead:
+                program.process.call_soon(program._handle, request, b"")
+                program.process.call_soon(program._store)
+
+    async def repeat(request: m.Commit) -> None:
+        bundle = request.bundles[0]
+        header, is_unseen = bundle.items[0].header, len(left_out[bundle.certificate.root]) == len(cluster.nodes)
+        if is_unseen and draw.random() < 0.6:
+            if not is_checkpoint(header):
+                unseen.append(request)
+                return
+            for late in [each for each in unseen if _is_ripe(each.bundles[0].items[0].header, header)]:
+                unseen.remove(late)
+                deliver(late, draw.randint(2, 4))
+            await read()
+            deliver(request, draw.randint(1, 4))
+            await read()
+        await asyncio.sleep(draw.uniform(0.2, _HELD_S_MAX))
+        deliver(request, 1)
 
     def handle_some(node: Node, request: m.Request, now_us: int, client: bytes | None = None) -> m.Reply:
         if stage.is_faulty and isinstance(request, m.Commit) and (bundle := request.bundles[0]).leaves:
@@ -174,7 +200,7 @@ async def run(stage: Stage) -> None:
 
     for key in keys:
         await programs.insist(key.add)
-    _hold_back_commits(stage, cluster)
+    _hold_back_commits(stage, cluster, lambda: asyncio.gather(*(programs.call(key.read) for key in keys)))
     stage.start_faults(0.6)
     cluster.start_faults()
     await asyncio.gather(use(), use())
