@@ -7,8 +7,6 @@ from functools import partial
 from quorumcache.core.node import checkpoints
 from quorumcache.core.node.store.field_keys import Key
 from quorumcache.core.node.store.slots import Slots
-from quorumcache.core.node.store.wear import Wear
-from quorumcache.core.node.upkeep import recovery
 from sim.mutants.base import Catalogue, Patches
 
 catalogue = Catalogue()
@@ -18,11 +16,6 @@ add = partial(catalogue.add, workload="wear")
 @add("6, checkpoints: a node grants a checkpoint without comparing it with its own")
 def _checkpoint_unchecked(patches: Patches) -> None:
     patches.set(checkpoints, "is_same", lambda node, header, own: True)
-
-
-@add("6, checkpoints: a node forgets the entries that were replaced after the cut")
-def _past_forgotten(patches: Patches) -> None:
-    patches.set(Wear, "note_replaced", lambda *_: None)
 
 
 @add("6, checkpoints: a node takes void entries again")
@@ -39,8 +32,3 @@ def _void_entry_kept(patches: Patches) -> None:
 def _grant_does_not_bind(patches: Patches) -> None:
     patches.set(checkpoints, "is_doomed", lambda kind, key, header: False)
     patches.set(Key, "is_unsure", False)
-
-
-@add("6, checkpoints: a recovery takes void entries", node_fault="wiped")
-def _void_entry_recovered(patches: Patches) -> None:
-    patches.set(recovery, "_without_void", lambda kind, fields: fields)

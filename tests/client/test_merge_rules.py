@@ -7,6 +7,8 @@ import pytest
 from pycrdt import Doc, Text, merge_updates
 
 from quorumcache import InvalidValue, Misuse
+from quorumcache.core import messages as m
+from quorumcache.core.node.node import Node
 from quorumcache.testing import LocalCluster, check_merge
 
 
@@ -71,6 +73,29 @@ async def test_an_unreadable_value_names_its_writer_and_can_be_replaced(site):
     with pytest.raises(InvalidValue, match=r"writer bob .*skip_unreadable"):
         await cart.value()
     assert await cart.resolve(skip_unreadable=True) == await cart.value() == ["tea"]
+
+
+async def test_a_liar_cannot_make_a_writer_replace_a_value_that_it_has_not_seen(site, monkeypatch):
+    """Two nodes answer before two writes of one client. The liar shows only the second, and the last node is slow."""
+    ada, bob = [(await site.client(name, serializer="json")).siblings("cart", merge=union) for name in ("ada", "bob")]
+    for item in "abc":
+        await ada.write([item])
+    handle, left_out = Node.handle, {0: b"bc", 1: b"bc", 3: b"b"}
+
+    def answer(node, request, now_us, client=None):
+        reply = handle(node, request, now_us, client)
+        if isinstance(request, m.Commit):
+            left_out.clear()
+        elif left_out and isinstance(reply, m.ReadReply):
+            reply.digests = node.key
+        elif left_out and isinstance(reply, m.OutlineReply):
+            reply.entries = [x for x in reply.entries if x.value[2] not in left_out[node.index]]
+        return reply
+
+    await site.kill(2)
+    monkeypatch.setattr(Node, "handle", answer)
+    await bob.update(lambda items: [*items, "d"])
+    assert await bob.value() == list("abcd")
 
 
 async def test_a_missing_rule_is_reported_before_the_first_conflict(site):

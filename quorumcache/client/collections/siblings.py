@@ -13,7 +13,7 @@ from quorumcache.client.collections.strictness import always_strict
 from quorumcache.core.model import PUT, header_slot, header_time, header_writer
 from quorumcache.core.types import FIELD_TYPES
 from quorumcache.core.types.base import FieldEntry, field_slot, highest
-from quorumcache.core.types.siblings import SIBLING_FIELD_BYTES, Siblings, encode_seen, visible
+from quorumcache.core.types.siblings import SIBLING_FIELD_BYTES, Siblings, encode_seen, visible, with_predecessors
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.values.arguments import Duration, Key
 from quorumcache.errors import InvalidValue, Misuse, PermissionDenied
@@ -118,6 +118,8 @@ class SiblingsHandle(Handle):
         if found is None:
             return Found(Values(), Context({}, ""))
         fields = found.fields or []
+        if found.entry is not None and (again := await self._found()) is not None:  # The nodes have differed.
+            fields = with_predecessors(fields, again.fields or [])
         return Found(
             self._values_in(fields, skip_unreadable), Context(_SIBLINGS.seen_in(fields), generation_text(found))
         )

@@ -120,6 +120,12 @@ def visible(headers: Iterable[bytes]) -> list[bytes]:
     return [raw for raw in known if seen.get(author_of(raw), 0) < header_time(raw)]
 
 
+def with_predecessors(fields: list[FieldEntry], later: list[FieldEntry]) -> list[FieldEntry]:
+    """Return `fields`, and those of a `later` read that one of their authors wrote earlier (§6, read 8)."""
+    latest = join({author_of(raw): header_time(raw)} for raw, _ in fields)
+    return fields + [each for each in later if header_time(each[0]) < latest.get(author_of(each[0]), 0)]
+
+
 def _latest_us(raw: bytes) -> int:
     """Return the latest time in a header's stamp and vector."""
     return max([header_time(raw), *seen_of(raw).values()])

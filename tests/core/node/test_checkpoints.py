@@ -168,3 +168,20 @@ def test_a_recovery_takes_the_checkpoint_and_no_void_entry(kind):
             for peer in peers:
                 recovery.receive(peer, cluster.answer(peer, request), cluster.now_us)
     assert worn.key(2).entries().keys() == worn.key(0).entries().keys()
+
+
+@pytest.mark.parametrize(
+    ("rule", "bug", "test"),
+    [
+        ("store.wear.Wear.note_replaced", lambda *_: None, test_an_unfinished_overwrite_does_not_make_its_field_void),
+        (
+            "upkeep.recovery._without_void",
+            lambda _, x: x,
+            lambda: test_a_recovery_takes_the_checkpoint_and_no_void_entry("set"),
+        ),
+    ],
+)
+def test_these_sequences_catch_the_bugs_that_seeds_seldom_reach(monkeypatch, rule, bug, test):
+    monkeypatch.setattr(f"quorumcache.core.node.{rule}", bug)
+    with pytest.raises(AssertionError):
+        test()
