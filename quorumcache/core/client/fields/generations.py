@@ -52,7 +52,6 @@ _PROPOSALS_MAX: Final = 3
 #: How often a write retries without a pause after it learned of another generation. Pauses let its rivals win.
 _LOOKUPS_AT_ONCE_MAX: Final = 12
 _PAUSE_US_MIN: Final = 1000
-_VACANT_MAX: Final = 1024
 #: Limits for the fields in the batch of a new base. Further fields wait until the base is written.
 _WITH_BASE_MAX: Final = 256
 _WITH_BASE_BYTES_MAX: Final = 1 << 20
@@ -189,7 +188,7 @@ class Generations:
             self._learn(slot, now_us)
         for slot, created in fresh.items():
             self._vacant.pop(slot, None)
-            self._create(slot, created, now_us)
+            ready += self._create(slot, created, now_us)
         return ready
 
     def _may_use(self, write: FieldWrite, entry: Entry) -> bool:
@@ -253,7 +252,10 @@ class Generations:
                 write.reason = _DISAGREEMENT
                 self._later(write, now_us)
             return
-        self._create(slot, writes, now_us)
+        # The next flush creates the key, in one batch with all others that were found absent meanwhile.
+        self._vacate(slot, now_us + context.configuration.op_time_us)
+        for write in writes:
+            context.make_ready(write)
 
     def _found(self, slot: bytes, base: Entry, writes: list[FieldWrite], now_us: int) -> None:
         """Go on with `writes`, after a read has found the live `base`."""
@@ -275,7 +277,7 @@ class Generations:
         self._propose([[write] for write in ready], now_us)
         if refused:
             # A liar may show a key that another node has evicted. Nodes with room refuse this base.
-            self._create(slot, refused, now_us)
+            self._propose(self._create(slot, refused, now_us), now_us)
 
     def _without_ended(self, read: FullKeyRead, outcome: Outcome, writes: list[FieldWrite]) -> list[FieldWrite]:
         """End the writes that `read` shows to be done or overtaken. Return the others, with `bound_us` set if possible.
@@ -346,13 +348,13 @@ class Generations:
         )
         return write.began_us + max(least_us, min(most_us, op_time_us - _ROUNDS_LEFT * self._context.round_us))
 
-    def _create(self, slot: bytes, writes: list[FieldWrite], now_us: int) -> None:
-        """Propose the base of a new generation, in one batch with `writes`."""
+    def _create(self, slot: bytes, writes: list[FieldWrite], now_us: int) -> list[list[PendingWrite]]:
+        """Return the unit to propose, if any: the base of a new generation, and `writes`."""
         context = self._context
         if context.is_in_flight(slot):
             for write in writes:  # This client's delete or touch of the key has to end first.
                 self._later(write, now_us)
-            return
+            return []
         expires_at_us = writes[0].base_expires_at_us
         base = PendingWrite(slot, PUT, b"", expires_at_us, b"", [])
         base.begins = True
@@ -371,7 +373,7 @@ class Generations:
                 write.creates = base
                 unit.append(write)
         self._wait_for(base, rest)
-        self._propose([unit], now_us)
+        return [unit]
 
     def _wait_for(self, base: PendingWrite, writes: list[FieldWrite]) -> None:
         """Let `writes` wait for `base`. Writes that wait for a read of the old base join them."""
@@ -395,7 +397,7 @@ class Generations:
         return entry.stamp[STAMP_CLIENT_AT] == (self._context.writer or b"") + self._context.nonce.to_bytes(8, "big")
 
     def _vacate(self, slot: bytes, until_us: int) -> None:
-        if len(self._vacant) >= _VACANT_MAX:
+        if len(self._vacant) >= KNOWN_MAX:
             self._vacant.clear()
         self._vacant[slot] = until_us
 
