@@ -67,6 +67,9 @@ async def test_a_cluster_goes_on_with_what_an_earlier_version_stored(sample: Pat
         assert sorted(await client.set_("tags").members()) == expected["set"]
         assert {k: v.decode() for k, v in (await client.map_("user").items()).items()} == expected["map"]
         assert [value.decode() for value in await client.siblings("cart").values()] == expected["siblings"]
+        if expected.get("has_checkpoints"):
+            assert sum(key.checkpoint is not None for key in nodes[0].node.slots.keys.values()) == 2
+            assert (await client.counter("worn").value(), await client.set_("worn").members()) == (20, {"19"})
         if expected.get("has_redis_states"):
             await redis_states.check(place)
         store = FakeStore()

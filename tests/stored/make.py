@@ -14,6 +14,7 @@ import subprocess
 import sys
 import tarfile
 import tempfile
+import time
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
@@ -41,8 +42,19 @@ class Away(Store):
         raise StoreFailed("away")
 
 
+def wear_out(cluster: Path) -> None:
+    """Give a counter and a set so much waste that the nodes make checkpoints, and wait for those."""
+    for number in range(20):
+        with SyncClient(cluster, key=cluster / "keys" / "writer-default.key", timeout=30) as client:
+            client.counter("worn").add()
+            client.set_("worn").add(str(number))
+            client.set_("worn").remove(str(number - 1))
+    time.sleep(25)
+
+
 def fill(cluster: Path) -> dict[str, Any]:
     """Store values of every kind, and return the values that a client must find later."""
+    wear_out(cluster)
     with SyncClient(cluster, key=cluster / "keys" / "writer-default.key", timeout=30) as client:
         client.set_many({f"key {i}": b"%d" % i * i for i in range(30)})
         client.delete_many(f"key {i}" for i in range(20, 30))
@@ -72,6 +84,7 @@ def fill(cluster: Path) -> dict[str, Any]:
             behind.close(timeout=0.5)
     asyncio.run(redis_states.store(cluster))
     return {
+        "has_checkpoints": True,
         "has_redis_states": True,
         "registers": {f"key {i}": str(i) * i for i in range(20)} | {"ключ": "значение"},
         "exact": {"visits": "5", "swapped": "second"} | {f"together {i}": str(i) for i in range(5)},

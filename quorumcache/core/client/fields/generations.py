@@ -52,6 +52,7 @@ _PROPOSALS_MAX: Final = 3
 #: How often a write retries without a pause after it learned of another generation. Pauses let its rivals win.
 _LOOKUPS_AT_ONCE_MAX: Final = 12
 _PAUSE_US_MIN: Final = 1000
+_VACANT_MAX: Final = 16_384
 #: Limits for the fields in the batch of a new base. Further fields wait until the base is written.
 _WITH_BASE_MAX: Final = 256
 _WITH_BASE_BYTES_MAX: Final = 1 << 20
@@ -397,7 +398,7 @@ class Generations:
         return entry.stamp[STAMP_CLIENT_AT] == (self._context.writer or b"") + self._context.nonce.to_bytes(8, "big")
 
     def _vacate(self, slot: bytes, until_us: int) -> None:
-        if len(self._vacant) >= KNOWN_MAX:
+        if len(self._vacant) >= _VACANT_MAX:
             self._vacant.clear()
         self._vacant[slot] = until_us
 
