@@ -29,6 +29,8 @@ class View(Protocol):
     #: The public keys of the adversary's writers, and the headers that they signed.
     evil_writers: set[bytes]
     evil_headers: set[bytes]
+    #: The headers of the checkpoints that nodes have taken.
+    checkpoints: set[bytes]
     #: By header that a correct client signed for a key with fields: the operations that it belongs to.
     authentic: dict[bytes, list[Op]]
     #: By revoked writer: when q nodes had activated the epoch that revokes it, in true microseconds.

@@ -18,6 +18,7 @@ from quorumcache.core.model import DELETE, STAMP_AT, header_slot, stamp_time
 from quorumcache.core.types.base import base_slot_of, generation_of, is_base_slot, rank_of
 from sim.checkers.base import Checker, View, describe
 from sim.checkers.field_freshness import KeyState, is_covered, note
+from sim.checkers.waste import is_waste
 from sim.world.nodes import NodeProcess
 from sim.world.record import OK, Op
 
@@ -109,6 +110,6 @@ class DurableKeys(Checker):
             if slot is not None and field != slot:
                 continue
             standing = [node.number for node in nodes if stands_for_field(node, raw)]
-            if len(standing) < least:
+            if len(standing) < least and not is_waste(self.view, raw):
                 self.fail(f"only nodes {standing} still vouch for the field that {describe(op)} completed")
                 return

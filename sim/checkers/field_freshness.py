@@ -5,8 +5,9 @@ operations on the key must return the same one, a higher one, or a miss. A read 
 complete in its generation when the read started. In a run where nothing could end a generation, each key must keep its
 first one.
 
-Three cases are allowed:
+Four cases are allowed:
 
+- a missing field that had ended before a checkpoint
 - a missing sibling, if the read returns another sibling that has seen it, and so replaces it
 - a write with a low stamp, if it reports that it was overtaken
 - missing fields of a generation that has ended
@@ -20,6 +21,7 @@ from quorumcache.core.model import KIND_AT, STAMP_AT, header_slot
 from quorumcache.core.types.base import generation_of, is_base_slot, rank_of
 from quorumcache.core.types.siblings import covers, seen_of
 from sim.checkers.base import Checker, View, describe
+from sim.checkers.waste import is_waste
 from sim.world.field_client import named
 from sim.world.record import MISS, OK, Op
 
@@ -139,6 +141,8 @@ class FreshKeys(Checker):
                 if here is not None and here[STAMP_AT] >= raw[STAMP_AT]:
                     continue
                 if op.type == "siblings" and is_covered(raw, list(shown.values())):
+                    continue
+                if here is None and is_waste(self.view, raw):
                     continue
                 what = "lacks" if here is None else "has an older entry of"
                 self.fail(f"{describe(op)} {what} field {named(slot)}, complete before it began: {describe(other)}")

@@ -13,6 +13,7 @@ from __future__ import annotations
 from quorumcache.core.model import VALUE_HASH_AT, header_expires_at, header_slot, header_writer, value_hash_of
 from quorumcache.core.types.base import base_slot_of, generation_of
 from sim.checkers.base import Checker, View, describe
+from sim.checkers.waste import checkpoints_of
 from sim.world.field_client import named
 from sim.world.record import FAILED, OK, Op
 
@@ -66,7 +67,7 @@ class WholeKeys(Checker):
             self.fail(f"{describe(op)} found an entry of a writer that was revoked at {since_us % 10**9 / 1000:.3f} ms")
         authors = self.view.authentic.get(raw)
         if authors is None:
-            if raw not in self.view.evil_headers:
+            if raw not in self.view.evil_headers and raw not in checkpoints_of(self.view, raw):
                 self.fail(f"{describe(op)} found a header of {named(header_slot(raw))} that its writer never signed")
             return
         for author in authors[-1:]:

@@ -16,9 +16,11 @@ from quorumcache.core import messages as m
 from quorumcache.core.model import STAMP_AT, header_slot, header_writer
 from quorumcache.core.types import FIELD_TYPES
 from quorumcache.core.types.base import field_of, generation_of, is_base_slot
-from quorumcache.core.types.counter import totals_of
-from quorumcache.core.types.siblings import Siblings, covers, seen_of
+from quorumcache.core.types.checkpoints import is_checkpoint
+from quorumcache.core.types.counter import totals_of, writers_of
+from quorumcache.core.types.siblings import Siblings, covers, has_seen, seen_of
 from sim.checkers.base import Checker, View, describe
+from sim.checkers.waste import is_waste
 from sim.world.nodes import NodeProcess
 from sim.world.record import OK, Op
 
@@ -74,6 +76,12 @@ class Counters(Checker):
         totals = {header_slot(raw): totals_of(raw) for raw, _ in op.fields}
         good = [totals[header_slot(raw)] for raw, _ in op.fields if header_writer(raw) not in self.view.evil_writers]
         sums = (sum(added for added, _ in good), sum(taken for _, taken in good))
+        if checkpoint := next((each for each in op.fields if is_checkpoint(each[0])), None):
+            # A checkpoint has only one sum, in which a Byzantine writer's part cannot be told from the others.
+            is_honest = not set(writers_of(*checkpoint)).intersection(self.view.evil_writers)
+            if is_honest and not low[0] - high[1] <= sums[0] - sums[1] <= high[0] - low[1]:
+                self.fail(f"{describe(op)} found the totals {sums}: {low} were acknowledged, {high} attempted")
+            return
         for i, what in enumerate(("added", "taken away")):
             if not low[i] <= sums[i] <= high[i]:
                 self.fail(
@@ -135,14 +143,14 @@ class ShownSiblings(Checker):
         for raw, other in complete.items():
             if newest[header_slot(raw)] != raw:
                 continue
-            replaced = any(covers(vector, raw) for by, vector in vectors.items() if by in complete)
+            replaced = any(has_seen(by, raw) for by in complete)
             if replaced and shown.get(raw) in values:
                 self.fail(f"{describe(op)} shows a sibling again that was replaced before it began: {describe(other)}")
                 return
-            if raw not in shown and not any(covers(vectors[by], raw) for by in shown):
+            if raw not in shown and not any(covers(vectors[by], raw) for by in shown) and not is_waste(self.view, raw):
                 self.fail(f"{describe(op)} lacks a sibling, and returns none that replaces it: {describe(other)}")
                 return
-            if raw in shown and shown[raw] not in values and not any(covers(vectors[by], raw) for by in shown):
+            if raw in shown and shown[raw] not in values and not any(has_seen(by, raw) for by in shown):
                 self.fail(
                     f"{describe(op)} read a sibling that none replaces, but left out its value: {describe(other)}"
                 )

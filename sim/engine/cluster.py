@@ -11,6 +11,7 @@ from quorumcache.core.model import DELETE, KIND_AT, TIME_US_MAX, header_slot, sl
 from quorumcache.core.node.state import NodeLimits
 from quorumcache.core.node.store.memory import BATCH_OVERHEAD_BYTES, ENTRY_OVERHEAD_BYTES, GRANT_OVERHEAD_BYTES
 from quorumcache.core.proofs.seals import Step
+from quorumcache.core.types.checkpoints import is_checkpoint
 from sim.adversary.nodes import ByzantineNode
 from sim.adversary.own_lies import OwnLiar
 from sim.adversary.primary import PrimaryLiar, PrimaryWriter
@@ -115,6 +116,7 @@ class Cluster:
         self.retired: dict[bytes, int] = {}
         self.barred: set[bytes] = set()
         self.conspiracy = Conspiracy(self.configuration, suite.verify)
+        self.checkpoints: set[bytes] = set()
         self.evil_headers = self.conspiracy.signed
         self._hooks(checkers)
 
@@ -352,6 +354,7 @@ class Cluster:
 
     def committed(self, node: NodeProcess, request: m.Commit, reply: m.CommitReply) -> None:
         """Note that a correct node answered a commit."""
+        self.checkpoints.update(x.header for each in request.bundles for x in each.items if is_checkpoint(x.header))
         for hook in self._on_commit:
             hook(node, request, reply)
 

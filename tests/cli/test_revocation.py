@@ -16,6 +16,7 @@ from quorumcache.core.client.transaction.marks import Content, Identity, Mark
 from quorumcache.core.config import NamespaceInfo, amend, to_toml
 from quorumcache.core.messages.exact import CommitAll
 from quorumcache.core.model import PUT, SALT_BYTES, slot_of
+from quorumcache.core.types import FieldType
 from quorumcache.core.types.base import field_slot
 from quorumcache.driver.exact.transaction import Transaction
 from quorumcache.errors import Unavailable
@@ -349,3 +350,24 @@ async def test_a_revoking_draft_says_what_it_could_not_count(leak: Leak) -> None
     assert "exact: 0 of 0" in await leak.admin("revoke-writer", "alice", "--key", leak.place / "keys/writer-bob.key")
     await asyncio.gather(*(leak.cluster.running.popitem()[1].stop() for _ in range(2)))
     assert "could not be counted: 2 of 4 nodes answer" in await leak.admin("revoke-writer", "alice")
+
+
+@pytest.mark.thorough
+async def test_a_checkpoint_is_backed_up_and_goes_with_the_writer_of_its_totals(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr(FieldType, "waste_min", 1)
+    async with live(tmp_path, namespaces=SPACES, is_new=True, op_time_us=5_000_000) as cluster:
+        leak = Leak(cluster, tmp_path / "c")
+        async with leak.client("bob") as bob, leak.client("alice") as alice:
+            await fill(bob, "k")
+            await alice.counter("k").add(2)
+            async with asyncio.timeout(60):
+                while len(await bob.counter("k")._fields()) > 1:  # noqa: ASYNC110
+                    await asyncio.sleep(2)
+            await run_beside("backup", leak.place / "backup", "--cluster", leak.place)
+            await run_beside("verify", leak.place / "backup", "--cluster", leak.place)
+            assert "counter: 1 of 1" in await leak.admin("revoke-writer", "alice")
+            await leak.change(amend.revoke_writer, "alice")
+            assert (await bob.counter("k").value(), await bob.map_("k-map").items()) == (0, {"a": b"good"})
+            options = ("--cluster", leak.place, "--key", leak.place / "keys/writer-bob.key", "--trust-writer", "alice")
+            await run_beside("restore", leak.place / "backup", *options)
+            assert await bob.counter("k").value() == 7

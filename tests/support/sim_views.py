@@ -23,6 +23,7 @@ class View:
         self.evil_writers = {EVE}
         self.features: tuple[str, ...] = ()
         self.evil_headers: set[bytes] = set()
+        self.checkpoints: set[bytes] = set()
         self.revoked: dict[bytes, int] = {}
         self.barred: set[bytes] = set()
         self.retired: dict[bytes, int] = {}

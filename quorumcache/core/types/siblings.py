@@ -70,6 +70,13 @@ def seen_of(raw: bytes) -> Mapping[bytes, int]:
     return dict(_ITEM.iter_unpack(metadata_of(raw)[GENERATION_BYTES:]))
 
 
+def decode_seen(details: bytes) -> Seen:
+    """Return the vector that `encode_seen` has encoded. Raises ValueError."""
+    if len(details) % _ITEM.size:
+        raise ValueError("a vector has 48 bytes for each client object")
+    return dict(_ITEM.iter_unpack(details))
+
+
 def encode_seen(seen: Mapping[bytes, int]) -> bytes:
     """Return the vector `seen` as metadata, without the generation.
 
@@ -89,6 +96,11 @@ def join(vectors: Iterable[Mapping[bytes, int]]) -> Seen:
             if time_us > joined.get(author, 0):
                 joined[author] = time_us
     return joined
+
+
+def has_seen(later: bytes, raw: bytes) -> bool:
+    """Return whether the sibling `later` hides or replaces the sibling `raw`."""
+    return seen_of(later).get(author_of(raw), 0) >= header_time(raw)
 
 
 def covers(seen: Mapping[bytes, int], raw: bytes) -> bool:
@@ -162,7 +174,7 @@ class Siblings(FieldType):
         authors = [author for author, _ in _ITEM.iter_unpack(details)]
         if any(a >= b for a, b in pairwise(authors)):
             return "a vector names each client object once, in order"
-        if dict(_ITEM.iter_unpack(details)).get(author_of(header.raw), 0) >= header.time_us:
+        if decode_seen(details).get(author_of(header.raw), 0) >= header.time_us:
             return "a sibling cannot have seen itself"
         return ""
 
@@ -176,7 +188,7 @@ class Siblings(FieldType):
         The stamp has to exceed it, because a sibling cannot have seen itself. The time may be in the future if it was
         copied from another writer's vector.
         """
-        return 0 if len(details) % _ITEM.size else dict(_ITEM.iter_unpack(details)).get(author, 0)
+        return 0 if len(details) % _ITEM.size else decode_seen(details).get(author, 0)
 
     def replaced(self, raw: bytes, others: Iterable[bytes]) -> bool:
         """Return whether one of `others` has seen `raw` and everything that it had seen."""
