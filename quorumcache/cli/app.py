@@ -28,6 +28,7 @@ SUBCOMMANDS: Final[dict[str, tuple[str, str, str]]] = {
     "sim": (_LOOK, "quorumcache.cli.simulator", "sim"),
     "get": (_USE, "quorumcache.cli.data", "get"),
     "set": (_USE, "quorumcache.cli.data", "set_"),
+    "add": (_USE, "quorumcache.cli.data", "add"),
     "delete": (_USE, "quorumcache.cli.data", "delete"),
     "keys": (_USE, "quorumcache.cli.keys", "keys"),
     "watch": (_USE, "quorumcache.cli.watch", "watch"),

@@ -1,4 +1,4 @@
-"""`quorumcache get`, `set` and `delete`: one key of a cluster, or all keys with the same prefix.
+"""`quorumcache get`, `set`, `add` and `delete`: one key of a cluster, or all keys with the same prefix.
 
 Values are bytes, and are printed unchanged. Only a terminal gets a line end after them.
 """
@@ -29,11 +29,15 @@ from quorumcache.cli.options import (
 
 if TYPE_CHECKING:
     from quorumcache.client import Client
+    from quorumcache.client.collections.any_type import AnyHandle
 
 #: After this many seconds, a terminal shows that the command is still waiting for nodes.
 QUIET_S = 2.0
 
 KeyArgument = Annotated[str, typer.Argument(metavar="KEY", help="The key, 1 to 1024 bytes.", show_default=False)]
+FieldOption = Annotated[
+    str | None, typer.Option(metavar="NAME", help="Only this name of a map, or member of a set.", show_default=False)
+]
 
 
 def get(
@@ -50,8 +54,12 @@ def get(
     ] = False,
     data_keys: DataKeysOption = None,
     timeout: TimeoutOption = 5.0,
+    field: FieldOption = None,
 ) -> None:
     """Print the value of a key, unchanged. Exit status 1 if the key does not exist.
+
+    A set, a map and siblings get a line for each member, name or value, with escapes for what cannot be printed. A
+    sibling's line begins with its writer and time.
 
     You need a key file only if the namespace restricts reading. With --proof, you can show anybody that the value is
     genuine: quorumcache verify FILE.
@@ -60,16 +68,17 @@ def get(
     """
     path = cluster_path(cluster)
     connect = _connecting(key_file, namespace, data_keys, timeout)
-    found = _run(_get(path, connect, bytes_of(key), proof is not None, strict))
+    found = _run(_get(path, connect, bytes_of(key), proof is not None, strict, field))
     if found is None:
-        typer.echo(f"No value: there is no key {key!r}, or it has expired.", err=True)
+        named = "" if field is None else f" with the field {field!r}"
+        typer.echo(f"No value: there is no key {key!r}{named}, or it has expired.", err=True)
         raise typer.Exit(exit_codes.EXIT_NOT_FOUND)
     value, proof_bytes = found
     if proof is not None:
         _write(proof, proof_bytes)
     out = sys.stdout.buffer
     out.write(value)
-    if sys.stdout.isatty():
+    if sys.stdout.isatty() and not value.endswith(b"\n"):
         out.write(b"\n")
     out.flush()
 
@@ -87,10 +96,12 @@ def set_(
     ] = None,
     data_keys: DataKeysOption = None,
     timeout: TimeoutOption = 5.0,
+    field: FieldOption = None,
 ) -> None:
     """Set a key to a value, signed with a writer's key.
 
-    After the command returns, no get finds an older value, unless the namespace is in mode primary.
+    After the command returns, no get finds an older value, unless the namespace is in mode primary. The value
+    replaces a key's present siblings. A map needs --field.
 
     Example: [bold]quorumcache set hello world --ttl 60[/bold], or [bold]quorumcache set page - < page.html[/bold]
     """
@@ -98,10 +109,42 @@ def set_(
     writer = key_path(path, key_file)
     data = _standard_input() if value == "-" else bytes_of(value)
     connect = _connecting(writer, namespace, data_keys, timeout)
-    _run(_set(path, connect, bytes_of(key), data, ttl))
+    _run(_set(path, connect, bytes_of(key), data, ttl, field))
     if sys.stderr.isatty():
         until = f", for {ttl:g} s" if ttl is not None else ""
         typer.secho(f"Set {key!r}: {len(data)} bytes{until}.", dim=True, err=True)
+
+
+def add(
+    key: KeyArgument,
+    items: Annotated[
+        list[str], typer.Argument(metavar="ITEM...", help="Amounts, members or values.", show_default=False)
+    ],
+    cluster: ClusterOption = None,
+    key_file: KeyOption = None,
+    namespace: NamespaceOption = None,
+    ttl: Annotated[
+        float | None, typer.Option(help="The time to live in seconds, if this creates the key.", show_default=False)
+    ] = None,
+    timeout: TimeoutOption = 5.0,
+) -> None:
+    """Add to a counter, a set or siblings. The changes of concurrent writers all stay.
+
+    Write -- before a negative amount.
+
+    Example: [bold]quorumcache add visits 1 --namespace counters[/bold]
+    """
+    from quorumcache.client import Client
+    from quorumcache.client.collections.any_type import add_to, handle_of
+
+    path = cluster_path(cluster)
+    connect = _connecting(key_path(path, key_file), namespace, None, timeout)
+
+    async def run() -> None:
+        async with await Client.connect(path, **connect) as client:
+            await add_to(handle_of(client._operations, bytes_of(key), ttl), list(map(bytes_of, items)))
+
+    _run(run())
 
 
 def delete(
@@ -119,6 +162,7 @@ def delete(
     namespace: NamespaceOption = None,
     data_keys: DataKeysOption = None,
     timeout: TimeoutOption = 5.0,
+    field: FieldOption = None,
 ) -> None:
     """Delete a key, or all keys with a prefix. It is not an error if the key does not exist.
 
@@ -129,14 +173,16 @@ def delete(
     path = cluster_path(cluster)
     if [key, prefix, pattern].count(None) != 2:
         raise Misuse("nothing to delete: name one key, or a prefix with --prefix, or a pattern with --pattern")
+    if key is None and field is not None:
+        raise Misuse("--field needs one key, not a prefix or a pattern")
     connect = _connecting(key_path(path, key_file), namespace, data_keys, timeout)
     if key is None:
         count = _run(_delete_all(path, connect, bytes_of(prefix or pattern or ""), is_pattern=prefix is None))
         typer.echo(f"Deleted {count} key{'' if count == 1 else 's'}.", err=True)
         return
-    _run(_delete(path, connect, bytes_of(key)))
+    _run(_delete(path, connect, bytes_of(key), field))
     if sys.stderr.isatty():
-        typer.secho(f"Deleted {key!r}.", dim=True, err=True)
+        typer.secho(f"Deleted {'' if field is None else f'{field!r} in '}{key!r}.", dim=True, err=True)
 
 
 def _connecting(key: Path | None, namespace: str | None, data_keys: Path | None, timeout: float) -> dict[str, Any]:
@@ -144,30 +190,58 @@ def _connecting(key: Path | None, namespace: str | None, data_keys: Path | None,
     return {"key": read_key(key), "namespace": namespace, "data_keys": read_data(data_keys), "timeout": timeout}
 
 
+def _handle(client: Client, key: bytes, field: str | None, ttl: float | None = None) -> AnyHandle | None:
+    """Return the handle of a key with fields, or None for another key. That raises Misuse with a `field`."""
+    from quorumcache.client.collections.any_type import handle_of
+    from quorumcache.core.types import FIELD_TYPES
+
+    return (
+        handle_of(client._operations, key, ttl) if client._operations.type in FIELD_TYPES or field is not None else None
+    )
+
+
 async def _get(
-    cluster: Path, connect: dict[str, Any], key: bytes, with_proof: bool, strict: bool
+    cluster: Path, connect: dict[str, Any], key: bytes, with_proof: bool, strict: bool, field: str | None
 ) -> tuple[bytes, bytes] | None:
+    from quorumcache.cli.fields import text_of
     from quorumcache.client import Client
+    from quorumcache.client.collections.any_type import read_field
+    from quorumcache.errors import Misuse
 
     async with await Client.connect(cluster, **connect) as client:
+        if (handle := _handle(client, key, field)) is not None:
+            if with_proof:
+                raise Misuse(f"a key of type {handle.type} has no proof: leave out --proof")
+            text = await (text_of(handle) if field is None else read_field(handle, bytes_of(field)))
+            return None if text is None else (text, b"")
         if with_proof:
             return await client.get(key, strict=strict, with_proof=True)
         value = await client.get(key, strict=strict)
         return None if value is None else (value, b"")
 
 
-async def _set(cluster: Path, connect: dict[str, Any], key: bytes, value: bytes, ttl: float | None) -> None:
+async def _set(
+    cluster: Path, connect: dict[str, Any], key: bytes, value: bytes, ttl: float | None, field: str | None
+) -> None:
+    from quorumcache.cli.fields import set_value
     from quorumcache.client import Client
 
     async with await Client.connect(cluster, **connect) as client:
-        await _replace(client, key, lambda: client.set(key, value, ttl=ttl))
+        if (handle := _handle(client, key, field, ttl)) is not None:
+            await set_value(handle, None if field is None else bytes_of(field), value)
+        else:
+            await _replace(client, key, lambda: client.set(key, value, ttl=ttl))
 
 
-async def _delete(cluster: Path, connect: dict[str, Any], key: bytes) -> None:
+async def _delete(cluster: Path, connect: dict[str, Any], key: bytes, field: str | None) -> None:
     from quorumcache.client import Client
+    from quorumcache.client.collections.any_type import with_names
 
     async with await Client.connect(cluster, **connect) as client:
-        await _replace(client, key, lambda: client.delete(key))
+        if (handle := _handle(client, key, field)) is not None:
+            await (handle.delete() if field is None else with_names(handle).remove(bytes_of(field)))
+        else:
+            await _replace(client, key, lambda: client.delete(key))
 
 
 async def _replace(client: Client, key: bytes, write: Callable[[], Awaitable[None]]) -> None:

@@ -17,9 +17,10 @@ def demo(
     Example: [bold]quorumcache demo[/bold]
     """
     from quorumcache.cli.demo_load import race
+    from quorumcache.cli.demo_story import collide
 
     try:
-        clean = run_loop(race(Console(), seconds, seed))
+        clean = run_loop(collide(Console())) and run_loop(race(Console(), seconds, seed))
     except KeyboardInterrupt:
         raise typer.Exit(130) from None
     if not clean:

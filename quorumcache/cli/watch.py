@@ -102,9 +102,9 @@ def _line_of(change: Change | Gap) -> str:
 
     if isinstance(change, Gap):
         return f"gap: {change.reason}"
-    words = ["deleted" if change.deleted else "set", _shown(change.key)]
+    words = ["deleted" if change.deleted else "set", shown(change.key)]
     if change.field is not None:
-        words.append(_shown(change.field))
+        words.append(shown(change.field))
     return " ".join(words)
 
 
@@ -126,6 +126,6 @@ def _text(name: str | bytes) -> str:
     return name.decode("utf-8", "backslashreplace") if isinstance(name, bytes) else name
 
 
-def _shown(name: str | bytes) -> str:
+def shown(name: str | bytes) -> str:
     """Return a name for a terminal. Characters that it cannot show are escaped as in Python."""
     return "".join(c if c.isprintable() else c.encode("unicode_escape").decode() for c in _text(name))

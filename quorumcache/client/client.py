@@ -14,10 +14,12 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Generic, Literal, ParamSpec, Self, TypeVar, Unpack, overload
 
-from quorumcache.client.collections.counter import CounterHandle
+from quorumcache.client.collections.counter import CounterHandle, read_counters
+from quorumcache.client.collections.listing import Pages, delete_listed, scan
 from quorumcache.client.collections.maps import MapHandle
 from quorumcache.client.collections.sets import SetHandle
 from quorumcache.client.collections.siblings import Merge, SiblingsHandle
+from quorumcache.client.collections.watches import watch_of
 from quorumcache.client.loaders.cached import CachedFunction, CachedOptions, Decorator
 from quorumcache.client.loaders.function_keys import KeyMaker, Known
 from quorumcache.client.loaders.get_or_set import CACHE_TIMEOUT_S, Policy, get_or_set, policy_of
@@ -37,7 +39,7 @@ from quorumcache.core.model import (
 from quorumcache.driver.exact import compare_and_set
 from quorumcache.driver.exact.locks import Lock
 from quorumcache.driver.exact.transaction import WAIT_S, Transaction, transact
-from quorumcache.driver.listing import LIMIT, Page, Pages, delete_listed, scan
+from quorumcache.driver.listing import LIMIT, Page
 from quorumcache.driver.namespace.lease import touch
 from quorumcache.driver.namespace.operations import Operations, Settings
 from quorumcache.driver.namespace.paging import is_root
@@ -619,7 +621,7 @@ class Client(Generic[V]):
         latest write. It yields a `Gap` if it may have missed changes.
 
         - `resume`: the token of an earlier watch, to go on from there.
-        - `values`: read each changed key and give its value (plain keys only).
+        - `values`: read each changed key and give its value.
         - `interval`: the least time between two polls of a node.
 
         Raises Misuse for a token from a watch of other keys.
@@ -627,7 +629,7 @@ class Client(Generic[V]):
         if key is not None and prefix:
             raise Misuse("watch takes a prefix or a key, not both")
         whole = key is not None
-        return Watch(
+        return watch_of(
             self._operations,
             prefix if key is None else key,
             whole=whole,
@@ -770,6 +772,8 @@ class Client(Generic[V]):
     async def update(self, key: Key, function: Callable[[Any], T | Awaitable[T]], *, ttl: Duration | None = None) -> T:
         """Set the key to `function(value)` atomically, and return the new value.
 
+        Without a `ttl` here or in the client, an existing key keeps its time to live.
+
         `function` gets None if the key has no value. It is called again whenever another client changed the key first.
         If `function` blocks, the whole client waits. An async `function` is called at most 64 times. If other clients
         change the key during each of these calls, `update` raises Unavailable.
@@ -814,6 +818,10 @@ class Client(Generic[V]):
         Raises Misuse if the cluster has no such namespace, or several.
         """
         return CounterHandle(self._operations, key, ttl)
+
+    async def counter_values(self, keys: Iterable[Key]) -> dict[Key, int]:
+        """Return the sums of many counters in one round trip. A missing counter has the sum 0."""
+        return await read_counters(self._operations, keys)
 
     def set_(self, key: Key, *, ttl: Duration | None = None) -> SetHandle:
         """Return the set with this key. The namespace and `ttl` work as in `counter`."""

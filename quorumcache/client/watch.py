@@ -43,7 +43,8 @@ class Change(msgspec.Struct, frozen=True):
     - `deleted`: whether the change removed the key or field.
     - `writer`, `time_us`: the writer's public key, and microseconds since 1970. None if a deletion is certain, but the
       write that caused it is unknown.
-    - `value`: with `values=True`, the value that a read found right after the change.
+    - `value`: with `values=True`, the value that a read found right after the change: that of the key, or of the
+      name in a map. For an element of a set, whether the set has it.
     - `expires_at_us`: when the written value expires, in microseconds since 1970; 0 for never.
     """
 
@@ -93,8 +94,6 @@ class Watch:
             )
         else:
             data = prefix_bytes(prefix)
-        if values and operations.type != "register":
-            raise Misuse(f"values come with changes of plain keys only; this namespace has the type {operations.type}")
         self._operations = operations
         self._prefix = prefix
         self._subject = Subject(namespace, data, whole)
@@ -266,7 +265,8 @@ class Watch:
             told, watching.told = watching.told, []
             return [self._change_of(one) for one in told]
         last = {one.slot: one for one in watching.told}
-        outcomes = dict(zip(last, await self._operations.read_values(list(last)), strict=True))
+        slots = list(map(self._slot_to_read, last.values()))
+        outcomes = dict(zip(last, await self._operations.read_values(slots), strict=True))
         changes: list[Change] = []
         early: dict[Told, int] = {}
         present_us = now_us()
@@ -275,14 +275,14 @@ class Watch:
             if type(outcome) is Failed:
                 raise error_of(outcome)
             until_us = self._early.get(one, present_us + watching.configuration.op_time_us)
-            if present_us < until_us and _is_hidden(one, outcome, self._operations.cluster_us()):
+            if present_us < until_us and self._is_hidden(one, outcome):
                 if last[one.slot] is one:
                     early[one] = until_us
                 continue
             change = self._change_of(one)
             if type(outcome) is Found:
                 try:
-                    value = values_of([(change.key, (one.slot, outcome))], self._operations.decode).get(change.key)
+                    value = self._value_in(change, one.slot, outcome)
                 except QuorumCacheError:
                     # If this change stayed, every later call would fail on it too.
                     watching.told.remove(one)
@@ -324,18 +324,23 @@ class Watch:
         time_us, writer, _ = stamp_parts(told.header[STAMP_AT])
         return Change(given, name, told.is_delete, writer, time_us, None, header_expires_at(told.header))
 
+    def _slot_to_read(self, told: Told) -> bytes:
+        return told.slot
 
-def _is_hidden(told: Told, outcome: Outcome, cluster_us: int) -> bool:
-    """Return whether a read does not show the write that the nodes reported.
+    def _value_in(self, change: Change, slot: bytes, found: Found) -> Any:
+        return values_of([(change.key, (slot, found))], self._operations.decode).get(change.key)
 
-    Either the write is not complete yet, or a lying node turned the read into a miss. Nodes report a write only once,
-    so the watch has to wait for its value.
-    """
-    if told.header is None:
-        return False
-    if type(outcome) is Found:
-        return header_stamp(outcome.header) < header_stamp(told.header)
-    return not told.is_delete and not 0 < header_expires_at(told.header) <= cluster_us
+    def _is_hidden(self, told: Told, outcome: Outcome) -> bool:
+        """Return whether a read does not show the write that the nodes reported.
+
+        Either the write is not complete yet, or a lying node turned the read into a miss. Nodes report a write only
+        once, so the watch has to wait for its value.
+        """
+        if told.header is None:
+            return False
+        if type(outcome) is Found:
+            return header_stamp(outcome.header) < header_stamp(told.header)
+        return not told.is_delete and not 0 < header_expires_at(told.header) <= self._operations.cluster_us()
 
 
 def _seen(slot: bytes, outcome: Outcome, needed: int) -> tuple[bytes | None, bool]:

@@ -116,11 +116,14 @@ class Pages:
         """Return the keys of the next page, or None after the last page."""
         if self._has_ended:
             return None
-        if self._listing is None:
-            self._listing = await _open_listing(self._operations)
-        page = await self._listing.page(self._prefix, LIMIT, self._cursor)
+        page = await self._page()
         self._cursor, self._has_ended = page.cursor, page.cursor is None
         return page.keys
+
+    async def _page(self) -> Page:
+        if self._listing is None:
+            self._listing = await _open_listing(self._operations)
+        return await self._listing.page(self._prefix, LIMIT, self._cursor)
 
 
 async def scan(operations: Operations, prefix: Key, limit: int, cursor: str | None) -> Page:

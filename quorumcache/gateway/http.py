@@ -6,6 +6,7 @@ loopback only, unless told otherwise, and refuses requests that a web page could
 
 from __future__ import annotations
 
+import re
 import time
 from collections import Counter
 from collections.abc import Iterator
@@ -18,9 +19,12 @@ from aiohttp.typedefs import Handler
 
 from quorumcache import errors
 from quorumcache.client import Client
+from quorumcache.client.collections.any_type import handle_of
 from quorumcache.client.metrics import client_metrics
 from quorumcache.core.model import KEY_BYTES_MAX
+from quorumcache.core.types import FIELD_TYPES
 from quorumcache.driver.listing import LIMIT, LIMIT_MAX
+from quorumcache.gateway import http_fields
 from quorumcache.gateway.monitoring import Monitoring
 from quorumcache.gateway.requests import Refused, Uploads, check_unconditional, key_of, parameters_of, ttl_of
 from quorumcache.net.http_server import Listener, error
@@ -84,6 +88,9 @@ class HttpGateway:
         app.router.add_get("/healthz", self._health)
         app.router.add_get("/v1/status", self._status)
         app.router.add_get("/v1/{namespace}/", self._keys)
+        for name, client in self._clients.items():
+            for method in http_fields.FIELD_PARAMETERS if client._operations.type in FIELD_TYPES else ():
+                app.router.add_route(method, key.replace("namespace", f"namespace:{re.escape(name)}"), self._fields)
         app.router.add_get(key, self._get)
         app.router.add_put(key, self._put)
         app.router.add_delete(key, self._delete)
@@ -141,6 +148,18 @@ class HttpGateway:
         with self._operation("delete"):
             await client.delete(key)
         return web.Response(status=204)
+
+    async def _fields(self, request: web.Request) -> web.StreamResponse:
+        operations, method, body = self._client_of(request)._operations, request.method, b""
+        known = http_fields.FIELD_PARAMETERS[method]
+        asked = parameters_of(request, known, f"{method} takes only these parameters here: {', '.join(sorted(known))}")
+        handle = handle_of(operations, key_of(request), ttl_of(asked))
+        if method not in ("GET", "HEAD"):
+            check_unconditional(request)
+            body = await self._uploads.read(request, operations.value_bytes_max)
+        with self._operation(method.lower(), len(body)):
+            response = await http_fields.answer(handle, method, asked, body)
+        return error(404, "no_such_key", "there is no such key or field") if response is None else response
 
     async def _health(self, _request: web.Request) -> web.StreamResponse:
         configuration = self._client.configuration

@@ -115,6 +115,19 @@ def test_the_examples_of_the_manual_run(heading: str, directory: Path, monkeypat
                 value.close()
 
 
+def test_the_merge_rule_of_the_manual_runs_and_obeys_its_laws(directory: Path) -> None:
+    page, cluster = DOCS / "concepts/conflicts.md", directory / "mycluster"
+    with SyncClient(cluster, key=cluster / "keys" / "writer-default.key", serializer="json") as cache:
+        exec(compile(_with_checks(_code_of(page)), page, "exec"), {"cache": cache, "check": _check})
+
+
+@pytest.mark.parametrize("name", ["README.md", "README.zh-CN.md"])
+def test_the_first_program_keeps_both_changes(name: str, directory: Path, monkeypatch, capsys) -> None:
+    monkeypatch.chdir(directory)
+    exec(_code_of(DOCS.parent / name), {})
+    assert capsys.readouterr().out == "['milk', 'tea']\n"
+
+
 def test_the_examples_of_transactions_run(directory: Path) -> None:
     page, cluster = DOCS / "python/transactions.md", directory / "mycluster"
     with SyncClient(cluster, key=cluster / "keys" / "writer-default.key") as cache:

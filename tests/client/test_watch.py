@@ -48,8 +48,6 @@ async def test_changes_have_values_on_request(cluster: LocalCluster) -> None:
                 assert isinstance(change, Change)
                 assert change.value == {"a": 1}
                 break
-        with pytest.raises(Misuse, match="plain keys"):
-            client.within("sets").watch(values=True)
 
 
 async def test_a_value_that_no_read_shows_yet_is_waited_for(

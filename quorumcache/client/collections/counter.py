@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import ClassVar, Final
 
 from quorumcache.client.collections.handle import Handle, Snapshot, generation_text
 from quorumcache.client.collections.strictness import always_strict
 from quorumcache.core.types import FIELD_TYPES
-from quorumcache.driver.values.arguments import integer_of
+from quorumcache.core.types.base import FieldEntry
+from quorumcache.driver.namespace.operations import Operations
+from quorumcache.driver.values.arguments import Key, distinct_keys, integer_of
 
 #: The largest amount of one increment. The sum of all increments in flight then cannot overflow a field's totals.
 AMOUNT_MAX: Final = 1 << 46
@@ -39,10 +42,22 @@ class CounterHandle(Handle):
     async def value(self, default: int = 0, *, strict: bool = True) -> int:
         """Return the sum, or `default` if the key does not exist."""
         found = await self._found()
-        return default if found is None else int(_COUNTER.value_of(found.fields or []))
+        return default if found is None else self._value_of(found.fields or [])
 
     @always_strict
     async def snapshot(self, *, strict: bool = True) -> Snapshot | None:
         """Return the sum with the key's generation, or None if the key does not exist."""
         found = await self._found()
-        return None if found is None else Snapshot(_COUNTER.value_of(found.fields or []), generation_text(found))
+        return None if found is None else Snapshot(self._value_of(found.fields or []), generation_text(found))
+
+    def _value_of(self, fields: list[FieldEntry]) -> int:
+        return int(_COUNTER.value_of(fields))
+
+
+async def read_counters(operations: Operations, keys: Iterable[Key]) -> dict[Key, int]:
+    """Return the sum of each counter in `keys`."""
+    if not (wanted := distinct_keys(keys)):
+        return {}
+    first = CounterHandle(operations, wanted[0], None)
+    found = await first._read_many([first._operations.base_slot(key) for key in wanted])
+    return {key: first._value_of(each.fields or []) if each else 0 for key, each in zip(wanted, found, strict=True)}

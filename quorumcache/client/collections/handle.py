@@ -112,6 +112,10 @@ class Handle:
 
     # --- for subclasses ---
 
+    def _value_of(self, fields: list[FieldEntry]) -> Any:
+        """Return the value that `fields` make up."""
+        raise NotImplementedError
+
     async def _delete(self) -> None:
         check_written(await self._operations.write(self._base, DELETE, b"", 0))
 

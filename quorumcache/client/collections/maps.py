@@ -47,7 +47,7 @@ class MapHandle(SharedHandle):
 
         If 2f+1 nodes agree, the result is a snapshot. Otherwise it has the latest value of each name.
         """
-        return self._items(await self._fields())
+        return self._value_of(await self._fields())
 
     @always_strict
     async def names(self, *, strict: bool = True) -> list[str]:
@@ -65,13 +65,13 @@ class MapHandle(SharedHandle):
         A name that exists during the whole scan is in exactly one page. The pages are not in alphabetical order.
         """
         fields, following = await self._page(limit, cursor)
-        return FieldsPage(self._items(fields), following)
+        return FieldsPage(self._value_of(fields), following)
 
     @always_strict
     async def snapshot(self, *, strict: bool = True) -> Snapshot | None:
         """Return all items with the key's generation, or None if the key does not exist."""
         found = await self._found()
-        return None if found is None else Snapshot(self._items(found.fields or []), generation_text(found))
+        return None if found is None else Snapshot(self._value_of(found.fields or []), generation_text(found))
 
     async def set(self, name: Name, value: Any) -> None:
         """Set the value of `name`. When this returns, every reader sees it. Raises as `Client.set` does."""
@@ -90,7 +90,7 @@ class MapHandle(SharedHandle):
         """Remove names, whether they are there or not. This never creates the key."""
         await self._remove(distinct_keys(names))
 
-    def _items(self, fields: list[tuple[bytes, bytes]]) -> dict[str, Any]:
+    def _value_of(self, fields: list[tuple[bytes, bytes]]) -> dict[str, Any]:
         found = {name_of(header_slot(entry[0])): entry for entry in fields if entry[0][KIND_AT] != DELETE}
         return values_of(sorted(found.items()), self._load)
 

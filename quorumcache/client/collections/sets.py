@@ -36,7 +36,7 @@ class SetHandle(SharedHandle):
     @always_strict
     async def members(self, *, strict: bool = True) -> set[str]:
         """Return all elements. A missing key gives an empty set."""
-        return _members(await self._fields())
+        return self._value_of(await self._fields())
 
     @always_strict
     async def size(self, *, strict: bool = True) -> int:
@@ -49,14 +49,13 @@ class SetHandle(SharedHandle):
         An element that exists during the whole scan is in exactly one page. The pages are not in alphabetical order.
         """
         fields, following = await self._page(limit, cursor)
-        return FieldsPage(_members(fields), following)
+        return FieldsPage(self._value_of(fields), following)
 
     @always_strict
     async def snapshot(self, *, strict: bool = True) -> Snapshot | None:
         """Return all elements with the key's generation, or None if the key does not exist."""
         found = await self._found()
-        return None if found is None else Snapshot(_members(found.fields or []), generation_text(found))
+        return None if found is None else Snapshot(self._value_of(found.fields or []), generation_text(found))
 
-
-def _members(fields: list[tuple[bytes, bytes]]) -> set[str]:
-    return {name_of(header_slot(raw)) for raw, _ in fields if raw[KIND_AT] != DELETE}
+    def _value_of(self, fields: list[tuple[bytes, bytes]]) -> set[str]:
+        return {name_of(header_slot(raw)) for raw, _ in fields if raw[KIND_AT] != DELETE}

@@ -13,6 +13,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Final, NamedTuple
 
 from quorumcache.client.collections.handle import FieldChange, Handle, live_field
+from quorumcache.client.collections.homes import REDIS_KINDS, is_root, root_slot_of
 from quorumcache.core.client.outcome import Failed, Found, Missed, Outcome, Written
 from quorumcache.core.model import (
     DELETE,
@@ -23,18 +24,16 @@ from quorumcache.core.model import (
     encode_header,
     header_is_delete,
     header_stamp,
-    slot_of,
     slot_parts,
     stamp_time,
 )
 from quorumcache.core.types.base import FieldEntry, field_name, field_of, field_slot, generation_of, name_field
 from quorumcache.driver.runtime.engine import now_us
 from quorumcache.driver.values.arguments import integer_of
-from quorumcache.driver.values.envelope import ROOT_KINDS, ROOT_MARK
 from quorumcache.errors import OutcomeUnknown, QuorumCacheError, Unavailable
 from quorumcache.redis_store.collection import RedisCollection
 from quorumcache.redis_store.executor.store import record_of
-from quorumcache.redis_store.homes import is_empty, moves_to, stage_in
+from quorumcache.redis_store.homes import is_empty, stage_in
 from quorumcache.redis_store.records import Record
 from quorumcache.redis_store.salts import MERGED, NEW, names_generation
 
@@ -296,28 +295,14 @@ class SharedHandle(Handle):
         slot = field_slot(self._base, name_field(self._name(name)))
         return encode_header(slot, bytes(STAMP_BYTES), PUT, bytes(HASH_BYTES), len(value), 0), bytes(SALT_BYTES) + value
 
-    @property
-    def _kind(self) -> str:
-        return "hash" if self.type == "map" else "set"
-
     def _collection(self) -> RedisCollection:
-        return RedisCollection(self._operations, slot_parts(self._base)[1], self._kind)
+        return RedisCollection(self._operations, slot_parts(self._base)[1], REDIS_KINDS[self.type])
 
     def _is_root(self, outcome: Outcome) -> bool:
-        """Return whether the read of the exact slot found a root of this key's type. Raises the error of the read."""
-        if not isinstance(outcome, Found):
-            self._operations.check_miss(outcome, strict=True)
-            return False
-        return outcome.salted.startswith(ROOT_MARK + bytes([ROOT_KINDS.index(self._kind)]), SALT_BYTES)
+        return is_root(self._operations, outcome)
 
     def _root_slot(self) -> bytes | None:
-        """Return the slot of this key in the gateways' default database 0, or None if the key cannot move there."""
-        operations = self._operations
-        exact, key = moves_to(operations.configuration, operations.namespace), slot_parts(self._base)[1]
-        if exact is None or not key[0]:  # Keys that begin with a zero byte belong to other databases.
-            return None
-        slot = slot_of(exact.encode(), key)
-        return slot if operations.configuration.rights_table.may_read(operations.writer or b"", slot) else None
+        return root_slot_of(self._operations, slot_parts(self._base)[1])
 
 
 def _generations_of(outcomes: list[Outcome]) -> set[bytes]:

@@ -121,7 +121,7 @@ class SiblingsHandle(Handle):
         if found.entry is not None and (again := await self._found()) is not None:  # The nodes have differed.
             fields = with_predecessors(fields, again.fields or [])
         return Found(
-            self._values_in(fields, skip_unreadable), Context(_SIBLINGS.seen_in(fields), generation_text(found))
+            self._value_of(fields, skip_unreadable), Context(_SIBLINGS.seen_in(fields), generation_text(found))
         )
 
     @always_strict
@@ -164,7 +164,7 @@ class SiblingsHandle(Handle):
             raise Misuse("this call needs a merge rule: use siblings(key, merge=rule), or values() for all values")
         return self._merge
 
-    def _values_in(self, fields: list[FieldEntry], skip_unreadable: bool) -> Values:
+    def _value_of(self, fields: list[FieldEntry], skip_unreadable: bool = False) -> Values:
         operations, by_header, siblings = self._operations, dict(highest(fields).values()), []
         for raw in visible(by_header):
             writer = operations.configuration.rights_table.name_of(header_writer(raw))

@@ -13,6 +13,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Literal, ParamSpec, Self, TypeVar, Unpack, overload
 
 from quorumcache.client.client import Client, K
+from quorumcache.client.collections.listing import Pages
 from quorumcache.client.collections.siblings import Merge
 from quorumcache.client.loaders.cached import CachedOptions
 from quorumcache.client.loaders.function_keys import KeyMaker
@@ -39,7 +40,6 @@ from quorumcache.client.sync.wrappers import blocking, documented_as, short
 from quorumcache.client.watch import INTERVAL_S
 from quorumcache.core.config import Configuration, SignedConfiguration
 from quorumcache.driver.exact.transaction import WAIT_S
-from quorumcache.driver.listing import Pages
 from quorumcache.driver.namespace.tracing import Trace
 from quorumcache.driver.runtime.loader_limit import OUTAGE_LOADERS_MAX
 from quorumcache.driver.values.arguments import Duration, Key
@@ -229,6 +229,8 @@ class SyncClient(Generic[V]):
 
     def counter(self, key: Key, *, ttl: Duration | None = None) -> SyncCounter:
         return SyncCounter(self._twin.counter(key, ttl=ttl), self._run)
+
+    counter_values = blocking(Client.counter_values)
 
     def set_(self, key: Key, *, ttl: Duration | None = None) -> SyncSet:
         return SyncSet(self._twin.set_(key, ttl=ttl), self._run)

@@ -96,8 +96,12 @@ async def update(
     operations: Operations, key: Key, function: Callable[[Any], T | Awaitable[T]], ttl: Duration | None
 ) -> T:
     slot, expires_at_us = operations.exact_slot(key), await operations.expiry(ttl)
+
+    def expiry_after(header: bytes) -> int:
+        return header_expires_at(header) if header and ttl is None and not expires_at_us else expires_at_us
+
     if not inspect.iscoroutinefunction(function):
-        update = _Update(operations, function, expires_at_us)
+        update = _Update(operations, function, expiry_after)
         outcome = await change_value(operations, slot, update, Joining)
         if not update.is_async:
             return cast("T", update.result(outcome))
@@ -108,7 +112,7 @@ async def update(
     pause_s = CONTENTION_PAUSE_S
     for _ in range(UPDATE_TRIES):
         new = await cast("Awaitable[T]", function(_value_of(operations, header, salted)))
-        change = _in_place_of(header, Change(PUT, operations.encode_whole(new), expires_at_us))
+        change = _in_place_of(header, Change(PUT, operations.encode_whole(new), expiry_after(header)))
         outcome = await change_value(operations, slot, change)
         if isinstance(outcome, Decided):
             return new
@@ -176,10 +180,12 @@ class _Update:
     `is_async` is set if the function returned an awaitable.
     """
 
-    def __init__(self, operations: Operations, function: Callable[[Any], Any], expires_at_us: int) -> None:
+    def __init__(
+        self, operations: Operations, function: Callable[[Any], Any], expiry_after: Callable[[bytes], int]
+    ) -> None:
         self._operations = operations
         self._function = function
-        self._expires_at_us = expires_at_us
+        self._expiry_after = expiry_after
         self._new: Any = None
         self._error: BaseException | None = None
         self.is_async = False
@@ -198,7 +204,7 @@ class _Update:
             self._error = error
             return None
         self._new = new
-        return Change(PUT, data, self._expires_at_us)
+        return Change(PUT, data, self._expiry_after(header))
 
     def result(self, outcome: Outcome) -> Any:
         """Return the stored value, or raise the error of the function or the operation."""

@@ -1,0 +1,61 @@
+"""Lists and deletes keys by their prefix. For maps and sets, the moved keys follow after the others (homes.py)."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Final
+
+from quorumcache.client.collections.any_type import handle_of
+from quorumcache.client.collections.homes import moved_among, second_home
+from quorumcache.driver import listing
+from quorumcache.driver.cursor import prefix_bytes
+from quorumcache.driver.namespace.operations import Operations
+from quorumcache.driver.values.arguments import Key
+
+#: The start of a cursor in the exact namespace. No other cursor has this character.
+_IN_ROOTS: Final = "~"
+
+
+async def scan(operations: Operations, prefix: Key, limit: int, cursor: str | None) -> listing.Page:
+    """Return one page of keys, as `Client.scan` describes."""
+    if (exact := second_home(operations, prefix_bytes(prefix))) is None:
+        return await listing.scan(operations, prefix, limit, cursor)
+    keys: list[Key] = []
+    if not (isinstance(cursor, str) and cursor.startswith(_IN_ROOTS)):
+        page = await listing.scan(operations, prefix, limit, cursor)
+        keys, cursor = await _living(operations, page.keys, in_roots=False), page.cursor or _IN_ROOTS
+        if page.cursor or len(keys) == limit:
+            return listing.Page(keys, cursor)
+    page = await listing.scan(operations.with_settings(name=exact), prefix, limit - len(keys), cursor[1:] or None)
+    return listing.Page(
+        keys + await _living(operations, page.keys, in_roots=True), page.cursor and _IN_ROOTS + page.cursor
+    )
+
+
+async def _living(operations: Operations, keys: list[Key], *, in_roots: bool) -> list[Key]:
+    moved = await moved_among(operations, list(map(prefix_bytes, keys)))
+    return [key for key in keys if (prefix_bytes(key) in moved) == in_roots]
+
+
+class Pages(listing.Pages):
+    """Goes through all pages of `scan`."""
+
+    async def _page(self) -> listing.Page:
+        if second_home(self._operations, prefix_bytes(self._prefix)) is None:
+            return await super()._page()
+        return await scan(self._operations, self._prefix, listing.LIMIT, self._cursor)
+
+
+async def delete_listed(operations: Operations, prefix: Key, is_wanted: Callable[[bytes], object] = bool) -> int:
+    """Delete the keys that begin with `prefix` and that `is_wanted` accepts. Return their number."""
+    if second_home(operations, start := prefix_bytes(prefix)) is None:
+        return await listing.delete_listed(operations, prefix, is_wanted)
+    pages, deleted = Pages(operations, start), 0
+    while (keys := await pages.next()) is not None:
+        deletions = [handle_of(operations, key).delete() for key in keys if is_wanted(prefix_bytes(key))]
+        for error in await asyncio.gather(*deletions, return_exceptions=True):
+            if error is not None:
+                raise error
+        deleted += len(deletions)
+    return deleted

@@ -1,0 +1,135 @@
+"""Watches of keys with fields: their values, and the second home of maps and sets (homes.py)."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from quorumcache.client.collections.any_type import handle_of
+from quorumcache.client.collections.homes import moved_among, second_home
+from quorumcache.client.watch import Change, Gap, Watch
+from quorumcache.core.client.outcome import Found, Outcome
+from quorumcache.core.client.watch import Told
+from quorumcache.core.model import header_slot, header_stamp
+from quorumcache.core.types import FIELD_TYPES
+from quorumcache.core.types.base import base_slot_of, generation_of, is_base_slot
+from quorumcache.core.types.siblings import has_seen
+from quorumcache.driver.cursor import prefix_bytes
+from quorumcache.driver.namespace.operations import Operations
+from quorumcache.driver.values.arguments import Key
+from quorumcache.errors import Unavailable
+
+#: Separates the tokens of the two homes. Neither has this character.
+_BETWEEN_TOKENS: Final = "."
+
+
+def watch_of(operations: Operations, prefix: Key, **options: Any) -> Watch:
+    """Return the watch for the type of the namespace. The options are those of `Watch`."""
+    if operations.type not in FIELD_TYPES:
+        return Watch(operations, prefix, **options)
+    exact = second_home(operations, prefix_bytes(prefix))
+    return (
+        FieldsWatch(operations, prefix, **options) if exact is None else _BothHomes(operations, exact, prefix, options)
+    )
+
+
+class FieldsWatch(Watch):
+    """The changes of the fields in one namespace."""
+
+    def _slot_to_read(self, told: Told) -> bytes:
+        return base_slot_of(told.slot) if FIELD_TYPES[self._operations.type].has_own_fields else told.slot
+
+    def _is_hidden(self, told: Told, outcome: Outcome) -> bool:
+        written = told.header
+        if written is None or type(outcome) is not Found or is_base_slot(told.slot):
+            return super()._is_hidden(told, outcome)
+        if generation_of(outcome.header) != generation_of(written):
+            return generation_of(outcome.header) < generation_of(written)
+        is_sibling = FIELD_TYPES[self._operations.type].replaces
+        return not any(
+            (header_slot(raw) == told.slot and header_stamp(raw) >= header_stamp(written))
+            or (is_sibling and has_seen(raw, written))
+            for raw, _ in outcome.fields or ()
+        )
+
+    def _value_in(self, change: Change, slot: bytes, found: Found) -> Any:
+        value = handle_of(self._operations, change.key)._value_of(found.fields or [])
+        if change.field is None:
+            return value
+        return value.get(str(change.field)) if isinstance(value, dict) else bool(value)
+
+
+class _BothHomes(Watch):
+    """Joins a watch of the fields with one of the roots. Each of them runs at most one change ahead of the caller."""
+
+    def __init__(self, operations: Operations, exact: str, prefix: Key, options: dict[str, Any]) -> None:
+        super().__init__(operations, prefix, **options | {"resume": None})
+        resume = options["resume"]
+        first, _, second = resume.partition(_BETWEEN_TOKENS) if isinstance(resume, str) else (resume, "", "")
+        self._roots = Watch(
+            operations.with_settings(name=exact), prefix, **options | {"resume": second or None, "values": False}
+        )
+        self._homes = [FieldsWatch(operations, prefix, **options | {"resume": first}), self._roots]
+        #: A home -> the request for its next change, and its token from before that.
+        self._asked: dict[Watch, tuple[asyncio.Task[Change | Gap | None], str]] = {}
+
+    async def _begin(self) -> None:
+        for home in self._homes:
+            await home.__aenter__()
+
+    def close(self) -> None:
+        self._closed = True
+        for home in self._homes:
+            home.close()
+
+    @property
+    def token(self) -> str:
+        tokens = []
+        for home in self._homes:
+            asked = self._asked.get(home)
+            tokens.append(asked[1] if asked is not None and asked[0].done() else home.token)
+        return _BETWEEN_TOKENS.join(tokens)
+
+    async def __anext__(self) -> Change | Gap:
+        while not self._closed:
+            await self._begin()
+            for home in self._homes:
+                if home not in self._asked:
+                    task = asyncio.create_task(home.next())
+                    # The caller gets the error below, unless it closes the watch first.
+                    task.add_done_callback(lambda task: task.cancelled() or task.exception())
+                    self._asked[home] = task, home.token
+            await asyncio.wait([task for task, _ in self._asked.values()], return_when=asyncio.FIRST_COMPLETED)
+            home = next(home for home, (task, _) in self._asked.items() if task.done())
+            if (change := await self._take(home)) is not None:
+                return change
+        raise StopAsyncIteration
+
+    async def _take(self, home: Watch) -> Change | Gap | None:
+        """Return the change that `home` has ready. It stays ready if the call is cancelled, or the nodes are away."""
+        task = self._asked[home][0]
+        try:
+            change = task.result()
+            if isinstance(change, Change) and change.field is None and (change.deleted or home is self._roots):
+                change = await self._of_whole_key(change, is_of_root=home is self._roots)
+        except Exception as error:
+            if task.exception() or not isinstance(error, Unavailable):
+                del self._asked[home]
+            raise
+        del self._asked[home]
+        return change
+
+    async def _of_whole_key(self, change: Change, *, is_of_root: bool) -> Change | None:
+        """Return what a change in one home means for the key. A move deletes the fields, but not the key."""
+        handle, key = handle_of(self._operations, change.key), prefix_bytes(change.key)
+        if await moved_among(self._operations, [key]):
+            if not self._values:
+                return replace(change, deleted=not await handle.exists())
+            snapshot = await handle.snapshot()
+            return replace(change, deleted=snapshot is None, value=None if snapshot is None else snapshot.value)
+        if not is_of_root:
+            return change
+        # Nothing tells which type the exact key had before, so any change of it may have ended a root.
+        return None if not key[0] or await handle.exists() else replace(change, deleted=True)

@@ -1,0 +1,69 @@
+"""Answers HTTP requests for counters, sets, maps and siblings. Names and values in JSON are percent-encoded."""
+
+from __future__ import annotations
+
+import base64
+from typing import Any, Final
+from urllib.parse import quote
+
+from aiohttp import web
+
+from quorumcache.client.collections.any_type import AnyHandle, add_to, read_field, with_names
+from quorumcache.client.collections.maps import MapHandle
+from quorumcache.client.collections.siblings import Context, SiblingsHandle
+from quorumcache.core.types.siblings import decode_seen, encode_seen
+from quorumcache.errors import Misuse
+
+#: Method -> its parameters. Additions use PATCH, because a form on any web page can send a POST.
+FIELD_PARAMETERS: Final = {
+    "GET": frozenset(("field",)),
+    "HEAD": frozenset(("field",)),
+    "PUT": frozenset(("field", "context", "ttl")),
+    "PATCH": frozenset(("ttl",)),
+    "DELETE": frozenset(("field",)),
+}
+
+
+async def answer(handle: AnyHandle, method: str, asked: dict[str, bytes], body: bytes) -> web.Response | None:
+    """Do what a request asks for. Return None if a read finds nothing."""
+    field = asked.get("field")
+    if method in ("GET", "HEAD"):
+        if field is None:
+            return None if (whole := await _whole(handle)) is None else web.json_response(whole)
+        value = await read_field(handle, field)
+        return None if value is None else web.Response(body=value, content_type="application/octet-stream")
+    if method == "DELETE":
+        await (handle.delete() if field is None else with_names(handle).remove(field))
+    elif method == "PATCH":
+        await add_to(handle, [body])
+    elif isinstance(handle, MapHandle) and field is not None and "context" not in asked:
+        await handle.set(field, body)
+    elif isinstance(handle, SiblingsHandle) and field is None:
+        await handle.write(body, _context_in(asked.get("context", b"")))
+    else:
+        raise Misuse("PUT takes ?field=NAME for a map, and ?context= for siblings. PATCH adds to a counter or set")
+    return web.Response(status=204)
+
+
+async def _whole(handle: AnyHandle) -> dict[str, Any] | None:
+    if isinstance(handle, SiblingsHandle):
+        values, context = await handle.read()
+        siblings = [each._replace(value=_quoted(each.value))._asdict() for each in values.siblings]
+        text = base64.urlsafe_b64encode(encode_seen(context.seen)).decode()
+        return {"siblings": siblings, "context": text} if context.generation else None
+    if (snapshot := await handle.snapshot()) is None:
+        return None
+    if isinstance(value := snapshot.value, dict):
+        return {"items": {_quoted(name): _quoted(item) for name, item in value.items()}}
+    return {"members": sorted(map(_quoted, value))} if isinstance(value, set) else {"value": value}
+
+
+def _quoted(data: str | bytes) -> str:
+    return quote(data.encode("utf-8", "surrogateescape") if isinstance(data, str) else data, safe="")
+
+
+def _context_in(text: bytes) -> Context:
+    try:
+        return Context(decode_seen(base64.b64decode(text, b"-_", validate=True)), "")
+    except ValueError:
+        raise Misuse("this is not a context: pass the context of a GET unchanged") from None
