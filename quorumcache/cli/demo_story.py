@@ -23,9 +23,7 @@ async def collide(console: Console) -> bool:
     async with LocalCluster(writers=tuple(_PURCHASES), byzantine={3: "forged-value"}) as cluster:
         writers = {name: await cluster.client(name, serializer="json") for name in _PURCHASES}
         reader = await cluster.client(None, serializer="json")
-        console.print(
-            "1. Ada and Bob write the same cart at the same moment. The nodes keep both values:", highlight=False
-        )
+        console.print("1. Ada and Bob write one cart at the same moment. The nodes keep both:", highlight=False)
         await asyncio.gather(*(writers[name].siblings("cart").write([item]) for name, item in _PURCHASES.items()))
         cart = reader.siblings("cart", merge=_union)
         for sibling in (await cart.values()).siblings:

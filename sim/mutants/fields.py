@@ -161,7 +161,7 @@ def _seen_unbounded(patches: Patches) -> None:
 
 @add("6, siblings: a read returns only siblings that no other one replaces", features_add=(*TYPED, "loss"))
 def _replaced_siblings_return(patches: Patches) -> None:
-    patches.set(siblings, "standing", lambda headers: sorted(set(headers), key=lambda raw: raw[STAMP_AT]))
+    patches.set(siblings, "visible", lambda headers: sorted(set(headers), key=lambda raw: raw[STAMP_AT]))
 
 
 # --- recovery ---

@@ -40,14 +40,16 @@ async def test_changes_come_as_they_happen(cluster: LocalCluster) -> None:
 
 
 async def test_changes_have_values_on_request(cluster: LocalCluster) -> None:
-    async with await cluster.client(serializer="json") as client:
-        async with client.watch(key="k", values=True, interval=0.01) as watch:
-            await client.set("k", {"a": 1})
-            await client.set("k2", {"a": 2})
-            async for change in watch:
-                assert isinstance(change, Change)
-                assert change.value == {"a": 1}
-                break
+    async with (
+        await cluster.client(serializer="json") as client,
+        client.watch(key="k", values=True, interval=0.01) as watch,
+    ):
+        await client.set("k", {"a": 1})
+        await client.set("k2", {"a": 2})
+        async for change in watch:
+            assert isinstance(change, Change)
+            assert change.value == {"a": 1}
+            break
 
 
 async def test_a_value_that_no_read_shows_yet_is_waited_for(

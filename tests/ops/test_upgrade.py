@@ -1,4 +1,4 @@
-"""A cluster of the oldest supported commit is upgraded node by node, while old and new clients use it."""
+"""A cluster of a released commit is upgraded node by node, while old and new clients use it."""
 
 from __future__ import annotations
 
@@ -21,15 +21,16 @@ OLDEST_COMMIT = "1330996"
 #: report their number of clients to `admin wait`.
 RECONNECT_S = 5
 NEW = Path(__file__).parents[2]
+WORN = Path(__file__).with_name("upgrade_worn.py")
 WORKER = Path(__file__).with_name("upgrade_worker.py")
 
 
-@pytest.fixture(scope="module")
-def old(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Return a directory with the package of the oldest commit."""
-    archive = subprocess.run(["git", "archive", OLDEST_COMMIT, "quorumcache"], cwd=NEW, capture_output=True)
+@pytest.fixture
+def old(commit: str, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Return a directory with the package of `commit`."""
+    archive = subprocess.run(["git", "archive", commit, "quorumcache"], cwd=NEW, capture_output=True)
     if archive.returncode:
-        pytest.skip(f"this checkout does not have commit {OLDEST_COMMIT}: git fetch --unshallow")
+        pytest.skip(f"this checkout does not have commit {commit}: git fetch --unshallow")
     directory = tmp_path_factory.mktemp("old")
     subprocess.run(["tar", "-x"], cwd=directory, input=archive.stdout, check=True)
     return directory
@@ -55,8 +56,12 @@ def _python(code: Path, *arguments: object, stderr: int | None = None) -> Iterat
 
 @pytest.mark.slow
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("storage", ["sqlite", "memory"])
-def test_no_call_fails_and_no_key_is_lost_in_a_rolling_upgrade(old: Path, tmp_path: Path, storage: str) -> None:
+@pytest.mark.parametrize(
+    ("commit", "storage"), [(OLDEST_COMMIT, "sqlite"), (OLDEST_COMMIT, "memory"), ("84f6b815", "sqlite")]
+)
+def test_no_call_fails_and_no_key_is_lost_in_a_rolling_upgrade(
+    old: Path, tmp_path: Path, storage: str, commit: str
+) -> None:
     cluster = tmp_path / "c"
 
     def command(*arguments: object) -> None:
@@ -73,6 +78,10 @@ def test_no_call_fails_and_no_key_is_lost_in_a_rolling_upgrade(old: Path, tmp_pa
         node = _python(code, "-m", "quorumcache.cli", "node", "--cluster", cluster, "--name", name, *disk)
         return stack.enter_context(node)
 
+    def run_with(code: Path, *arguments: object) -> None:
+        with _python(code, *arguments) as process:
+            assert process.wait(180) == 0
+
     def check_workers() -> None:
         """Wait until each worker has done another round, with the package that it is meant to use."""
         for code, worker in workers.items():
@@ -80,12 +89,20 @@ def test_no_call_fails_and_no_key_is_lost_in_a_rolling_upgrade(old: Path, tmp_pa
             assert worker.stdout.readline().strip() == str(code / "quorumcache/__init__.py")
 
     addresses = ",".join(f"127.0.0.1:{port}" for port in free_ports(4))
-    options = ("--addresses", addresses, "--shards", 16, "--namespaces", "default,c:counter,m:map,exact:exact")
+    options = (
+        "--addresses",
+        addresses,
+        "--shards",
+        16,
+        "--namespaces",
+        "default,c:counter,m:map,s:siblings,exact:exact",
+    )
     with _python(old, "-m", "quorumcache.cli", "init", cluster, *options) as init:
         assert init.wait(60) == 0
     with ExitStack() as stack:
         nodes = {name: start(old, name) for name in ("n0", "n1", "n2", "n3")}
         command("admin", "wait", "--timeout", 90)
+        run_with(old, WORN, cluster, "wear")
         workers = {
             code: stack.enter_context(_python(code, WORKER, cluster, name))
             for code, name in ((old, "old"), (NEW, "new"))
@@ -103,17 +120,22 @@ def test_no_call_fails_and_no_key_is_lost_in_a_rolling_upgrade(old: Path, tmp_pa
             check_workers()
         command("backup", tmp_path / "backup")
         command("verify", tmp_path / "backup")
-        command("admin", "accept-loss")
-        command("admin", "sign", "--yes", "--key", cluster / "keys/admin.key")
-        assert "the 1 older clients" in " ".join(run("admin", "apply", "--cluster", cluster)[1].split())
-        command("admin", "withdraw", "--deleted", "--yes", "--key", cluster / "keys/admin.key")
+        if commit == OLDEST_COMMIT:
+            command("admin", "accept-loss")
+            command("admin", "sign", "--yes", "--key", cluster / "keys/admin.key")
+            assert "the 1 older clients" in " ".join(run("admin", "apply", "--cluster", cluster)[1].split())
+            command("admin", "withdraw", "--deleted", "--yes", "--key", cluster / "keys/admin.key")
         for worker in workers.values():
             worker.stdin.close()
             assert worker.wait(60) == 0
+        run_with(NEW, WORN, cluster, "heal")
+        run_with(old, WORN, cluster, "use")
         change("add-namespace", "later")
         command("get", "old quiet 0")
         with _python(old, "-m", "quorumcache.cli", "get", "new quiet 7", "--cluster", cluster) as get:
             assert get.communicate(timeout=60)[0].strip() == "7"
+        if commit != OLDEST_COMMIT:
+            return
         change("accept-loss")
         get_old = ("-m", "quorumcache.cli", "get", "k", "--cluster", cluster / "cluster-epoch-1.toml")
         with _python(old, *get_old, stderr=subprocess.STDOUT) as get:

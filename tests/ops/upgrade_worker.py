@@ -41,13 +41,15 @@ def main(cluster: str, name: str) -> None:
         expect(client.counter(name).value, number)
         client.map_("shared").set(name, value)
         expect(lambda: client.map_("shared").items().get(name), value)
+        client.siblings(name).write(value, client.siblings(name).read().context)
+        expect(client.siblings(name).values, [value])
         count(number)
 
     quiet = {f"{name} quiet {i}": b"%d" % i for i in range(100)}
     with quorumcache.SyncClient(cluster, key=f"{cluster}/keys/writer-default.key") as client:
         client.set_many(quiet)
         for number in itertools.count(1):
-            is_asked = bool(select.select([sys.stdin], [], [], 0.02)[0])
+            is_asked = bool(select.select([sys.stdin], [], [], 0.1)[0])
             work(number)
             if is_asked:
                 if not sys.stdin.readline():

@@ -10,7 +10,7 @@ from typing import Final, NamedTuple, Self
 
 from quorumcache.client import Client
 from quorumcache.core.model import SALT_BYTES, slot_of
-from quorumcache.core.types.siblings import standing
+from quorumcache.core.types.siblings import visible
 from quorumcache.errors import OutcomeUnknown, Unavailable
 from quorumcache.testing.behaviours import BEHAVIOURS
 from quorumcache.testing.false_replies import entries_at
@@ -187,7 +187,7 @@ class LiveCluster:
         else:
             fields = entries_at(program.node, self._clients[None].siblings(_LAB_KEY)._base)[1:]
             by_header = {entry.header: entry.salted for entry in fields}
-            held = [by_header[header] for header in standing(by_header)]
+            held = [by_header[header] for header in visible(by_header)]
         behaviour = program.machine.behaviour
         return NodeView(
             program.process.is_dead,
