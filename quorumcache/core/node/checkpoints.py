@@ -24,11 +24,10 @@ from quorumcache.core.model import (
 from quorumcache.core.node.state import NodeState
 from quorumcache.core.node.store.field_keys import Key
 from quorumcache.core.node.store.held import Promise
-from quorumcache.core.types.base import KEY_SIZE_MAX, FieldType, base_slot_of, checkpoint_slot, is_base_slot
+from quorumcache.core.types.base import FieldType, base_slot_of, checkpoint_slot, is_base_slot
 from quorumcache.core.types.checkpoints import Checkpoint, is_checkpoint_slot
 
-#: While a node has sessions of earlier protocols, it leaves keys alone until they reach this part of their limits.
-_UPGRADE_PART: Final = 16
+UNSURE: Final = "it waits for the key's next checkpoint"
 
 
 def compute(node: NodeState, base_slot: bytes, cut_us: int) -> Checkpoint | None:
@@ -59,17 +58,14 @@ def last_round_us(node: NodeState, base_slot: bytes) -> int:
     return max([0 if held is None else held.time_us, *(each.header.time_us for each in node.slots.open.get(slot, ()))])
 
 
-def may_take_part(node: NodeState, kind: FieldType, base_slot: bytes) -> bool:
+def may_take_part(node: NodeState, base_slot: bytes) -> bool:
     """Return whether the node may propose or grant a checkpoint of the key at present."""
     slots = node.slots
     key = slots.keys.get(base_slot)
-    if key is None or key.is_deleted or slots.frozen or slots.shard(base_slot).recovering:
-        return False
-    is_small = len(key.fields) < kind.fields_max // _UPGRADE_PART and key.size < KEY_SIZE_MAX // _UPGRADE_PART
-    return not (is_small and node.has_outdated_sessions)
+    return not (key is None or key.is_deleted or slots.frozen or slots.shard(base_slot).recovering)
 
 
-def refusal_of(node: NodeState, kind: FieldType, wanted: Promise, now_us: int) -> m.Refusal | None:
+def refusal_of(node: NodeState, wanted: Promise, now_us: int) -> m.Refusal | None:
     """Judge a proposed checkpoint. With None, the node is bound by it, and the caller has to record the promise."""
     slots, header, rounds = node.slots, wanted.header, node.slots.rounds
     base_slot, round_us = base_slot_of(header.slot), rounds.start_us(header.time_us)
@@ -77,7 +73,7 @@ def refusal_of(node: NodeState, kind: FieldType, wanted: Promise, now_us: int) -
         return m.Refusal(wanted.position, m.DENIED, 0, None, "only the node whose turn it is proposes a checkpoint")
     if round_us > now_us + node.configuration.max_skew_us:
         return m.Refusal(wanted.position, m.AHEAD, now_us)
-    if not may_take_part(node, kind, base_slot):
+    if not may_take_part(node, base_slot):
         return m.Refusal(wanted.position, m.BUSY, 0, None, "it cannot vouch for the key's fields at present")
     wear, late_us = slots.follow_wear(base_slot), now_us - slots.promise_age_us
     floor_us = max(slots.shard(base_slot).floor_us, last_round_us(node, base_slot), wear.examined_us, late_us)
@@ -148,4 +144,4 @@ def abstention(
     """Refuse a full read of a key that the node is unsure of. Peers may read it, because they need its entries."""
     if not unsure_among(node, asked) or node.configuration.node_by_key(client or b"") is not None:
         return None
-    return m.Reject(request.id, now_us, m.OVERLOADED, "it waits for the key's next checkpoint")
+    return m.Reject(request.id, now_us, m.OVERLOADED, UNSURE)

@@ -115,6 +115,8 @@ def refusal_of(node: NodeState, kind: FieldType, wanted: Promise, now_us: int) -
         return m.Refusal(position, m.DENIED, 0, None, fault)
     if key is None or not is_current:
         return None
+    if key.is_unsure:  # Further fields could keep the next checkpoint from coming.
+        return m.Refusal(position, m.BUSY, 0, None, checkpoints.UNSURE)
     if checkpoints.is_void(kind, key, header.raw) or checkpoints.is_doomed(kind, key, header):
         return m.Refusal(position, m.DENIED, 0, None, "a checkpoint has ended this client's field: try again")
     fault = _lack_of_room(kind, key, header, held)

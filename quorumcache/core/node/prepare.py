@@ -56,10 +56,10 @@ def prepare(node: NodeState, request: m.Prepare, now_us: int) -> m.Reply:
 def refusal_of(node: NodeState, wanted: Promise, now_us: int) -> m.Refusal | None:
     """Apply the prepare rules of §3 in order. Return None if the header is granted."""
     position, header = wanted.position, wanted.header
-    if is_checkpoint_slot(header.slot) and (kind := node.slots.type_of(header.slot)) is not None:
-        if not admission.may_promise(node.slots, header.writer, now_us):
+    if is_checkpoint_slot(header.slot) and node.slots.type_of(header.slot) is not None:
+        if header.slot not in node.slots.open and not admission.may_promise(node.slots, header.writer, now_us):
             return m.Refusal(position, m.BUSY, 0, None, _NO_MORE_PROMISES)
-        return checkpoints.refusal_of(node, kind, wanted, now_us)
+        return checkpoints.refusal_of(node, wanted, now_us)
     denial = admission.denial(node, header, now_us)
     if denial:
         return m.Refusal(position, m.DENIED, 0, None, denial)

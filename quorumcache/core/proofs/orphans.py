@@ -16,6 +16,7 @@ from quorumcache.core.types.base import is_base_slot
 from quorumcache.core.types.checkpoints import (
     is_checkpoint_slot,
 )
+from quorumcache.core.types.siblings import fault_of_checkpoint
 
 
 def has_correct_signer(signers: Sequence[Grant], then: Configuration, trusted: Iterable[Configuration]) -> bool:
@@ -42,5 +43,7 @@ def check_comparable(then: Configuration, header: Header) -> None:
     """Raise Malformed for an orphan field of a wrong form, if its type compares fields with each other."""
     namespace = then.namespace(header.namespace)
     kind = None if namespace is None else FIELD_TYPES.get(namespace.type)
-    if kind is not None and kind.replaces and not is_base_slot(header.slot) and (fault := kind.fault(header)):
-        raise Malformed(fault)
+    if kind is not None and kind.replaces and not is_base_slot(header.slot):
+        fault = fault_of_checkpoint(header) if is_checkpoint_slot(header.slot) else kind.fault(header)
+        if fault:
+            raise Malformed(fault)

@@ -138,6 +138,12 @@ def with_predecessors(fields: list[FieldEntry], later: list[FieldEntry]) -> list
     return fields + [each for each in later if header_time(each[0]) < latest.get(author_of(each[0]), 0)]
 
 
+def fault_of_checkpoint(header: Header) -> str:
+    """Return why `header` cannot be that of a checkpoint of siblings, or an empty string."""
+    is_valid = len(header.metadata) == GENERATION_BYTES and header.size % _ITEM.size == 8
+    return "" if is_valid else "a checkpoint of siblings has a cut, and 48 bytes for each sibling"
+
+
 def _latest_us(raw: bytes) -> int:
     """Return the latest time in a header's stamp and vector."""
     return max([header_time(raw), *seen_of(raw).values()])

@@ -5,11 +5,13 @@ import pytest
 from quorumcache.core import messages as m
 from quorumcache.core.client.full_read import commit_of
 from quorumcache.core.client.outcome import NO_PERMISSION, Written
-from quorumcache.core.model import PUT
+from quorumcache.core.model import PUT, Malformed, parse_header
 from quorumcache.core.node.upkeep.compaction import Compaction
 from quorumcache.core.node.upkeep.recovery import Recovery
+from quorumcache.core.proofs.orphans import check_comparable
 from quorumcache.core.types.base import checkpoint_slot, field_slot
 from quorumcache.core.types.counter import encode_totals, writers_of
+from tests.support.craft import craft
 from tests.support.fields import base_slot, cluster_of, put, remove, slot_at, value_of
 from tests.support.steps import S, finish
 
@@ -55,7 +57,7 @@ class Worn:
             cluster.now_us += node.slots.rounds.length_us
         job = Compaction(node, lambda x, now: node.handle(x, now) if isinstance(x, m.Prepare) else None, first_id=0)
         job.wake(cluster.now_us)
-        for peer in peers:
+        for peer in peers if job.outbox else ():
             job.receive(peer, cluster.answer(peer, job.outbox[0][1]), cluster.now_us)
         return next((request for _, request in job.outbox if isinstance(request, m.Commit)), None)
 
@@ -138,8 +140,39 @@ def test_a_field_without_a_lease_cannot_go_on_after_its_checkpoint():
 
 def test_nodes_leave_small_keys_alone_while_earlier_versions_are_connected():
     worn = Worn("counter")
-    worn.cluster.nodes[1].has_outdated_sessions = True
+    worn.cluster.nodes[0].has_outdated_sessions = True
     assert worn.propose(0, [1, 2]) is None
+
+
+def test_neither_old_clients_nor_a_full_table_of_promises_keep_nodes_unsure():
+    worn = Worn("counter")
+    worn.propose(3, [0, 1, 2])
+    for node in worn.cluster.nodes.values():
+        node.has_outdated_sessions = True
+        node.slots.resume(worn.cluster.now_us)
+    finish(worn.client, worn.count(99, 1))
+    for node in worn.cluster.nodes.values():
+        node.slots.promises_max = 1
+    worn.send(worn.propose(0, [1, 2], 0), 0, 1, 2)
+    assert worn.value() == 16
+
+
+def test_a_full_node_takes_the_checkpoint_that_frees_room():
+    worn = Worn("set")
+    commit, memory = worn.propose(0, [1, 2]), worn.cluster.nodes[1].slots.memory
+    memory.bytes_max = memory.bytes_used + 500
+    worn.send(commit, 1)
+    assert len(worn.key(1).fields) == 1
+
+
+def test_an_orphaned_checkpoint_of_siblings_is_judged_by_its_own_form():
+    def check(size):
+        raw = craft(checkpoint_slot(base_slot("siblings")), 1, bytes(size), metadata=bytes(48)).raw
+        check_comparable(cluster_of().configuration, parse_header(raw))
+
+    check(8 + 48)
+    with pytest.raises(Malformed):
+        check(9)
 
 
 def test_a_writer_cannot_propose_a_checkpoint():

@@ -47,6 +47,7 @@ from quorumcache.core.node.store.values import HOT_OVERHEAD_BYTES, USES_OVERHEAD
 from quorumcache.core.node.store.wear import Rounds, Wear
 from quorumcache.core.types.base import base_slot_of, generation_of, is_base_slot
 from quorumcache.core.types.checkpoints import (
+    Checkpoint,
     is_checkpoint_slot,
 )
 from quorumcache.core.types.ranges import range_of
@@ -227,6 +228,8 @@ class Slots(Promises):
         memory = self.memory
         memory.hold(held.batch, slot)  # First, since making room may evict the last entry that shares the batch.
         needed = cost - (self.freed_by(slot, held.header) if keyed else 0)
+        if keyed and is_checkpoint_slot(slot) and not memory.fits(place, needed):
+            needed -= sum(self.cost_of(self.current[each]) for each in self._void_slots(place, Checkpoint(held.salted)))
         if (not memory.fits(place, needed) and not self.make_room(place, needed, now_us)) or (
             self.values is not None and not self.make_stored_room(place, held.size, now_us)
         ):
@@ -314,12 +317,17 @@ class Slots(Promises):
 
     def drop_void_fields(self, base_slot: bytes) -> None:
         """Remove the fields that the key's checkpoint makes void."""
-        key, kind = self.keys[base_slot], self.type_of(base_slot)
-        if kind is not None and key.checkpoint is not None:
-            for raw in [raw for raw in key.headers() if kind.is_void(key.checkpoint, raw)]:
-                self._forget_field(key.remove(header_slot(raw)), base_slot)
+        key = self.keys[base_slot]
+        if key.checkpoint is not None:
+            for slot in self._void_slots(base_slot, key.checkpoint):
+                self._forget_field(key.remove(slot), base_slot)
             key.shrink()
         self.note_waste(base_slot)
+
+    def _void_slots(self, base_slot: bytes, checkpoint: Checkpoint) -> list[bytes]:
+        kind = self.type_of(base_slot)
+        assert kind is not None
+        return [header_slot(raw) for raw in self.keys[base_slot].headers() if kind.is_void(checkpoint, raw)]
 
     def _doubt_grants(self, promises: Iterable[Promise]) -> None:
         """Become unsure of each key with an open grant, because the node no longer knows what it has granted."""

@@ -16,12 +16,14 @@ from quorumcache.core.node.node import Node
 from quorumcache.core.node.store.field_keys import Key
 from quorumcache.core.proofs.certificate import grant_string, intent_string
 from quorumcache.core.quorum import full_bitmap
-from quorumcache.core.types.base import FieldType
+from quorumcache.core.types.base import KEY_SIZE_MAX, FieldType
 
 #: One wake-up ends after it has looked at this many keys and fields. A proposal counts as `_PROPOSAL_WORK`.
 _WAKE_WORK_MAX: Final = 2048
 _PROPOSAL_WORK: Final = 128
 _OPEN_PROPOSALS_MAX: Final = 256
+#: While a node has sessions of earlier protocols, it leaves keys alone until they reach this part of their limits.
+_UPGRADE_PART: Final = 16
 _ONLY_HEADER: Final = full_bitmap(1)
 
 
@@ -73,11 +75,11 @@ class Compaction:
             key.wear = None
             return 0
         if (
-            (cut_us < wear.due_us and not is_bound)
+            (not is_bound and (cut_us < wear.due_us or (node.has_outdated_sessions and _is_small(kind, key))))
             or rounds.proposer(base_slot, round_us) != node.key
             or round_us <= checkpoints.last_round_us(node, base_slot) + rounds.length_us
             or len(self._proposals) >= _OPEN_PROPOSALS_MAX
-            or not checkpoints.may_take_part(node, kind, base_slot)
+            or not checkpoints.may_take_part(node, base_slot)
         ):
             return 0
         wear.due_us = _due_us(kind, key)
@@ -134,6 +136,10 @@ class Compaction:
         message = m.Commit(self._next_id, request.configuration, [bundle])
         self._handle(message, now_us)
         self.outbox.append((self._peers(request), message))
+
+
+def _is_small(kind: FieldType, key: Key) -> bool:
+    return len(key.fields) < kind.fields_max // _UPGRADE_PART and key.size < KEY_SIZE_MAX // _UPGRADE_PART
 
 
 def _due_us(kind: FieldType, key: Key) -> int:
