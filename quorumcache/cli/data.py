@@ -58,7 +58,7 @@ def get(
 ) -> None:
     """Print the value of a key, unchanged. Exit status 1 if the key does not exist.
 
-    A set, a map and siblings get a line for each member, name or value, with escapes for what cannot be printed. A
+    A set, a map and siblings get a line for each member, name or value, with escapes for unprintable bytes. A
     sibling's line begins with its writer and time.
 
     You need a key file only if the namespace restricts reading. With --proof, you can show anybody that the value is

@@ -72,7 +72,7 @@ class _BothHomes(Watch):
             operations.with_settings(name=exact), prefix, **options | {"resume": second or None, "values": False}
         )
         self._homes = [FieldsWatch(operations, prefix, **options | {"resume": first}), self._roots]
-        #: A home -> the request for its next change, and its token from before that.
+        #: A home -> the request for its next change, and its earlier token.
         self._asked: dict[Watch, tuple[asyncio.Task[Change | Gap | None], str]] = {}
 
     async def _begin(self) -> None:

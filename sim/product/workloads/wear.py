@@ -100,7 +100,7 @@ class _Key:
         return found
 
     def _judge(self, found: set[int], certain: set[int], gone: set[int]) -> None:
-        """Compare the result of a read with what was known when it began."""
+        """Compare the result of a read with the items that were known when it began."""
         self._stage.report.event(f"{self.name} has {sorted(found)}")
         self._verdict(lost := certain - self._leaving - found, f"has lost {sorted(lost)}")
         self._verdict(found & gone, f"has the removed {sorted(found & gone)} again")

@@ -1,4 +1,4 @@
-"""What a node remembers of a key that may need a checkpoint, and the rounds for those (§6, checkpoints)."""
+"""The recent past of a key that may need a checkpoint, and the rounds for those (§6, checkpoints)."""
 
 from __future__ import annotations
 
