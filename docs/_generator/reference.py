@@ -21,6 +21,7 @@ import quorumcache
 import sim
 from quorumcache import client, errors, testing
 from quorumcache.cli.app import SUBCOMMANDS, app
+from quorumcache.cli.help_screens import argument_name
 from quorumcache.client.backing.behind import QueueStatus
 from quorumcache.client.backing.queue import DeadLetter
 from quorumcache.client.collections import counter, handle, maps, sets, siblings
@@ -255,7 +256,7 @@ def _command(name: str, command: Any, level: str) -> Iterator[str]:
     children = {key: child for key, child in getattr(command, "commands", {}).items() if not child.hidden}
     shown = [each for each in command.params if not each.hidden]
     arguments = [each for each in shown if each.param_type_name == "argument"]
-    usage = [name, *(["[OPTIONS]"] if shown != arguments else []), *map(_argument, arguments)]
+    usage = [name, *(["[OPTIONS]"] if shown != arguments else []), *map(argument_name, arguments)]
     yield f"{level} {name}"
     yield f"```text\n{' '.join([*usage, *(['COMMAND'] if children else [])])}\n```"
     yield _help(command.help)
@@ -266,15 +267,9 @@ def _command(name: str, command: Any, level: str) -> Iterator[str]:
         yield from _command(f"{name} {key}", child, f"{level}#")
 
 
-def _argument(parameter: Any) -> str:
-    word = parameter.metavar or parameter.name.upper().rstrip("_")
-    word += "..." if parameter.nargs == -1 and "..." not in word else ""
-    return word if parameter.required or word.startswith("[") else f"[{word}]"
-
-
 def _spelling(parameter: Any, context: typer.Context) -> str:
     if parameter.param_type_name == "argument":
-        return f"`{_argument(parameter)}`"
+        return f"`{argument_name(parameter)}`"
     value = parameter.metavar or parameter.display_type(context).replace(" range>", ">")
     suffix = "" if parameter.is_flag else f" {value}"
     return _names([parameter.opts[0] + suffix, *parameter.opts[1:], *parameter.secondary_opts])

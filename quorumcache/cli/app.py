@@ -12,9 +12,9 @@ from typing import Annotated, Any, Final
 import typer
 from typer.core import TyperGroup
 
-from quorumcache.cli import exit_codes
+from quorumcache.cli import exit_codes, help_screens
 from quorumcache.errors import QuorumCacheError
-from quorumcache.version import VERSION
+from quorumcache.version import PROTOCOL, PROTOCOL_MIN, VERSION
 
 _LOOK = "Try it out"
 _USE = "Use a cluster"
@@ -63,12 +63,14 @@ def _command(name: str) -> Any:
     panel, module, function = SUBCOMMANDS[name]
     found = getattr(import_module(module), function)
     if isinstance(found, typer.Typer):
-        group: Any = typer.main.get_command(found)
-        group.name, group.rich_help_panel, group.context_settings = name, panel, _SETTINGS
-        return group
-    alone = typer.Typer(add_completion=False, rich_markup_mode="rich", context_settings=_SETTINGS)
-    alone.command(name, rich_help_panel=panel)(found)
-    return typer.main.get_command(alone)
+        command: Any = typer.main.get_command(found)
+        command.name, command.rich_help_panel, command.context_settings = name, panel, _SETTINGS
+    else:
+        alone = typer.Typer(add_completion=False, rich_markup_mode="rich", context_settings=_SETTINGS)
+        alone.command(name, rich_help_panel=panel)(found)
+        command = typer.main.get_command(alone)
+    help_screens.use_for(command)
+    return command
 
 
 class _Commands(TyperGroup):
@@ -79,6 +81,9 @@ class _Commands(TyperGroup):
 
     def get_command(self, ctx: Any, cmd_name: str) -> Any:
         return _command(cmd_name) if cmd_name in SUBCOMMANDS else None
+
+    def format_help(self, ctx: Any, formatter: Any) -> None:
+        help_screens.print_help(self, ctx, formatter)
 
     def invoke(self, ctx: Any) -> Any:
         try:
@@ -111,14 +116,21 @@ app = typer.Typer(
 
 def _version(asked: bool) -> None:
     if asked:
+        from quorumcache.storage.rows import DATABASE_FORMAT
+
         typer.echo(f"quorumcache {VERSION}")
+        typer.echo(f"wire protocol {PROTOCOL} (speaks {PROTOCOL_MIN} to {PROTOCOL})")
+        typer.echo(f"storage format {DATABASE_FORMAT}")
         raise typer.Exit
 
 
 @app.callback()
 def _program(
     version: Annotated[
-        bool, typer.Option("--version", callback=_version, is_eager=True, help="Show the version and exit.")
+        bool,
+        typer.Option(
+            "--version", callback=_version, is_eager=True, help="Show the version, wire protocol and storage format."
+        ),
     ] = False,
 ) -> None:
     pass

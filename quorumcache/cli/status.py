@@ -11,6 +11,7 @@ from quorumcache.cli import exit_codes
 from quorumcache.cli.admin.plan import console_of
 from quorumcache.cli.formatting import bytes_text, count_text
 from quorumcache.cli.options import ClusterOption, cluster_path, note_epochs, read_key
+from quorumcache.version import PROTOCOL
 
 if TYPE_CHECKING:
     from quorumcache.core.config import Configuration
@@ -55,6 +56,7 @@ def status(
     """Show the state of each node, how many more failures the cluster survives, and what to do next.
 
     It also says whether the stored data survives a restart or a power cut of all nodes, and whether data was lost.
+    It names the nodes that speak an earlier protocol than this command.
 
     A node counts as failed if it is down or unreachable, lags, takes no writes, has a wrong clock, lies, or is accused
     or convicted. Exit status 0 if at most f nodes of each group have failed and a client can connect, otherwise 3.
@@ -91,6 +93,7 @@ def status(
         _print_table(found)
         _print_denials(found.reports)
         _print_verdict(found)
+        _print_upgrade(found.reports)
         if found.divergence is not None and found.sample is not None:
             _print_deep(found.configuration, found.divergence, found.sample)
         if found.disputed is not None:
@@ -297,6 +300,24 @@ def _print_verdict(found: Examination) -> None:
         console.print(f"[yellow]Clients report {count_text(count)} failed operations in the last minute.[/yellow]")
     for warning in warnings_of(configuration):
         console.print(f"[yellow]Warning:[/yellow] {escape(warning)}")
+
+
+def _print_upgrade(reports: list[NodeReport]) -> None:
+    """Name the nodes that report an earlier protocol. If there are none, name those that have older clients."""
+    from rich.markup import escape
+
+    from quorumcache.net.statuses import number_of, table_of
+
+    statuses = {escape(report.node.name): report.status for report in reports if report.status is not None}
+    # Nodes of protocol 1 report none.
+    protocols = {name: number_of(told, "protocol") or 1 for name, told in statuses.items()}
+    behind = ", ".join(f"{name} (protocol {number:g})" for name, number in protocols.items() if number < PROTOCOL)
+    hosts = ", ".join(name for name, told in statuses.items() if number_of(table_of(told, "sessions"), "outdated") > 0)
+    if behind or hosts:
+        console_of().print(
+            f"[yellow]Not yet upgraded to protocol {PROTOCOL}:[/yellow] {behind or f'some clients of {hosts}'}.\n"
+            "  See docs/operate/upgrade.md."
+        )
 
 
 def _state(report: NodeReport, health: Health) -> str:

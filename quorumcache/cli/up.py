@@ -10,6 +10,7 @@ import itertools
 import shlex
 import shutil
 import sys
+import textwrap
 import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
@@ -24,6 +25,12 @@ if TYPE_CHECKING:
 MAX_SKEW_US = 100_000
 START_S_MAX = 30.0
 ENV_FILE = "env.sh"
+#: The command of each server -> its title and address in the output.
+_ADDRESSES = {
+    "http": ("HTTP", "http://127.0.0.1:{port}/v1/{namespace}/KEY"),
+    "gateway": ("Redis", "redis://127.0.0.1:{port}"),
+    "dashboard": ("Dashboard", "http://127.0.0.1:{port}/"),
+}
 
 
 def up(
@@ -56,7 +63,7 @@ def up(
         typer.Option(
             "--key",
             "-k",
-            help="With --directory: the writer's key file for the gateways and examples. Default: the key of the "
+            help="With --directory: the writer's key file for the gateways and env.sh. Default: the key of the "
             "cluster's first writer.",
             show_default=False,
         ),
@@ -86,8 +93,8 @@ def up(
 ) -> None:
     """Run a cluster on this machine until Ctrl-C: at least 3f+1 node processes, on loopback.
 
-    The command prints how to use the cluster from Python, the shell, curl and Redis clients. Everything is deleted at
-    the end, unless you name a --directory.
+    The command prints the addresses of the nodes, the gateways and the dashboard. Everything is deleted at the end,
+    unless you name a --directory.
 
     Example: [bold]quorumcache up[/bold]
     """
@@ -335,55 +342,18 @@ def _explain(directory: Path, cluster: Path, writer: Path, signed: SignedConfigu
 
     # Do not break or colour these lines, because people copy them.
     console = Console(highlight=False, soft_wrap=True)
-    count = len(configuration.nodes)
     console.print(
-        f"\n[bold green]{count} nodes are up[/bold green] and accept writes; "
-        f"up to {configuration.f} of them may lie or fail. Ctrl-C stops them.\n"
+        f"[bold green]{len(configuration.nodes)} nodes are up[/bold green], and {configuration.f} of them may lie or "
+        "fail. Ctrl-C stops them.\n"
     )
-    scheme = "https" if configuration.tls else "http"
-    for node in configuration.nodes:
-        console.print(f"  {escape(node.name)}    [dim]{scheme}://[/dim]{escape(node.address)}[dim]/v1/status[/dim]")
-    http_port, redis_port = ports.get("http"), ports.get("gateway")
-    if http_port:
-        console.print(f"  HTTP  [dim]http://[/dim]127.0.0.1:{http_port}[dim]/v1/NAMESPACE/KEY[/dim]")
-    if redis_port:
-        console.print(f"  Redis [dim]redis://[/dim]127.0.0.1:{redis_port}")
-    if "dashboard" in ports:
-        console.print(f"\n[bold]Dashboard[/bold]  http://127.0.0.1:{ports['dashboard']}/")
-    console.print("\n[bold]Python[/bold]  (in Jupyter too)\n")
-    snippet = f"""from quorumcache.client import SyncClient
-
-with SyncClient({str(cluster)!r}, key={str(writer)!r}) as client:
-    client.set("hello", b"world", ttl=60)
-    print(client.get("hello"))
-"""
-    console.print(snippet, markup=False)
-    console.print("[bold]Shell[/bold]  (in another terminal)\n")
-    shell = [
-        f"source {shlex.quote(str(environment))}",
-        "quorumcache set hello world",
-        "quorumcache get hello --proof hello.proof",
-        "quorumcache verify hello.proof",
-        "quorumcache status",
-    ]
-    if http_port:
-        shell.append(f"curl -X PUT -d world localhost:{http_port}/v1/{configuration.namespaces[0].name}/hello")
-        shell.append(f"curl localhost:{http_port}/v1/{configuration.namespaces[0].name}/hello")
-    exact = _first_exact(signed)
-    if redis_port:
-        shell.append(f"redis-cli -p {redis_port} " + ("get hello" if exact is None else "incr visits"))
-    if redis_port and exact is not None:
-        shell.append(f"quorumcache get visits --namespace {exact}")
-    for line in shell:
-        console.print(line, markup=False)
-    if redis_port and exact is not None:
-        first = {info.type: info.name for info in reversed(configuration.namespaces)}
-        plain = ",".join(first.get(kind, "") for kind in ("register", "map", "set")).rstrip(",")
-        console.print(
-            f"\n[dim]Strings of Redis clients are in the namespace {exact}. INCR, SET NX and the like work there.\n"
-            "When the nodes are full, the gateway deletes cold keys. For queues, use --maxmemory-policy noeviction.\n"
-            f"For a faster cache without INCR, SET NX and the like: quorumcache gateway --database 0={plain}"
-            "[/dim]"
-        )
+    nodes = " ".join(node.address for node in configuration.nodes)
+    for row, line in enumerate(textwrap.wrap(nodes, 66, break_long_words=False, break_on_hyphens=False)):
+        console.print(f"  {'' if row else 'Nodes':<11}{line}", markup=False)
+    for name, port in ports.items():
+        title, address = _ADDRESSES[name]
+        console.print(f"  {title:<11}{address.format(port=port, namespace=configuration.namespaces[0].name)}")
+    console.print("\nNext, in another terminal:")
+    console.print(f"  source {shlex.quote(str(environment))}", markup=False)
+    console.print("  quorumcache set hello world && quorumcache get hello")
     console.print(f"\n[dim]Logs are in {escape(str(directory / 'logs'))}[/dim]")
     sys.stdout.flush()

@@ -15,6 +15,7 @@ from quorumcache.net.http_server import free_ports
 from quorumcache.ops import examination, survey
 from quorumcache.ops.survey import NodeReport
 from quorumcache.testing import LocalCluster
+from quorumcache.version import PROTOCOL
 from tests.support.command_line import run
 
 
@@ -32,7 +33,7 @@ def _told(monkeypatch: pytest.MonkeyPatch, cluster: Path, *differences: dict[str
     digest = read_cluster_file(cluster).configuration.digest.hex()
 
     async def told(configuration: Configuration, *, timeout_s: float) -> list[NodeReport]:
-        well = {"epoch": 1, "configuration": digest, "storage_takes_writes": True}
+        well = {"epoch": 1, "configuration": digest, "storage_takes_writes": True, "protocol": PROTOCOL}
         given = [*differences, *[{}] * (4 - len(differences))]
         return [NodeReport(node, well | said) for node, said in zip(configuration.nodes, given, strict=True)]
 
@@ -51,6 +52,25 @@ def test_nodes_with_full_disks_are_named_and_count_as_failed(founded: Path, monk
     code, output = run("status", "--cluster", founded)
     assert code == exit_codes.EXIT_UNAVAILABLE
     assert "Make room on its disk" in output
+
+
+@pytest.mark.parametrize(
+    ("differences", "named"),
+    [
+        ([{"protocol": 4}, {"sessions": {"outdated": 2}}, {"protocol": None}], "n0 (protocol 4), n2 (protocol 1)."),
+        ([{}, {"sessions": {"outdated": 1}}], "some clients of n1."),
+        ([{"protocol": PROTOCOL + 1, "sessions": "nonsense"}], ""),
+    ],
+)
+def test_nodes_and_clients_that_are_not_upgraded_are_named_and_are_no_failure(
+    founded: Path, monkeypatch: pytest.MonkeyPatch, differences: list[dict[str, Any]], named: str
+) -> None:
+    _told(monkeypatch, founded, *differences)
+    code, output = run("status", "--cluster", founded)
+    assert code == exit_codes.EXIT_OK, output
+    assert "It survives 1 more failure" in output
+    assert ("Not yet upgraded" in output) == bool(named)
+    assert named in output
 
 
 def test_a_node_with_two_problems_gets_one_remedy(founded: Path, monkeypatch: pytest.MonkeyPatch) -> None:
