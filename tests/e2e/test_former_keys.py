@@ -13,10 +13,12 @@ from quorumcache.core import messages as m
 from quorumcache.core.client.full_read import commit_of
 from quorumcache.core.client.refusal import judge
 from quorumcache.core.config import Configuration, SignedConfiguration, amend
-from quorumcache.core.model import Malformed, slot_of, stamp_of
+from quorumcache.core.model import Malformed, header_slot, slot_of, stamp_of
+from quorumcache.core.node.node import Node
+from quorumcache.core.node.upkeep.recovery import Recovery
 from quorumcache.core.proofs.certificate import Verifier
 from quorumcache.core.proofs.lineage import FIRST, successor_of
-from quorumcache.core.types.base import field_slot, name_field
+from quorumcache.core.types.base import checkpoint_slot, field_slot, name_field
 from quorumcache.files.epoch_ends import keep_ended
 from quorumcache.files.founding import NAMESPACES, found_cluster
 from quorumcache.files.proof import make_proof
@@ -59,6 +61,22 @@ def test_a_forged_sibling_that_cannot_be_compared_is_malformed() -> None:
     slot = field_slot(slot_of(b"siblings", b"k"), FOUNDED.writers["default"].public + bytes(8))
     with pytest.raises(Malformed, match="vector"):
         Verifier(verify, [FIRST_EPOCH, without(0, 1)]).check_entry(KEYS.entry(slot, b"", 1, bytes(51)))
+
+
+@pytest.mark.parametrize("value", [b"", b"\xff" * 13])
+def test_a_joining_node_ignores_an_orphaned_checkpoint_that_only_one_report_shows(value: bytes) -> None:
+    second, slot = without(0, 1), slot_of(b"maps", b"k")
+    third, shard = amend.replace_node(second, "n3", b"x" * 32), second.shard_of(slot)
+    node = Node(third, 3, FOUNDED.admin.sign, Verifier(verify, [FIRST_EPOCH, second, third]), started_us=9)
+    base = KEYS.entry(slot, b"", 1)
+    genuine = [base, KEYS.entry(field_slot(slot, name_field(b"f")), b"v", 2, base.stamp)]
+    forged = FormerKeys(FIRST_EPOCH, FOUNDED.nodes, FOUNDED.nodes[0]).entry(checkpoint_slot(slot), value, 3, base.stamp)
+    recovery = Recovery(node, 9, first_id=0, joined=[shard], before=second)
+    recovery.wake(9)
+    for (peer,), request in list(recovery.outbox):
+        entries = sorted(genuine if peer else [*genuine, forged], key=lambda entry: header_slot(entry.header))
+        recovery.receive(peer, m.ReportReply(request.id, 9, 0, entries, False), 9)
+    assert {held.header for held in node.slots.current.values()} == {entry.header for entry in genuine}
 
 
 def test_an_orphan_in_a_refusal_is_only_a_claim() -> None:

@@ -389,6 +389,10 @@ class Recovery(ReportCollector[EntryReport, m.ReportReply]):
                 chosen.append(max(here, key=lambda pair: pair[0].stamp))
         kind = slots.type_of(base_slot)
         assert kind is not None
+        checkpoints = [pair for pair in chosen if is_checkpoint_slot(pair[0].slot)]
+        if (others := self._without_hearsay(checkpoints, reports)) is not reports:
+            self._recover_key(base_slot, fields, others, now_us)  # A forged checkpoint must make nothing void.
+            return
         chosen = [chosen[0], *_without_void(kind, chosen[1:])]
         gone: list[Header] = []
         if kind.replaces:
