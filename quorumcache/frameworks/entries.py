@@ -51,7 +51,7 @@ _Store = Callable[[Claim, bytes, Change], Awaitable[bool]]
 TURN_CLAIM_TIMES_MAX: Final = 4
 _TURN_POLL_S_MAX: Final = 0.1
 _HASH_BYTES: Final = 16
-#: Django runs a function only for a missing key.
+#: Django runs a function only for a missing key, and has stored the result when it returns.
 _LOADING: Final = Policy(
     ttl=None,
     eagerness=0,
@@ -62,6 +62,7 @@ _LOADING: Final = Policy(
     lock=None,
     lock_ttl=LOCK_TTL_S,
     keep_none=True,
+    waits_for_store=True,
 )
 
 _log = logging.getLogger("quorumcache.frameworks")

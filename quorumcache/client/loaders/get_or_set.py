@@ -54,6 +54,8 @@ class Policy(NamedTuple):
     keep_none: bool
     #: Whether a caller gets the old value while the loader makes the next one.
     in_background: bool = True
+    #: Whether callers wait until the result is stored, for up to about `cache_timeout`.
+    waits_for_store: bool = False
     #: Called instead of `Lease.store`, if the write needs more than the lease.
     store: Callable[[Lease, dict[bytes, tuple[bytes, int]]], Awaitable[object]] | None = None
 
@@ -265,11 +267,10 @@ async def _load_and_store(
             operations.connection.counts["results_too_large"] += 1
             return data
         expires_at_us = 0 if policy.ttl is None else operations.expires_at(policy.ttl + policy.stale)
-        values = {slot: (stored, expires_at_us)}
-        if is_large:  # The caller waits, because its program might otherwise end before the last page every time.
-            await _store(lease, values, policy, None)
-        else:
-            await call.answer_when(data, _store(lease, values, policy, policy.cache_timeout + lease.floor_wait_s))
+        limit_s = None if is_large else policy.cache_timeout + lease.floor_wait_s
+        storing = _store(lease, {slot: (stored, expires_at_us)}, policy, limit_s)
+        # A program that does not wait for a large value might end before the last page every time.
+        await (storing if is_large or policy.waits_for_store else call.answer_when(data, storing))
     return data
 
 
