@@ -26,6 +26,7 @@ from quorumcache.cli.options import (
     read_data,
     read_key,
 )
+from quorumcache.cli.output import plain_warnings, write_whole
 
 if TYPE_CHECKING:
     from quorumcache.client import Client
@@ -33,6 +34,7 @@ if TYPE_CHECKING:
 
 #: After this many seconds, a terminal shows that the command is still waiting for nodes.
 QUIET_S = 2.0
+_WAITING_WORDS = "Waiting for enough nodes to answer ..."
 
 KeyArgument = Annotated[str, typer.Argument(metavar="KEY", help="The key, 1 to 1024 bytes.", show_default=False)]
 FieldOption = Annotated[
@@ -77,7 +79,7 @@ def get(
     if proof is not None:
         _write(proof, proof_bytes)
     out = sys.stdout.buffer
-    out.write(value)
+    write_whole(out, value)
     if sys.stdout.isatty() and not value.endswith(b"\n"):
         out.write(b"\n")
     out.flush()
@@ -109,7 +111,10 @@ def set_(
     writer = key_path(path, key_file)
     data = _standard_input() if value == "-" else bytes_of(value)
     connect = _connecting(writer, namespace, data_keys, timeout)
-    _run(_set(path, connect, bytes_of(key), data, ttl, field))
+    _run(
+        _set(path, connect, bytes_of(key), data, ttl, field),
+        f"Writing {len(data) >> 20} MiB ..." if len(data) >> 20 else _WAITING_WORDS,
+    )
     if sys.stderr.isatty():
         until = f", for {ttl:g} s" if ttl is not None else ""
         typer.secho(f"Set {key!r}: {len(data)} bytes{until}.", dim=True, err=True)
@@ -177,7 +182,8 @@ def delete(
         raise Misuse("--field needs one key, not a prefix or a pattern")
     connect = _connecting(key_path(path, key_file), namespace, data_keys, timeout)
     if key is None:
-        count = _run(_delete_all(path, connect, bytes_of(prefix or pattern or ""), is_pattern=prefix is None))
+        with plain_warnings():
+            count = _run(_delete_all(path, connect, bytes_of(prefix or pattern or ""), is_pattern=prefix is None))
         typer.echo(f"Deleted {count} key{'' if count == 1 else 's'}.", err=True)
         return
     _run(_delete(path, connect, bytes_of(key), field))
@@ -246,9 +252,9 @@ async def _delete(cluster: Path, connect: dict[str, Any], key: bytes, field: str
 
 async def _replace(client: Client, key: bytes, write: Callable[[], Awaitable[None]]) -> None:
     """Write a key, and free unused pages of large values. This process ends too soon for a sweep in the background."""
-    from quorumcache.errors import PermissionDenied, QuorumCacheError
+    from quorumcache.errors import CannotOpen, PermissionDenied, QuorumCacheError
 
-    with suppress(PermissionDenied):  # A writer may lack the right to read.
+    with suppress(PermissionDenied, CannotOpen):  # A writer may replace a value that it cannot read.
         await client.exists(key)  # If the value is large, the client learns which pages the write has to free.
     await write()
     if client._operations.paging.known:
@@ -265,17 +271,16 @@ async def _delete_all(cluster: Path, connect: dict[str, Any], text: bytes, *, is
         return await (client.delete_pattern if is_pattern else client.delete_prefix)(text)
 
 
-def _run(operation: Any) -> Any:
+def _run(operation: Any, words: str = _WAITING_WORDS) -> Any:
     from quorumcache.cli.event_loops import run_loop
 
-    return run_loop(_with_waiting_notice(operation) if sys.stderr.isatty() else operation)
+    return run_loop(_with_waiting_notice(operation, words) if sys.stderr.isatty() else operation)
 
 
-async def _with_waiting_notice(operation: Any) -> Any:
-    """Await the operation. If it takes longer than `QUIET_S`, say that nodes are slow to answer."""
+async def _with_waiting_notice(operation: Any, words: str) -> Any:
+    """Await the operation. If it takes longer than `QUIET_S`, print `words`."""
     import asyncio
 
-    words = "Waiting for enough nodes to answer ..."
     saying = asyncio.get_running_loop().call_later(QUIET_S, lambda: typer.secho(words, dim=True, err=True))
     try:
         return await operation

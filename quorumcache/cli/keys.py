@@ -23,6 +23,7 @@ from quorumcache.cli.options import (
     read_data,
     read_key,
 )
+from quorumcache.cli.output import plain_warnings
 
 
 def keys(
@@ -57,7 +58,10 @@ def keys(
     from quorumcache.cli.event_loops import run_loop
 
     glob = None if pattern is None else bytes_of(pattern)
-    count = run_loop(_print(cluster_path(cluster), connect, bytes_of(prefix), glob, limit, b"\0" if null else b"\n"))
+    with plain_warnings():
+        count = run_loop(
+            _print(cluster_path(cluster), connect, bytes_of(prefix), glob, limit, b"\0" if null else b"\n")
+        )
     if sys.stderr.isatty():
         typer.secho(f"{count} key{'' if count == 1 else 's'}.", dim=True, err=True)
 

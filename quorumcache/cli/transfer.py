@@ -18,6 +18,7 @@ import typer
 from quorumcache.cli import options
 from quorumcache.cli.gateway import DatabaseOption, PrefixOption, databases_in, prefixes_in
 from quorumcache.cli.options import ClusterOption, DataKeysOption, KeyOption, TimeoutOption, each_once, names_in
+from quorumcache.cli.output import write_whole
 from quorumcache.cli.progress import progress_line
 from quorumcache.errors import DiskFailed, Misuse, QuorumCacheError
 
@@ -162,7 +163,7 @@ def export(
     async def run(output: IO[bytes], report: Report) -> bool:
         async with origin as gateway:
             # A slow reader of the output must not stop the gateway, which runs in the same event loop.
-            exporter = Exporter(gateway, lambda data: asyncio.to_thread(output.write, data), report)
+            exporter = Exporter(gateway, lambda data: asyncio.to_thread(write_whole, output, data), report)
             await exporter.run(map(int, wanted), has_functions=not no_functions)
             return exporter.has_expiring_fields
 

@@ -41,7 +41,7 @@ class Selection:
         """Give a warning if a whole listing has found nothing, and its prefix looks like a pattern."""
         if self._glob is None and not self._has_found and b"*" in self.prefix:
             warnings.warn(
-                f"no key begins with {self._given!r:.80}. A star in a prefix stands for itself: leave it out, or use "
-                "keys(pattern=...), delete_pattern or --pattern",
+                f"no key begins with {self.prefix.decode(errors='replace')!r:.80}. A star in a prefix stands for "
+                "itself: leave it out, or use keys(pattern=...), delete_pattern or --pattern",
                 stacklevel=3,
             )

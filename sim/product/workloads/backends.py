@@ -42,6 +42,7 @@ class _Tally:
     def __init__(self, stage: Stage, key: bytes) -> None:
         self._report = stage.report
         self._key = key
+        self._draw, self._latency_s = stage.world.random(f"loaders of {key.decode()}"), stage.plan.latency_us / 1e6
         self._numbers = count()
         self._acknowledged: set[int] = set()
         self._refused: set[int] = set()
@@ -67,8 +68,14 @@ class _Tally:
 
     async def load_and_incr(self, backend: Backend) -> None:
         """Begin the counter as Django's `get_or_set` does with a function."""
+
+        async def load() -> bytes:
+            # About as long as a claim takes, so that the result meets the write of a change that began with it.
+            await asyncio.sleep(self._draw.uniform(0, _MESSAGES_PER_CHANGE / 2) * self._latency_s)
+            return backend.serializer.dumps([])
+
         self._note("begins to load")
-        await backend._entries.aget_or_set(self._key, lambda: backend.serializer.dumps([]), _KEPT_S)
+        await backend._entries.aget_or_set(self._key, load, _KEPT_S)
         await self.incr(backend)
 
     async def touch(self, backend: Backend) -> None:
