@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from bench.cluster import free_ports, running_cluster
+from bench.delays import Route, running_proxy
 from bench.hotpath import VALUE
 from quorumcache.client import Client, SyncClient
 from quorumcache.core.config import SignedConfiguration
@@ -93,6 +94,16 @@ class Side(NamedTuple):
 
     tasks: Pair
     blocking: tuple[Callable[[str], object], Callable[[str], object]]
+    #: Adds 1 to a key, without losing a concurrent change.
+    increment: Operation | None = None
+
+
+@contextlib.contextmanager
+def _far(port: int, distance_ms: int) -> Iterator[int]:
+    """Yield a port that leads to `port` with this round trip."""
+    far_port = free_ports(1)[0] if distance_ms else port
+    with running_proxy([Route(far_port, port, distance_ms / 1000)]) if distance_ms else contextlib.nullcontext():
+        yield far_port
 
 
 def _certificate(place: str) -> tuple[str, str]:
@@ -105,7 +116,7 @@ def _certificate(place: str) -> tuple[str, str]:
 
 
 @contextlib.asynccontextmanager
-async def redis_side(place: str, replicas: int) -> AsyncIterator[Side]:
+async def redis_side(place: str, replicas: int, distance_ms: int = 0) -> AsyncIterator[Side]:
     """Start Redis. With replicas, all connections use TLS, and a set waits for two of them."""
     import redis
     import redis.asyncio
@@ -128,14 +139,18 @@ async def redis_side(place: str, replicas: int) -> AsyncIterator[Side]:
             return client.pipeline(transaction=False).set(key, VALUE).wait(2, 0).execute()
         return client.set(key, VALUE)
 
-    with running(*commands), redis.Redis(port=ports[0], **options) as blocking:
-        async with redis.asyncio.Redis(port=ports[0], **options) as client:
+    with running(*commands), redis.Redis(port=ports[0], **options) as blocking, _far(ports[0], distance_ms) as port:
+        async with redis.asyncio.Redis(port=port, **options) as client:
             await until_it_answers("redis-server", lambda: put(client, "first"), redis.RedisError)
-            yield Side((client.get, partial(put, client)), (blocking.get, partial(put, blocking)))
+            yield Side(
+                (client.get, partial(put, client)),
+                (blocking.get, partial(put, blocking)),
+                lambda key: client.pipeline(transaction=False).incr(key).wait(min(2, replicas), 0).execute(),
+            )
 
 
 @contextlib.asynccontextmanager
-async def etcd_side(place: str) -> AsyncIterator[Side]:
+async def etcd_side(place: str, distance_ms: int = 0) -> AsyncIterator[Side]:
     """Start etcd. The clients talk to its leader."""
     import grpc
     from aetcd import rpc
@@ -166,11 +181,26 @@ async def etcd_side(place: str) -> AsyncIterator[Side]:
             lambda name: stub.Put(rpc.PutRequest(key=name.encode(), value=VALUE)),
         )
 
+    async def increment(stub: Any, name: str) -> None:
+        """Compare and swap. A failed attempt returns the present value, so each further one takes one round trip."""
+        read = rpc.RangeRequest(key=name.encode())
+        found = await stub.Range(read)
+        while True:
+            revision, count = next(((each.mod_revision, int(each.value)) for each in found.kvs), (0, 0))
+            same = rpc.Compare(key=read.key, target=rpc.Compare.MOD, mod_revision=revision)
+            put = rpc.RequestOp(request_put=rpc.PutRequest(key=read.key, value=b"%d" % (count + 1)))
+            reply = await stub.Txn(
+                rpc.TxnRequest(compare=[same], success=[put], failure=[rpc.RequestOp(request_range=read)])
+            )
+            if reply.succeeded:
+                return
+            found = reply.responses[0].response_range
+
     with running(*members):
         (leader,) = await asyncio.to_thread(list, filter(is_leader, addresses[:3]))
-        with grpc.secure_channel(leader, trust) as blocking:
-            async with grpc.aio.secure_channel(leader, trust) as channel:
-                yield Side(calls(channel), calls(blocking))
+        with grpc.secure_channel(leader, trust) as blocking, _far(int(leader.split(":")[1]), distance_ms) as port:
+            async with grpc.aio.secure_channel(f"127.0.0.1:{port}", trust) as channel:
+                yield Side(calls(channel), calls(blocking), partial(increment, rpc.KVStub(channel)))
 
 
 @contextlib.asynccontextmanager
