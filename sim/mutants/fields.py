@@ -184,6 +184,7 @@ def _recovery_of_part_of_a_key(patches: Patches) -> None:
 )
 def _recovery_keeps_what_is_replaced(patches: Patches) -> None:
     patches.set(Siblings, "standing", lambda self, headers: list(headers))
+    patches.set(Siblings, "waste_count", lambda *_: 0)  # A checkpoint would repair the damage.
 
 
 @add("7, recovery: all fields that a node recovers for a key are of one generation", scenario="two_generations")

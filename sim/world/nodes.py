@@ -16,7 +16,7 @@ from quorumcache.core.config import Configuration
 from quorumcache.core.model import TIME_US_MAX
 from quorumcache.core.node.applicant import Applicant, is_member
 from quorumcache.core.node.held_watches import HeldWatches
-from quorumcache.core.node.jobs import TICK_US, AntiEntropyJob, ForwardingJob, Job
+from quorumcache.core.node.jobs import TICK_US, AntiEntropyJob, CompactionJob, ForwardingJob, Job
 from quorumcache.core.node.lifecycle import Lifecycle
 from quorumcache.core.node.membership import Membership, Moved
 from quorumcache.core.node.misbehaviour import recall
@@ -344,6 +344,8 @@ class NodeProcess:
             client = self.network.key_of(source) or b""  # Nodes give reports only to other nodes.
         elif client is None and isinstance(request, m.ReadFull) and self.node.rights.reading_is_open:
             client = self.network.key_of(source) or b""  # Only nodes see hidden entries.
+        elif client is None and isinstance(request, m.Outline | m.Fields | m.ReadFull) and self.node.slots.worn:
+            client = self.network.key_of(source)  # An unsure node answers only its peers.
         reply = lifecycle.handle(request, now_us, client)
         if lifecycle.events:
             self._follow(lifecycle)
@@ -482,7 +484,7 @@ class NodeProcess:
 
     def runs(self, job: Job) -> bool:
         """Return whether the node runs `job`. Anti-entropy and forwarding depend on the run's features."""
-        if isinstance(job, AntiEntropyJob):
+        if isinstance(job, AntiEntropyJob | CompactionJob):  # Nodes agree on a checkpoint only by anti-entropy.
             return "repair" in self._features
         return not isinstance(job, ForwardingJob) or "primary" in self._features
 

@@ -21,7 +21,9 @@ def fetch(
 ) -> None:
     """Update cluster.toml to the present epoch of the nodes, after a change from another machine.
 
-    This is optional: clients and nodes also work with an older file, as long as one node in it answers. You need not
+    Run it after nodes were replaced, because an older file still trusts their keys.
+
+    Clients and nodes also work with an older file, as long as one node in it answers. You need not
     trust the nodes, because each epoch is signed by enough administrators of the previous one.
 
     Example: [bold]quorumcache admin fetch --cluster my-cluster[/bold]

@@ -12,7 +12,7 @@ from quorumcache.cli.options import ClusterOption
 from quorumcache.core.config.rules import TYPES
 
 NamespaceArgument: TypeAlias = Annotated[str, typer.Argument(metavar="NAMESPACE", help="The namespace's name.")]
-ValueBytesOption: TypeAlias = Annotated[int | None, typer.Option(min=0, help="The largest value; 0 for 1 MiB.")]
+ValueBytesOption: TypeAlias = Annotated[int | None, typer.Option(min=0, help="The largest value; 0 for the default.")]
 TtlOption: TypeAlias = Annotated[
     int | None, typer.Option(min=0, help="The longest time to live, in seconds; 0 for no limit.")
 ]
