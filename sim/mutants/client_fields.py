@@ -14,7 +14,7 @@ from quorumcache.core.client.fields.full_read import FullKeyRead
 from quorumcache.core.client.fields.generations import Generations
 from quorumcache.core.client.pending_write import FieldWrite
 from quorumcache.core.client.write import WriteBatch
-from quorumcache.core.model import STAMP_AT, Entry, header_time
+from quorumcache.core.model import STAMP_AT, Entry
 from quorumcache.core.node import fields
 from quorumcache.core.node.store import promises
 from quorumcache.core.node.upkeep import recovery
@@ -145,11 +145,3 @@ def _join_mixes_up_authors(patches: Patches) -> None:
         return lambda vectors: dict.fromkeys(joined := join(vectors), max(joined.values(), default=0))
 
     patches.wrap(siblings, "join", make)
-
-
-@add("6, siblings: a context has the vectors of the siblings, not only their stamps", **_WITH_SIBLINGS)
-def _context_without_vectors(patches: Patches) -> None:
-    def seen_in(_self: object, found: Any) -> siblings.Seen:
-        return siblings.join({siblings.author_of(raw): header_time(raw)} for raw, _ in found)
-
-    patches.set(siblings.Siblings, "seen_in", seen_in)

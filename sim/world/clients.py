@@ -235,7 +235,7 @@ class ClientProcess:
         """Start an operation on a key with fields. `kind` is the key's type, and `base` is the slot of its base."""
         assert self.keyed is not None
         number = self.record.op_count
-        operation, slot, value, amount = self.keyed.plan(what, kind, base, number, self.number)
+        operation, slot, value, amount = self.keyed.plan(what, kind, base, number, self.number, self.world.now_us)
         op = Op(number, self.number, lane, operation, slot, value, phase)
         op.type, op.base, op.amount = kind, base, amount
         op.start_us = self.world.now_us

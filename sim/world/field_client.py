@@ -23,7 +23,7 @@ from quorumcache.core.client.outcome import Found, Written
 from quorumcache.core.model import DELETE, KIND_AT, PUT, STAMP_AT, header_slot, header_stamp, header_writer
 from quorumcache.core.types import FIELD_TYPES
 from quorumcache.core.types.base import field_of, field_slot, generation_of, is_base_slot, name_field
-from quorumcache.core.types.counter import CounterTotals
+from quorumcache.core.types.counter import COUNTER_FIELD_BYTES, CounterTotals, lease_end_us
 from quorumcache.core.types.siblings import Seen, Siblings, encode_seen
 from sim.world.record import Op
 
@@ -52,7 +52,9 @@ class KeyedClient:
 
     # --- beginning ---
 
-    def plan(self, what: str, kind: str, base: bytes, number: int, client: int) -> tuple[str, bytes, bytes, int]:
+    def plan(
+        self, what: str, kind: str, base: bytes, number: int, client: int, now_us: int
+    ) -> tuple[str, bytes, bytes, int]:
         """Return (kind, slot, value, amount) of an operation. `what` is its name in the plan, `kind` the key type."""
         word, _, text = what.partition(" ")
         n = int(text or 0)
@@ -66,9 +68,11 @@ class KeyedClient:
             value = b"%d by %d" % (number, client) if kind == "map" and word == "put" else b""
             return ("write" if word == "put" else "delete"), slot, value, 0
         if word == "add":
-            tally = self._tallies.get(base)
-            if tally is None:
-                tally = self._tallies[base] = CounterTotals(self._writer + self._draw.randbytes(8))
+            tally, configuration = self._tallies.get(base), self._core.configuration
+            margin_us = configuration.op_time_us + 4 * configuration.max_skew_us
+            if tally is None or (lease_end_us(tally.field) or 0) < now_us + margin_us:
+                name = self._writer + self._draw.randbytes(8) if tally is None else tally.field[:COUNTER_FIELD_BYTES]
+                tally = self._tallies[base] = CounterTotals(name + (now_us + 4 * margin_us).to_bytes(8))
             return "write", field_slot(base, tally.field), b"", n
         if word in ("resolve", "blind"):
             return "write", field_slot(base, self._writer + self._draw.randbytes(8)), b"%d by %d" % (number, client), 0

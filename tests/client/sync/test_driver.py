@@ -127,11 +127,13 @@ def _at_line(count: int, strike: Callable[[], object]) -> Iterator[None]:
         return trace
 
     previous = sys.gettrace()
+    gc.disable()  # Python ignores an exception in a finalizer.
     sys.settrace(trace)
     try:
         yield
     finally:
         sys.settrace(previous)
+        gc.enable()
 
 
 def _interrupt_writes(cache: SyncClient, seeds: range) -> None:
