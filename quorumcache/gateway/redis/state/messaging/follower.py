@@ -12,8 +12,10 @@ from itertools import islice
 from typing import Final, NamedTuple, cast
 
 from quorumcache.client import Change, Client, Gap
+from quorumcache.client.watch import Watch
 from quorumcache.core.client.outcome import Failed, Found
 from quorumcache.core.model import header_expires_at, header_time
+from quorumcache.driver.listing import scan
 from quorumcache.driver.runtime.outcomes import error_of
 from quorumcache.errors import QuorumCacheError
 from quorumcache.gateway.redis.state.messaging.background import Background, wait_for
@@ -93,7 +95,8 @@ class Follower:
         self._databases = databases
         self._report = report
         self._gap = gap
-        self.watch = client.watch(b"", interval=_FOLLOW_INTERVAL_S)
+        # `Client.watch` and `Client.scan` would add the moved maps and sets, which another follower reports.
+        self.watch = Watch(client._operations, b"", whole=False, resume=None, values=False, interval=_FOLLOW_INTERVAL_S)
         #: Set when `_scan` has read the expiry times of the keys that existed before the watch began.
         self.scanned = asyncio.Event()
         #: Whether a client is already listening. It has to be told if keys may have expired during a scan.
@@ -171,7 +174,7 @@ class Follower:
         await self._needs_scan.wait()
         cursor = None
         while True:
-            page = await self._client.scan(b"", 4 * _READ_TOGETHER, cursor)
+            page = await scan(self._client._operations, b"", 4 * _READ_TOGETHER, cursor)
             keys = [key for key in cast(list[bytes], page.keys) if self._names(key)]
             for at in range(0, len(keys), _READ_TOGETHER):
                 for stored, found in (await self._read(keys[at : at + _READ_TOGETHER])).items():

@@ -10,6 +10,7 @@ import pytest_asyncio
 from redis.asyncio import Connection, Redis
 
 from quorumcache.client import Client
+from quorumcache.gateway.redis.state.messaging.follower import Follower
 from tests.support.redis_gateway import WITH_EXACT, Raw, refused, serving, words
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
@@ -164,3 +165,11 @@ async def test_a_script_publishes_once_although_it_runs_again(listener: Connecti
     await far.eval("redis.call('publish', 'news', redis.call('get', 'undeclared') or 'missing')", 0)
     await far.publish("news", "end")
     assert await heard(listener, 2) == [b"loaded", b"end"]
+
+
+async def test_the_follower_of_maps_reports_no_key_of_the_exact_namespace(client: Client, near: Any) -> None:
+    maps = client.within(next(each.name for each in client.configuration.namespaces if each.type == "map"))
+    async with Follower(maps, "hash", [], print, print).watch as watch:
+        await near.set("exact string", "v")
+        await near.hset("exact hash", "a", "v")
+        assert await watch.next(1) is None
