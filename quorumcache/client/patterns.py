@@ -38,10 +38,14 @@ class Selection:
         return [as_given(key, self._given) for key in map(key_bytes, listed) if self.has(key)]
 
     def warn_if_mistaken(self) -> None:
-        """Give a warning if a whole listing has found nothing, and its prefix looks like a pattern."""
-        if self._glob is None and not self._has_found and b"*" in self.prefix:
+        """Give a warning if a whole listing has found nothing, and its prefix looks like a pattern.
+
+        A binary prefix, such as a hash, may hold a star by chance.
+        """
+        text = self.prefix.decode(errors="surrogateescape")
+        if self._glob is None and not self._has_found and "*" in text and text.isprintable():
             warnings.warn(
-                f"no key begins with {self.prefix.decode(errors='replace')!r:.80}. A star in a prefix stands for "
+                f"no key begins with {text!r:.80}. A star in a prefix stands for "
                 "itself: leave it out, or use keys(pattern=...), delete_pattern or --pattern",
                 stacklevel=3,
             )

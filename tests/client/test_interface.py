@@ -55,6 +55,11 @@ async def test_a_pattern_lists_and_deletes_and_a_star_in_a_prefix_warns(client: 
     assert (await client.scan(pattern=b"*")).keys == [b"user:1:city"]
 
 
+@pytest.mark.parametrize("prefix", [b"\x00id*", b"id*\xff"])
+async def test_a_star_in_a_binary_prefix_does_not_warn(client: Client, prefix: bytes) -> None:
+    assert [key async for key in client.keys(prefix)] == []
+
+
 async def test_call_timeout_limits_each_call() -> None:
     async with LocalCluster(f=0, tls=False, byzantine={0: "silent"}) as cluster:
         with pytest.raises(DeadlineExceeded, match=r"within 0\.5 s"):
