@@ -28,7 +28,9 @@ def evidence(
     cluster: Annotated[
         Path | None,
         typer.Option(
-            help="A cluster file whose administrators you trust. The evidence has to come from their cluster."
+            "--cluster",
+            "-c",
+            help="A cluster file whose administrators you trust. The evidence has to come from their cluster.",
         ),
     ] = None,
 ) -> None:

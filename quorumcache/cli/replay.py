@@ -34,9 +34,9 @@ def replay(
         help="A trace file. Each line is a key, or has columns such as time, key and size in bytes."
     ),
     cluster: Path | None = typer.Option(
-        None, help="The cluster file. Default: a new cluster on this machine, only for this run."
+        None, "--cluster", "-c", help="The cluster file. Default: a new cluster on this machine, only for this run."
     ),
-    key: Path | None = typer.Option(None, help="The writer's key file. Needed with --cluster."),
+    key: Path | None = typer.Option(None, "--key", "-k", help="The writer's key file. Needed with --cluster."),
     namespace: str | None = typer.Option(None, help="The namespace. Default: the cluster's first."),
     columns: str = typer.Option(
         "",

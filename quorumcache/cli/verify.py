@@ -21,7 +21,11 @@ def verify(
     file: Annotated[Path, typer.Argument(help="A proof from get --proof, or a backup.", show_default=False)],
     cluster: Annotated[
         Path | None,
-        typer.Option(help="A cluster file whose administrators you trust. The proof has to come from their cluster."),
+        typer.Option(
+            "--cluster",
+            "-c",
+            help="A cluster file whose administrators you trust. The proof has to come from their cluster.",
+        ),
     ] = None,
     value: Annotated[bool, typer.Option("--value", help="Print only the proven value, unchanged.")] = False,
 ) -> None:
