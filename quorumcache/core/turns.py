@@ -73,6 +73,10 @@ class Turns:
         self._round_us_max = op_time_us // _ROUND_PART
         self._lines: dict[bytes, dict[bytes, _Place]] = {}
 
+    def __contains__(self, slot: bytes) -> bool:
+        """Return whether `slot` has a line, even one of expired places."""
+        return slot in self._lines
+
     def is_waited_for(self, slot: bytes, now_us: int) -> bool:
         """Return whether somebody has a place in the slot's line."""
         return slot in self._lines and bool(self._line(slot, now_us))

@@ -1,6 +1,7 @@
 """The node's side of compare-and-set (§17): the rules to vote, lock and store, and reports for recovery.
 
-store/instances.py holds the votes and locks, one `Instance` for each slot.
+store/instances.py holds the votes and locks, one `Instance` for each slot. exact_bulk.py skips these rules for
+ordinary batches, so add each new rule there too.
 """
 
 from __future__ import annotations
@@ -218,10 +219,7 @@ def _denied(
     proposer = stamp_parts(request.ballot)[1]
     why, who = "", header.writer
     if not is_locked or node.configuration.is_revoked(who):
-        # The limit on the time to live counts from the header's time. If it counted from the node's clock, a denied
-        # header would be accepted a little later.
-        made_us = header.time_us + node.configuration.op_time_us // _EARLY_PART
-        why = admission.denial(node, header, made_us, EXACT)
+        why = writer_denial(node, header)
     if not why and client is not None and client != proposer:
         why, who = "the sender is not the proposer that the ballot names", client
     if not why and proposer != header.writer:
@@ -232,6 +230,13 @@ def _denied(
         return None
     node.denied(who, WRITE)
     return m.BallotReply(request.id, now_us, m.DENIED, detail=why[:200])
+
+
+def writer_denial(node: NodeState, header: Header) -> str:
+    """Return why its writer may not write `header`, or an empty string."""
+    # The limit on the time to live counts from the header's time. If it counted from the node's clock, a denied
+    # header would be accepted a little later.
+    return admission.denial(node, header, header.time_us + node.configuration.op_time_us // _EARLY_PART, EXACT)
 
 
 def _refused(

@@ -1,6 +1,6 @@
 """The node's side of compare-and-set for many headers at once (docs/internals/spec/17c-batches.md).
 
-Each header goes through the rules of exact.py as if it had come alone. Only the signatures are shared.
+Each header gets the result that the rules of exact.py give it alone. exact_bulk.py has the fast path.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from quorumcache.core import merkle
 from quorumcache.core import messages as m
 from quorumcache.core.config import Group
 from quorumcache.core.model import Grant, Header, Malformed, parse_header
-from quorumcache.core.node import commit, exact
+from quorumcache.core.node import commit, exact, exact_bulk
 from quorumcache.core.node.state import NodeState
 from quorumcache.core.node.store.held import Held, granted_together
 from quorumcache.core.node.store.instances import Instances
@@ -63,6 +63,8 @@ def vote_all(node: NodeState, request: m.VoteAll, now_us: int, client: bytes | N
     instances, _, proposals = _proposals(node, request)
     if not _signed_intents(node, request, proposals):
         return m.Reject(request.id, now_us, m.BAD_SIGNATURE, exact.NOT_SIGNED)
+    if exact_bulk.vote(node, instances, [each.header for each in proposals], now_us, client):
+        return _answered(node, request, now_us, bytearray(len(proposals)), [each.vote for each in proposals])
     codes, signed = bytearray(), list[_Statement]()
     for proposal in proposals:
         header = proposal.header
@@ -85,12 +87,15 @@ def lock_all(node: NodeState, request: m.LockAll, now_us: int, client: bytes | N
         return m.Reject(request.id, now_us, m.BAD_SIGNATURE, exact.NOT_SIGNED)
     votes = _together([each.vote for each in proposals])
     _check_signed(node, group, votes.string, request.votes)
+    headers = [each.header for each in proposals]
+    rows = zip(headers, request.salted, intents.tails(), proofs_of(request.votes, votes.leaves), strict=True)
+    locks = [m.Locked(each.raw, salted, request.signature + tail, each.stamp, own) for each, salted, tail, own in rows]
+    if exact_bulk.lock(node, instances, headers, locks, now_us, client):
+        return _answered(node, request, now_us, bytearray(len(proposals)), [each.grant for each in proposals])
     codes, signed = bytearray(), list[_Statement]()
-    rows = zip(proposals, request.salted, intents.tails(), proofs_of(request.votes, votes.leaves), strict=True)
-    for proposal, salted, tail, proofs in rows:
-        header, intent = proposal.header, request.signature + tail
-        asked = m.Lock(request.id, request.configuration, group.id, header.raw, salted, intent, header.stamp, proofs)
-        refusal = exact.take_lock(node, instances, asked, header, now_us, client)
+    for proposal, locked in zip(proposals, locks, strict=True):
+        asked = m.Lock(request.id, request.configuration, group.id, *msgspec.structs.astuple(locked))
+        refusal = exact.take_lock(node, instances, asked, proposal.header, now_us, client)
         codes.append(0 if refusal is None else refusal.code)
         if refusal is None:
             signed.append(proposal.grant)
@@ -108,9 +113,12 @@ def commit_all(node: NodeState, request: m.CommitAll, now_us: int) -> m.Reply:
         _check_signed(node, group, ballots_string(merkle.root_of(leaves)), request.grants)
     elif named[0] is not None:
         _check_signed(node, group, named[0].grant, request.grants)
+    headers, tails = [each.header for each in named if each and each.locked], tails_of(leaves)
+    if len(headers) == count and exact_bulk.store(node, instances, request, headers, tails, now_us):
+        return m.CommitReply(request.id, now_us, bytes([m.OK]) * count, [])
     batch = granted_together(request.configuration, request.group, request.grants)
     codes = bytearray()
-    for each, tail in zip(named, tails_of(leaves), strict=True):
+    for each, tail in zip(named, tails, strict=True):
         if each is None or each.locked is None:
             codes.append(m.NOT_LOCKED if each is None else m.OK)
         else:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final
 
 from quorumcache.core.messages.room import AskRoom, RoomReply
@@ -17,6 +18,7 @@ from quorumcache.core.model import (
 )
 from quorumcache.core.node.admission import cost_of
 from quorumcache.core.node.state import NodeState
+from quorumcache.core.node.store.held import Held
 from quorumcache.core.node.store.memory import entry_cost
 from quorumcache.core.node.store.slots import Slots
 from quorumcache.core.node.store.values import HOT_OVERHEAD_BYTES
@@ -43,6 +45,21 @@ def may_store(slots: Slots, header: Header, now_us: int) -> bool:
     free room. Two writes may use that last part: a delete, and a write that replaces a mark and is no larger.
     """
     return _fits_any_entry(slots) or not _parts_to_leave(slots, header) or _leaves_free(slots, header, 1, now_us)
+
+
+def has_room_beside(slots: Slots, entries: Iterable[Held]) -> bool:
+    """Return whether the packed `entries`, and then any other entry, certainly leave the reserve free."""
+    memory, values = slots.memory, slots.values
+    cost = _ENTRY_COST_MAX + sum(
+        [_ENTRY_COST_MAX - VALUE_BYTES_MAX + len(e.salted) + len(e.path or b"") for e in entries]
+    )
+    if values is not None and values.stored_bytes + cost > values.stored_bytes_max // _PARTS * (
+        _PARTS - _RESERVED_PARTS
+    ):
+        return False
+    return not slots.frozen and memory.fits_any_key(
+        cost + HOT_OVERHEAD_BYTES + memory.bytes_max * _RESERVED_PARTS // _PARTS
+    )
 
 
 def room(node: NodeState, request: AskRoom, now_us: int) -> RoomReply:

@@ -42,6 +42,12 @@ def granted_together(configuration: bytes, group: bytes, grants: tuple[Grant, ..
     return Batch(Certificate(configuration, group, b"", 1, b"", b"", grants, OWN_STAMPS), b"", b"")
 
 
+def packed_batch(configuration: bytes, group: bytes, known: Callable[[Certificate], Batch | None]) -> Batch:
+    """Return the batch of all packed entries of a configuration and group. `known` finds one that the node holds."""
+    common = Certificate(configuration, group, b"", 1, b"", b"", _OWN_GRANTS, PACKED)
+    return known(common) or Batch(common, b"", b"")
+
+
 class Proofs(msgspec.Struct, array_like=True, gc=False):
     """The signatures of an exact entry's certificate. `tail` belongs at the end of each grant's signature."""
 
@@ -123,9 +129,8 @@ class Held(msgspec.Struct, eq=False, gc=False):
         all that its peers have.
         """
         certificate, ballot = self.batch.certificate, self.ballot
-        common = Certificate(certificate.configuration, certificate.group, b"", 1, b"", b"", _OWN_GRANTS, PACKED)
         own = b"" if ballot == self.header[STAMP_AT] else ballot
-        batch = known(common) or Batch(common, b"", b"")
+        batch = packed_batch(certificate.configuration, certificate.group, known)
         return Held(self.digest, self.header, self.salted, batch, len(own), own + self._proofs().packed())
 
     def _proofs(self) -> Proofs:

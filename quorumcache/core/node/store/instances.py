@@ -6,7 +6,7 @@ Each slot with a recent vote, a lock or a lapsed lock has one `Instance`. The ru
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Container, Iterable
+from collections.abc import Collection, Container, Iterable, Mapping
 from typing import Final
 
 from quorumcache.core.messages import Locked
@@ -222,6 +222,38 @@ class Instances:
         if self._slots.journal is not None:
             self._slots.journal.instances.setdefault(slot, self._table.get(slot))
         self.put_back(slot, None if instance is NONE else instance)
+
+    def add_votes(self, voted: Mapping[bytes, Instance]) -> bool:
+        """Do `put` for votes in slots without an instance. Return False, and change nothing, if room is short."""
+        return self._put_all(voted, _INSTANCE_BYTES * len(voted) + 2 * sum(map(len, voted)))
+
+    def add_locks(self, locked: Mapping[bytes, Instance]) -> bool:
+        """Do the same as `add_votes` for locks in slots that have only a vote."""
+        return self._put_all(locked, sum([_lock_cost(each.locked) for each in locked.values() if each.locked]))
+
+    def _put_all(self, instances: Mapping[bytes, Instance], cost: int) -> bool:
+        memory, table = self._slots.memory, self._table
+        memory.charge_promises(BALLOTS, cost)
+        if not memory.fits_promise(BALLOTS, 0):
+            memory.charge_promises(BALLOTS, -cost)
+            return False
+        self._note_all(instances)
+        for slot, instance in instances.items():
+            table[slot] = instance
+            table.move_to_end(slot)
+        return True
+
+    def remove_locked(self, slots: Collection[bytes]) -> None:
+        """Remove the instances of `slots`, which have locks. No writer may have limits."""
+        self._note_all(slots)
+        self._slots.memory.charge_promises(BALLOTS, -sum([_cost(slot, self._table.pop(slot)) for slot in slots]))
+        for slot in slots if self._endings_us else ():
+            self._endings_us.pop(slot, None)
+
+    def _note_all(self, slots: Iterable[bytes]) -> None:
+        if (journal := self._slots.journal) is not None:
+            for slot in slots:
+                journal.instances.setdefault(slot, self._table.get(slot))
 
     def leave(self, stays: Container[int]) -> Left:
         """Drop the state of all shards except those in `stays`.

@@ -206,16 +206,29 @@ class Slots(Promises):
                 return False
         if self.values is not None and not self.make_stored_room(slot, held.size, now_us):
             return False
-        self.memory.hold(held.batch, slot)
-        if self.journal is not None:
-            self.journal.entries.setdefault(slot, before)
-        if before is None:
-            self.shard(slot).slots[slot] = None
-        else:
-            self._release(before, slot)
-        self._place(slot, held)
-        self.feed.note(held.header)
+        self.put_packed({slot: held})
         return True
+
+    def put_packed(self, entries: Mapping[bytes, Held]) -> None:
+        """Make packed exact `entries` current, by slot. The caller has found room for them."""
+        only_sizes_count = self.values is None and self.allowances is None
+        for slot, held in entries.items():
+            before, header = self.current.get(slot), held.header
+            if self.journal is not None:
+                self.journal.entries.setdefault(slot, before)
+            if only_sizes_count and type(before) is Held and _differ_only_in_size(before, held):
+                if change := _packed_bytes(held) - _packed_bytes(before):
+                    self.memory.charge_exact(slot, change)
+                self.shard(slot).sum, self.current[slot] = b"", held
+                self.feed.note_slot(slot)
+            else:
+                self.memory.hold(held.batch, slot)
+                if before is None:
+                    self.shard(slot).slots[slot] = None
+                else:
+                    self._release(before, slot)
+                self._place(slot, held)
+            self.feed.note(header)
 
     def _store_any(self, slot: bytes, held: Held, now_us: int) -> bool:
         """Do the same as `store` for any key that is not exact, with or without values on disk."""
@@ -830,7 +843,7 @@ class Slots(Promises):
         if isinstance(held, Buried):
             return BURIED_BYTES
         header, certificate, values = held.header, held.batch.certificate, self.values
-        cost = EXACT_OVERHEAD_BYTES + len(header) + len(header_slot(header)) + len(held.salted) + len(held.path or b"")
+        cost = EXACT_OVERHEAD_BYTES + len(header_slot(header)) + _packed_bytes(held)
         if certificate.ballot != PACKED:
             cost += unpacked_cost(certificate)
         if needs_reaping(header):
@@ -838,6 +851,15 @@ class Slots(Promises):
         if values is not None and values.is_large(held):
             cost += USES_OVERHEAD_BYTES + (HOT_OVERHEAD_BYTES if held.salted else 0)
         return cost
+
+
+def _packed_bytes(held: Held) -> int:
+    return len(held.header) + len(held.salted) + len(held.path or b"")
+
+
+def _differ_only_in_size(before: Held, after: Held) -> bool:
+    """Return whether two exact entries share their batch, and neither has to be reaped."""
+    return before.batch is after.batch and not needs_reaping(before.header) and not needs_reaping(after.header)
 
 
 def _has_same_limits(before: Configuration, after: Configuration) -> bool:
