@@ -485,7 +485,7 @@ class Engine:
         self.window.end(done)
         # Do this last, so that the callers that wake up can add their next operations to the batch.
         for pace in self._paces:
-            pace.release()
+            pace.release(len(done) if pace is self._exact else 0)
 
     def _wake(self) -> None:
         self._timer = None

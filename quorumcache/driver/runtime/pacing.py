@@ -27,6 +27,9 @@ FULL_BATCH: Final = 64
 #: read and queue the next commands of the clients that it has just answered. Without this wait, its clients would stay
 #: in two halves that take turns, and each batch would be half as large.
 GATHER_TURNS: Final = 4
+#: After a batch of this many callers, `GATHER_TURNS` follow even if no operation waits yet. Otherwise the first caller
+#: to return would get a batch of its own.
+RETURNING_MIN: Final = 16
 #: With busy nodes, operations wait at most this many times as long as with idle ones.
 STRETCH_MAX: Final = 15
 TIMED_S_MAX: Final = 1.0
@@ -84,18 +87,22 @@ class Pace:
                 self._timed = batches, self._sent_s
         self.stop()
 
-    def release(self) -> None:
-        """Call `wake` soon if operations wait for a batch that has finished. Call this whenever operations end."""
+    def release(self, returning_count: int = 0) -> None:
+        """Call `wake` soon if operations wait for a batch that has finished. Call this whenever operations end.
+
+        `returning_count` callers have just got their outcomes, and may be about to queue further operations.
+        """
         if self._timed is not None and any(batch.finished for batch in self._timed[0]):
             took_s, self._timed = self._loop.time() - self._timed[1], None
             self._fastest_s = min(self._fastest_s, took_s)
             self._delay_s += (took_s - self._fastest_s - self._delay_s) / 8
         if not self._has_latest_ended():
             return
+        expects_many = returning_count >= RETURNING_MIN and bool(self._latest)
         self._latest = ()  # The batches hold values, which may be large.
-        if self._timer is not None and not self._is_gathering:
-            self._timer.cancel()
-            self._is_gathering = True
+        if (self._timer is not None or expects_many) and not self._is_gathering:
+            self.stop()
+            self._is_gathering = self.is_holding = True
             self._gather(GATHER_TURNS)
 
     def stop(self) -> None:

@@ -13,7 +13,7 @@ import pytest
 
 from quorumcache.client import Client
 from quorumcache.core.client.operation import Operation
-from quorumcache.driver.runtime.pacing import FULL_BATCH, GATHER_TURNS, Pace
+from quorumcache.driver.runtime.pacing import FULL_BATCH, GATHER_TURNS, RETURNING_MIN, Pace
 
 
 class _Timer:
@@ -76,6 +76,19 @@ def test_a_single_operation_does_not_wait() -> None:
     batch = _Batch()
     paced.pace.sent([batch])
     batch.finished = True
+    assert not paced.pace.holds(1)
+
+
+def test_only_the_callers_of_a_large_batch_wait_for_each_other() -> None:
+    paced = _Paced()
+    for count in (RETURNING_MIN - 1, RETURNING_MIN):
+        paced.pace.sent([batch := _Batch()])
+        batch.finished = True
+        paced.pace.release(count)
+        assert paced.pace.holds(1) == (count == RETURNING_MIN)
+    for _ in range(GATHER_TURNS):
+        paced.loop.go_on(0)
+    assert paced.wakes == 1
     assert not paced.pace.holds(1)
 
 
