@@ -157,7 +157,7 @@ class Eviction:
                 self._forget(slot)
             elif slot not in view.inspected:
                 self.use(slot)
-        if not view.roots or self.policy == "noeviction" or (namespace := self._namespace_of(view.names)) is None:
+        if not view.roots:
             return
         new_count = values_bytes = 0
         for slot, record in view.roots.items():
@@ -168,6 +168,12 @@ class Eviction:
         for page in view.pages.values():
             new_count += page.content is not None
             values_bytes += len(page.content or b"")
+        self.grow(next(iter(view.names.values())).database, new_count, values_bytes)
+
+    def grow(self, database: Database, new_count: int, values_bytes: int) -> None:
+        """Count a commit that has added this many keys or pages, and bytes of values, to `database`."""
+        if self.policy == "noeviction" or (namespace := self._namespaces.get(database.strings.namespace)) is None:
+            return
         namespace.admission.grow(new_count, values_bytes)
         if namespace.admission.grown_bytes > namespace.ask_at_bytes or time.monotonic() > namespace.ask_at_s:
             self._tend(namespace)

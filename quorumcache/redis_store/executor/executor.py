@@ -24,6 +24,7 @@ from quorumcache.redis_store.executor.eviction import POLICIES, Eviction
 from quorumcache.redis_store.executor.job import Job
 from quorumcache.redis_store.executor.memory import ReplyMemory
 from quorumcache.redis_store.executor.moves import Moves
+from quorumcache.redis_store.executor.overwrite import Overwrite
 from quorumcache.redis_store.executor.page_cache import PageCache
 from quorumcache.redis_store.executor.priority import Priority
 from quorumcache.redis_store.executor.store import record_in
@@ -104,6 +105,7 @@ class Executor:
         #: Each connection has a bounded number of jobs here (the gateway's `CALLS_MAX`).
         self._queue: list[Job] = []
         self._busy: set[Hashable] = set()
+        self._overwrites: dict[Hashable, Overwrite] = {}
         #: The `holds` of the batches that have succeeded since the last look at the queue.
         self._freed: set[Hashable] = set()
         self._is_scheduled = self._is_stopped = False
@@ -166,7 +168,9 @@ class Executor:
                 # A batch for these keys has just succeeded, so this job and those behind it get a new deadline.
                 moving.update(holds)
                 job.deadline_s = now_s + self._timeout_s
-            if self._busy.isdisjoint(holds) and reserved.isdisjoint(holds) and _join(groups, job, holds):
+            if reserved.isdisjoint(holds) and (
+                _join(groups, job, holds) if self._busy.isdisjoint(holds) else self._join_running(job, holds)
+            ):
                 job.deadline_s = now_s + self._timeout_s
                 continue
             if now_s > job.deadline_s:
@@ -176,8 +180,11 @@ class Executor:
                 self._queue.append(job)
         self._busy.update(groups)
         for group in dict.fromkeys(groups.values()):
-            batch = Batch(self._services, group.jobs, group.names, partial(self._end, group))
-            if any(job.is_write for job in group.jobs):
+            kind = Overwrite if len(group.holds) == 1 and all(job.string for job in group.jobs) else Batch
+            batch = kind(self._services, group.jobs, group.names, partial(self._end, group))
+            if isinstance(batch, Overwrite):
+                self._overwrites[next(iter(group.holds))] = batch
+            if kind is Overwrite or any(job.is_write for job in group.jobs):
                 self.eviction.enter(group, group.names, batch.start)
             else:
                 batch.start()
@@ -186,7 +193,13 @@ class Executor:
                 Fault(f"UNAVAILABLE earlier commands held the keys for {self._timeout_s:g} s. Nothing was written")
             )
 
+    def _join_running(self, job: Job, holds: list[Hashable]) -> bool:
+        """Add `job` to the running batch of its key, if both only overwrite the key. Return whether that worked."""
+        batch = self._overwrites.get(holds[0])
+        return batch is not None and len(holds) == 1 and batch.join(job, BATCH_MAX)
+
     def _end(self, group: _Group, has_succeeded: bool) -> None:
+        self._overwrites.pop(next(iter(group.holds)), None)
         self._busy -= group.holds
         self.eviction.leave(group)
         if self._queue and not self._is_stopped:

@@ -32,6 +32,15 @@ class Wait:
     needs_keys: bool = False
 
 
+@dataclass(slots=True)
+class NewString:
+    """The stored form of a string without pages, its time to live or 0, and the session that writes it."""
+
+    data: bytes
+    lifetime_ms: int
+    session_id: int
+
+
 @dataclass(slots=True, eq=False)
 class Job:
     """`run` returns a reply or a `Wait`, and may raise Fault. `done` gets the reply, or the exception of a bug."""
@@ -49,6 +58,8 @@ class Job:
     is_rename: bool = False
     #: Whether the job is one command, and no script. It may then run on the guess that its key is missing.
     is_quick: bool = False
+    #: Set if `run` does nothing but replace its only key by this string (overwrite.py).
+    string: NewString | None = None
     #: After this time on the loop's clock, no further attempt begins.
     deadline_s: float = 0.0
     #: Returns True, and from then on always, if the client has given up. The job is then dropped before its commit.

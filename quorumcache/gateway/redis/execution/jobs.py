@@ -9,21 +9,26 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
+from quorumcache.driver.values.envelope import escape
 from quorumcache.gateway.redis.execution.lookups import counts_lookups
 from quorumcache.gateway.redis.execution.ordering import Numbered
 from quorumcache.gateway.redis.execution.steps import run_calls
 from quorumcache.gateway.redis.execution.table import Call
 from quorumcache.gateway.redis.state.session import Session
 from quorumcache.redis_store.errors import Fault
-from quorumcache.redis_store.executor.job import Job, Wait
+from quorumcache.redis_store.executor.job import Job, NewString, Wait
 from quorumcache.redis_store.executor.memory import ReplyMemory
 from quorumcache.redis_store.keyspace.keys import Blocked, Keys
 from quorumcache.redis_store.keyspace.view import Name, View, names_of
+from quorumcache.redis_store.structures import long_string
 
 #: The size limit of all replies to commands that run together, or in one transaction.
 REPLIES_BYTES_MAX: Final = 256 << 20
 TOO_MUCH: Final = f"ERR the command ran, but the replies exceed {REPLIES_BYTES_MAX} bytes in all: request less at once"
 _WITH_FIELDS: Final = ("hash", "set")
+#: The commands and options with a time to live, and its unit. No time of `_LIFETIME_DIGITS_MAX` digits is too long.
+_LIFETIME_UNITS_MS: Final = {b"SETEX": 1000, b"PSETEX": 1, b"EX": 1000, b"PX": 1}
+_LIFETIME_DIGITS_MAX: Final = 9
 
 
 def is_atomic(call: Call) -> bool:
@@ -157,7 +162,28 @@ def _job_of(call: Call, done: Callable[[Any], None], *, may_wait: bool) -> Job:
         job.fallback = partial(_run_plain, call)
     elif "renames" in command.flags:
         job.is_rename = True
+    elif "overwrites" in command.flags and names:
+        job.string = _string_of(call)
     return job
+
+
+def _string_of(call: Call) -> NewString | None:
+    """Return the string that a SET, SETEX or PSETEX writes. Return None for other options, or unusual arguments."""
+    name, words, lifetime_ms = call.command.name, call.arguments, 0
+    if name == "set" and len(words) == 3:
+        value = words[2]
+    else:
+        if name in ("setex", "psetex"):
+            unit, _, time, value = words
+        elif name == "set" and len(words) == 5 and words[3].upper() in (b"EX", b"PX"):
+            _, _, value, unit, time = words
+        else:
+            return None
+        if not time.isdigit() or time.startswith(b"0") or len(time) > _LIFETIME_DIGITS_MAX:
+            return None
+        lifetime_ms = int(time) * _LIFETIME_UNITS_MS[unit.upper()]
+    data = escape(value)
+    return NewString(data, lifetime_ms, call.session.id) if len(data) <= long_string.SHORT_BYTES_MAX else None
 
 
 def _run(call: Call, seed: int, may_wait: bool, view: View) -> Any:
