@@ -128,6 +128,7 @@ def state_of(alone: Alone) -> list[Any]:
         slots.feed.since(slots.feed.tail),
         (slots.feed.head, slots.evicted_count, slots.floor_max_us),
         sorted(slots._reap),
+        slots.values and (slots.values.stored_bytes, [[held.digest for held in hot] for hot in slots.values._hot]),
         [(place.key, place.uses, place.cost) for place in slots.memory.places.values()],
         {slot: [p.header.digest for p in here] for slot, here in slots.open.items()},
     ]

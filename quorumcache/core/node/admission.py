@@ -89,9 +89,9 @@ def has_room_for_all(slots: Slots, headers: list[Header]) -> bool:
     memory = slots.memory
     return (
         not slots.frozen
-        and slots.values is None
+        and (slots.values is None or slots.values.fits(_COST_MAX))
         and len(slots.promises) + len(headers) <= slots.promises_max
-        and memory.fits_any_key(_COST_MAX)
+        and memory.fits_any_key(_COST_MAX + HOT_OVERHEAD_BYTES)
         and memory.fits_promises(headers[0].writer, len(headers), sum([len(header.raw) for header in headers]))
     )
 

@@ -37,8 +37,8 @@ def promise_all(slots: Slots, promises: Sequence[Promise]) -> None:
 
 
 def may_store_all(slots: Slots) -> bool:
-    """Return whether `store_all` may be used. It cannot count values on disk, limits of writers, or quotas."""
-    return not slots.frozen and slots.values is None and slots.allowances is None and not slots.memory.has_quotas
+    """Return whether `store_all` may be used. It cannot count limits of writers, or quotas."""
+    return not slots.frozen and slots.allowances is None and not slots.memory.has_quotas
 
 
 def store_all(slots: Slots, entries: Mapping[bytes, tuple[Held, Promise]]) -> bool:
@@ -53,6 +53,11 @@ def store_all(slots: Slots, entries: Mapping[bytes, tuple[Held, Promise]]) -> bo
     costs = [slots.cost_of(held) for held, _ in entries.values()]
     if memory.bytes_used + sum(costs) + batch_cost(batch) > memory.bytes_max:
         return False
+    if slots.values is not None:
+        if not slots.values.fits(sum(costs)):  # An entry takes less room on disk than in memory.
+            return False
+        replaced = [slots.current[slot] for slot in entries if slot in slots.current]
+        slots.values.replaced_all([held for held, _ in entries.values()], replaced)
     current, shards, shard_of, places = slots.current, slots.shards, slots.configuration.shard_of, memory.places
     journal, open_, table = slots.journal, slots.open, slots.promises
     memory.hold(batch, first, len(entries))

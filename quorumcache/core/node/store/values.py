@@ -74,6 +74,10 @@ class Values:
         """Return how many values are in memory that could leave it."""
         return sum(map(len, self._hot))
 
+    def fits(self, size: int) -> bool:
+        """Return whether storage has room for `size` more bytes of entries."""
+        return self.stored_bytes + size <= self.stored_bytes_max
+
     def lacks(self, held: Held) -> None:
         """Note that an answer needs the value of `held` from disk."""
         self.missing[held] = None
@@ -99,6 +103,17 @@ class Values:
             self.exact_bytes -= held.size
             self._slots.memory.places.pop(slot, None)
         self._hot[self._slots.memory.pool_of(slot).number].pop(held, None)
+
+    def replaced_all(self, entered: list[Held], left: list[Held]) -> None:
+        """Do the same as `entered` and `left` for entries of plain keys without fields, if there is only one pool."""
+        (hot,) = self._hot
+        for held in left:
+            self.stored_bytes -= len(held.header) + len(held.salted) if held.salted else held.size
+            hot.pop(held, None)
+        for held in entered:
+            self.stored_bytes += len(held.header) + len(held.salted)
+            if len(held.salted) > self.kept_bytes_max:
+                hot[held] = None
 
     def take_over(self, old: Values) -> None:
         """Take the state of `old`, which is given up. Both must have the same pools and entries."""

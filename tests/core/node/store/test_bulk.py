@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from quorumcache.core import messages as m
 from quorumcache.core.config.model import Configuration
 from quorumcache.core.config.parts import Limits
-from quorumcache.core.model import parse_header
+from quorumcache.core.model import SALT_BYTES, parse_header
 from quorumcache.core.node import admission, prepare
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.state import NodeLimits
@@ -20,6 +20,7 @@ from quorumcache.core.node.store import bulk
 from quorumcache.core.node.store.held import Promise
 from quorumcache.core.node.store.journal import Journal
 from quorumcache.core.node.store.slots import Slots
+from quorumcache.core.node.store.values import Values
 from tests.support.batches import Alone, Draft
 from tests.support.cluster import START_US, configuration_of
 from tests.support.random_batches import (
@@ -47,12 +48,19 @@ def add_promise_by_the_rules(node: Node, promise: Promise) -> None:
 
 
 @settings(max_examples=150, deadline=None)
-@given(batches, st.sampled_from(LIMITS), st.sampled_from([CONFIGURATION, CONFIGURATION, LIMITED]))
+@given(
+    batches,
+    st.sampled_from(LIMITS),
+    st.sampled_from([CONFIGURATION, CONFIGURATION, LIMITED]),
+    st.sampled_from([0, 0, 1500, 1 << 30]),
+)
 def test_the_fast_paths_do_what_the_rules_do(
-    steps: list[Step], limits: NodeLimits, configuration: Configuration
+    steps: list[Step], limits: NodeLimits, configuration: Configuration, stored_bytes_max: int
 ) -> None:
     quick, careful = Alone(configuration, limits=limits), Alone(configuration, limits=limits)
     quick.node.slots.journal, careful.node.slots.journal = Journal(), Journal()
+    for slots in (quick.node.slots, careful.node.slots) if stored_bytes_max else ():
+        slots.values = Values(slots, stored_bytes_max, SALT_BYTES)
     for draft, commits, now_us in drafts_of(steps, configuration):
         for shard in quick.node.slots.shards + careful.node.slots.shards:
             shard.sum = b"a sum of what was there"
@@ -75,8 +83,10 @@ def test_the_fast_paths_do_what_the_rules_do(
         assert quick.node.slots.memory.bytes_used == careful.node.slots.memory.bytes_used
         assert quick.node.slots.memory.promises_bytes == careful.node.slots.memory.promises_bytes
         assert state_of(quick) == state_of(careful)
-        for held in quick.node.slots.current.values():
+        for held in () if stored_bytes_max else quick.node.slots.current.values():
             assert quick.node.slots.cost_of(held) == admission.cost_of(parse_header(held.header))
+        for _, held in (*quick.node.slots, *careful.node.slots):
+            held.row = 1  # Storage has the value now, so it may leave memory.
         quick.node.slots.journal.clear()
         careful.node.slots.journal.clear()
 
@@ -92,9 +102,12 @@ def test_most_of_a_batch_that_is_granted_takes_the_fast_path() -> None:
         assert node.prepare(draft).bitmap == b"\xff" * 12 + b"\x0f"
 
 
-def test_most_of_a_batch_that_is_stored_takes_the_fast_path() -> None:
+@pytest.mark.parametrize("has_disk", [False, True])
+def test_most_of_a_batch_that_is_stored_takes_the_fast_path(has_disk: bool) -> None:
     """An ordinary commit takes the fast path too."""
     node = Alone(CONFIGURATION)
+    if has_disk:
+        node.node.leave_values_to_storage()
     for nonce in range(2):
         draft = node.draft(nonce=nonce)
         for i in range(100):
