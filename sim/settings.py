@@ -146,6 +146,7 @@ SCRIPT_NEEDS: Final = {
     "missed_below_the_floor": Needs("map", keeps_state=True),
     "half_written": Needs("exact"),
     "replaced_sibling": Needs("siblings"),
+    "promise_lost": Needs(),
 }
 
 

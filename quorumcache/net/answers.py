@@ -46,11 +46,11 @@ class Responder(Protocol):
     def sign(self) -> None:
         """Sign all replies in that list with one signature."""
 
-    def stored(self) -> Awaitable[None] | bool:
+    def stored(self, answered: Sequence[Request] = ()) -> Awaitable[None] | bool:
         """Store the effects of all answers since the last call.
 
-        Return True if they are stored, or an awaitable that ends when they are. Return False if storage fails. The
-        requests have to be handled again then.
+        Return True if all that the replies to `answered` show is stored, or an awaitable that ends when it is. Return
+        False if storage fails. The requests have to be handled again then.
         """
 
     def lacking(self, request: Request) -> int:
@@ -165,7 +165,7 @@ class Answers:
         if self._late:
             parts = self._completed(parts, self._late)
         self._turns.used(client, time.perf_counter_ns() - self._began_ns)
-        stored = self._handler.stored()
+        stored = self._handler.stored(self._handled)
         # There may be no replies yet, for example during a `pause` in the middle of a large request. Then do not wait
         # for storage: the next `send` that has replies will wait.
         if stored is not True and (parts or stored is False):

@@ -7,7 +7,8 @@ import contextlib
 import logging
 import os
 import time
-from collections.abc import Awaitable, Iterator
+from collections.abc import Awaitable, Iterator, Sequence
+from itertools import chain
 from typing import Any, Final
 
 from quorumcache.core import messages as m
@@ -360,12 +361,14 @@ class RunningNode:
 
     # --- storage ---
 
-    def stored(self) -> Awaitable[None] | bool:
+    def stored(self, answered: Sequence[m.Request] = ()) -> Awaitable[None] | bool:
         """Write all changes since the last call to storage.
 
         Return True if everything that was answered so far is as durable as it has to be. Otherwise return an awaitable
         that ends when it is. Return False if storage accepts no writes. The changes are undone then, and all requests
         since the last call have to be handled again.
+
+        If the caller has `answered` only `Read` requests, only the state of their keys has to be durable.
         """
         journal, values, ended = self._journal, self.node.slots.values, self.membership.ended
         if self.lifecycle.is_stuck:
@@ -386,7 +389,11 @@ class RunningNode:
                 self._freeze(journal, fault)
                 return False
             journal.clear()
-        synced = self.storage.synced()
+        reads = [request for request in answered if type(request) is m.Read]
+        if reads and len(reads) == len(answered):
+            synced = self.storage.synced([*chain.from_iterable([read.slots for read in reads])])
+        else:
+            synced = self.storage.synced()
         return True if synced is None else synced
 
     def _freeze(self, journal: Journal, fault: NotStored) -> None:

@@ -88,10 +88,11 @@ class Storage(Protocol):
         stop.
         """
 
-    def synced(self) -> Awaitable[None] | None:
+    def synced(self, slots: Sequence[bytes] | None = None) -> Awaitable[None] | None:
         """Return an awaitable that ends when all writes so far are durable, or None if they already are.
 
-        It raises OSError if the disk fails. The stored state is unknown then, and the node must stop.
+        With `slots`, only the writes to their keys and to the state of their shards count. The awaitable raises OSError
+        if the disk fails. The stored state is unknown then, and the node must stop.
         """
 
     def probe(self) -> None:

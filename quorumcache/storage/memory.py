@@ -34,7 +34,7 @@ class MemoryStorage:
         """Return the values, which are all in memory."""
         return [held.salted for held in entries]
 
-    def synced(self) -> Awaitable[None] | None:
+    def synced(self, slots: Sequence[bytes] | None = None) -> Awaitable[None] | None:
         """Return None, because there is nothing to wait for."""
         return None
 

@@ -1,7 +1,7 @@
 """The tables of a node's database: writes a journal's changes as rows with checksums, and reads them back.
 
-Each batch has one row, which its entries share. The promises of one prepare also share a row. That row is rewritten
-only if some of its promises end while others stay open.
+Each batch has one row, which its entries share. The stored promises of one prepare also share a row. That row is
+rewritten only if some of its promises end while others stay open.
 """
 
 from __future__ import annotations
@@ -257,14 +257,14 @@ class Change:
         for slot, before in journal.promises.items():
             now = open_.get(slot, ())
             for promise in before:
-                if promise not in now:
+                if promise.row and promise not in now:
                     row = promise.row
                     prepare = changed.get(row)
                     if prepare is None:
                         prepare = changed[row] = Prepare(prepares[row].promises.copy(), 0)
                     del prepare.promises[promise]
             for promise in now:
-                if not promise.row:
+                if not promise.row and slots.stores_promises(slot):
                     key = (promise.intent, promise.leaves, promise.recorded_us)
                     new.setdefault(key, {})[promise] = None
         count = total = 0
@@ -310,6 +310,12 @@ class Change:
         row = self.next_row
         self.next_row = row + 1
         return row
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether no row changes."""
+        entries = self._entries or self._entries_gone or self._released
+        return not (entries or self._changed or self._instances or self._instances_gone or self._shards)
 
     @property
     def adds(self) -> bool:

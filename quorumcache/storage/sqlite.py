@@ -25,6 +25,7 @@ from typing import Any, Final
 
 import msgspec
 
+from quorumcache.core.config import Configuration
 from quorumcache.core.model import Malformed
 from quorumcache.core.node.store.held import Held, Promise
 from quorumcache.core.node.store.journal import Journal
@@ -158,10 +159,10 @@ class SqliteStorage:
         sync_directory(directory.path)
         self._log_file = os.open(f"{directory.database}-wal", os.O_RDWR)
         self._sync_all(database)  # An earlier run may have left data that is not synced.
-        if self.durability == "power":
-            self._syncer = Syncer(self._sync_log)
         self._mover = ThreadPoolExecutor(1, thread_name_prefix="checkpoint")
         directory.mark(RUNNING, self.durability)
+        if self.durability == "power":
+            self._syncer = Syncer(self._sync_log)
         return found
 
     def claim_note(self) -> None:
@@ -328,7 +329,10 @@ class SqliteStorage:
         """See `Storage.write`."""
         if journal.left:
             self._departed.take(journal)
-        self._write(rows.Change(journal, slots, self._totals, self._prepares, self._next_row, self._departed.batches))
+        change = rows.Change(journal, slots, self._totals, self._prepares, self._next_row, self._departed.batches)
+        if not change.is_empty:
+            self._write(change)
+            self._wrote((journal, slots.configuration))
 
     def move(self, identity: Identity, journal: Journal, slots: Slots) -> None:
         """See `Storage.move`."""
@@ -343,6 +347,7 @@ class SqliteStorage:
 
         self._write(rows.Change(journal, slots, self._totals, self._prepares, self._next_row, departed.batches), also)
         departed.limits = limits
+        self._wrote()
 
     def _write(
         self,
@@ -363,8 +368,7 @@ class SqliteStorage:
             change.forget()
             raise self._not_stored(database, fault) from fault
         change.settle()
-        self._next_row = change.next_row
-        self._wrote(database, change.totals)
+        self._next_row, self._totals = change.next_row, change.totals
 
     def _commit(self, database: sqlite3.Connection) -> None:
         progress = Progress(self._progress.database_id, self._progress.transaction + 1)
@@ -400,15 +404,15 @@ class SqliteStorage:
             database.execute("ROLLBACK")
         return NotStored(f"{self._path}: {fault}")
 
-    def _wrote(self, database: sqlite3.Connection, totals: rows.Totals) -> None:
-        self._totals = totals
+    def _wrote(self, changes: tuple[Journal, Configuration] | None = None) -> None:
+        assert self._database is not None
         self.transactions_count += 1
         if self._syncer is not None:
-            self._syncer.wrote()
+            self._syncer.wrote(changes)
         else:
             self._note_progress(self._progress)
         if self.transactions_count % 64 == 0:
-            self._keep_log_short(database)
+            self._keep_log_short(self._database)
 
     def forget_left(self, count: int, *, latest: bool) -> int:
         """See `Storage.forget_left`."""
@@ -428,7 +432,8 @@ class SqliteStorage:
             raise self._not_stored(database, fault) from fault
         self._departed.forget(gone)
         self._departed.limits = limits
-        self._wrote(database, totals)
+        self._totals = totals
+        self._wrote()
         return len(gone)
 
     def fetch(self, entries: Sequence[Held]) -> list[bytes]:
@@ -444,14 +449,14 @@ class SqliteStorage:
         self.fetched_count += len(values)
         return values
 
-    def synced(self) -> Awaitable[None] | None:
+    def synced(self, slots: Sequence[bytes] | None = None) -> Awaitable[None] | None:
         """See `Storage.synced`."""
         if self._broken:
             failed = asyncio.get_running_loop().create_future()
             failed.set_exception(OSError(self._broken))
             failed.exception()  # Not every caller waits, and asyncio would log that.
             return failed
-        return None if self._syncer is None else self._syncer.wait()
+        return None if self._syncer is None else self._syncer.wait(slots)
 
     def probe(self) -> None:
         """See `Storage.probe`."""

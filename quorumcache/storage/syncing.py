@@ -1,13 +1,61 @@
 """Syncs a file in a thread, one sync at a time.
 
-Writes during a sync wait for the next one, so many small transactions share a sync.
+Writes during a sync wait for the next one, so many small transactions share a sync. A read waits only for a sync that
+covers a change of its keys or their shards.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
-from concurrent.futures import Future, ThreadPoolExecutor
+import threading
+from collections.abc import Callable, Sequence
+from queue import SimpleQueue
+
+from quorumcache.core.config import Configuration
+from quorumcache.core.node.store.journal import Journal
+from quorumcache.core.types.base import base_slot_of
+
+
+class _Round:
+    """The changes that one sync covers, and the callers that wait for it."""
+
+    __slots__ = ("_configuration", "_keys", "_shards", "_slots", "changes_all", "waiting")
+
+    def __init__(self) -> None:
+        self.waiting: list[asyncio.Future[None]] = []
+        self.changes_all = False
+        self._configuration: Configuration | None = None
+        self._shards: set[int] = set()
+        self._slots: set[bytes] = set()
+        #: Base slots. Only a read turns `_slots` into these, so writes do not pay for it.
+        self._keys: set[bytes] = set()
+
+    def add(self, journal: Journal, configuration: Configuration) -> None:
+        self._configuration = configuration
+        self._slots.update(journal.entries, journal.promises, journal.instances)
+        self._shards.update(journal.shards, journal.left)
+
+    def changes_any(self, slots: Sequence[bytes] | None) -> bool:
+        if slots is None or self.changes_all or self._configuration is None:
+            return True
+        self._keys.update(map(base_slot_of, self._slots))
+        self._slots.clear()
+        try:
+            if self._shards and not self._shards.isdisjoint(map(self._configuration.shard_of, slots)):
+                return True
+            return not self._keys.isdisjoint(map(base_slot_of, slots))
+        except IndexError:
+            return True  # A client has sent a malformed slot.
+
+    def end(self, fault: OSError | None) -> None:
+        for future in self.waiting:
+            if future.done():
+                continue
+            if fault is None:
+                future.set_result(None)
+            else:
+                future.set_exception(OSError(*fault.args))
+                future.exception()  # Not every caller waits, and asyncio would log that.
 
 
 class Syncer:
@@ -15,66 +63,70 @@ class Syncer:
 
     def __init__(self, sync: Callable[[], None]) -> None:
         self._sync = sync
-        self._thread = ThreadPoolExecutor(1, thread_name_prefix="sync")
-        self._written = 0
-        self._durable = 0
-        self._under_way = False
+        self._running: _Round | None = None
+        self._next: _Round | None = None
         self._closed = False
-        self._next: asyncio.Future[None] | None = None
         self.failure: OSError | None = None
         self.syncs_count = 0
+        # The futures and locks of an executor would take about as much processor time as the sync itself.
+        self._orders: SimpleQueue[asyncio.AbstractEventLoop | None] = SimpleQueue()
+        self._thread = threading.Thread(target=self._work, name="sync", daemon=True)
+        self._thread.start()
 
-    def wrote(self) -> None:
-        """Note a write that the next sync has to cover."""
-        self._written += 1
-
-    def wait(self) -> asyncio.Future[None] | None:
-        """Return a future that ends when all writes so far are durable, or None if they already are."""
-        if self._durable == self._written and self.failure is None:
-            return None
-        if self._next is None:
-            self._next = asyncio.get_running_loop().create_future()
-            # The waiting callers raise the error. If there are none, the node finds it in `failure`.
-            self._next.add_done_callback(lambda done: done.cancelled() or done.exception())
-        waiting = self._next
-        if not self._under_way:
-            self._begin()
-        # Several callers share the future, and cancelling one must not cancel the others.
-        return asyncio.shield(waiting)
-
-    def _begin(self) -> None:
-        waiting, self._next = self._next, None
-        assert waiting is not None
-        if self.failure is not None or self._closed:
-            fault = self.failure or OSError("storage is closed")
-            waiting.set_exception(OSError(*fault.args))
-            return
-        loop, covers = asyncio.get_running_loop(), self._written
-        self._under_way = True
-
-        def ended(done: Future[None]) -> None:
-            loop.call_soon_threadsafe(self._ended, done, covers, waiting)
-
-        self._thread.submit(self._sync).add_done_callback(ended)
-
-    def _ended(self, done: Future[None], covers: int, waiting: asyncio.Future[None]) -> None:
-        self._under_way = False
-        self.syncs_count += 1
-        fault = done.exception()
-        if isinstance(fault, OSError):
-            self.failure = fault
-            if not waiting.done():
-                waiting.set_exception(OSError(*fault.args))
-        elif fault is not None:
-            raise fault
+    def wrote(self, changes: tuple[Journal, Configuration] | None = None) -> None:
+        """Note a write that the next sync has to cover. Without its `changes`, all reads wait for it."""
+        self._next = self._next or _Round()
+        if changes is None:
+            self._next.changes_all = True
         else:
-            self._durable = covers
-            if not waiting.done():
-                waiting.set_result(None)
-        if self._next is not None:
-            self._begin()
+            self._next.add(*changes)
+
+    def wait(self, slots: Sequence[bytes] | None = None) -> asyncio.Future[None] | None:
+        """Return a future that ends when all writes so far are durable, or None if they already are.
+
+        With `slots`, only the writes to their keys and shards count.
+        """
+        if self.failure is not None:
+            self.wrote()
+        for each in (self._next, self._running):
+            if each is not None and each.changes_any(slots):
+                loop = asyncio.get_running_loop()
+                each.waiting.append(future := loop.create_future())
+                if self._running is None:
+                    self._begin(loop)
+                return future
+        return None
+
+    def _begin(self, loop: asyncio.AbstractEventLoop) -> None:
+        assert self._next is not None
+        if self.failure is not None or self._closed:
+            self._next.end(self.failure or OSError("storage is closed"))
+            self._next.waiting.clear()
+        else:
+            self._running, self._next = self._next, None
+            self._orders.put(loop)
+
+    def _work(self) -> None:
+        while (loop := self._orders.get()) is not None:
+            try:
+                self._sync()
+            except OSError as fault:
+                self.failure = fault
+            except Exception as fault:  # noqa: BLE001 - the waiting callers raise it
+                self.failure = OSError(f"the sync failed: {fault!r}")
+            if not loop.is_closed():
+                loop.call_soon_threadsafe(self._ended, loop)
+
+    def _ended(self, loop: asyncio.AbstractEventLoop) -> None:
+        ended, self._running = self._running, None
+        assert ended is not None
+        self.syncs_count += 1
+        ended.end(self.failure)
+        if self._next is not None and self._next.waiting:
+            self._begin(loop)
 
     def close(self) -> None:
         """Wait for the sync that runs. Later ones raise OSError."""
         self._closed = True
-        self._thread.shutdown()
+        self._orders.put(None)
+        self._thread.join()

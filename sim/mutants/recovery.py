@@ -150,3 +150,15 @@ def _restart_forgets_floors(patches: Patches) -> None:
         return mutant
 
     patches.wrap(Disk, "load", make)
+
+
+@add("3: after a restart, a barrier covers the promises that were not stored", fast=True, scenario="promise_lost")
+def _no_barrier_after_restart(patches: Patches) -> None:
+    def make(resume: Any) -> Any:
+        def mutant(self: Slots, now_us: int) -> None:
+            resume(self, now_us)
+            self.barrier_us = 0
+
+        return mutant
+
+    patches.wrap(Slots, "resume", make)

@@ -68,5 +68,6 @@ SCRIPTS: Final = {
         lasting.missed_below_the_floor,
         abandoned.half_written,
         fields.replaced_sibling,
+        recovery.promise_lost,
     )
 }

@@ -83,6 +83,24 @@ def taken_and_lost(director: Director) -> Iterator[int]:
     yield from director.read_without_keepers()
 
 
+def promise_lost(director: Director) -> Iterator[int]:
+    """A node grants a header and loses power. The writer then asks it for another header with the same stamp.
+
+    The promise was not stored. Without the barrier, both headers would get a certificate.
+    """
+    attacker, node = director.attacker, director.forgetful
+    yield from director.write_first_entry()
+    time_us = director.cluster.now_us
+    for others in (director.keepers, director.behind):
+        proposal = attacker.propose(slot=director.slot, time_us=time_us, nonce=0)
+        attacker.prepare(proposal, [each.index for each in (node, *others)])
+        yield director.between(4_000, 10_000)
+        director.spread(proposal, others)
+        node.crash()
+        node.restart(wipe=False)
+        yield director.between(200, 2_000)
+
+
 def two_reports(director: Director) -> Iterator[int]:
     """A node recovers while the nodes with the newest entry are unreachable. The reports of the others are too few."""
     yield from _write_without_nodes_behind(director)

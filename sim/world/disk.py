@@ -83,7 +83,9 @@ class Disk:
         """Put the stored state into new slots."""
         for slot in sorted(self.entries):
             slots.put_back(slot, self.entries[slot])
-        open_ = [promise for promises in self.promises.values() for promise in promises]
+        open_ = [
+            promise for slot, promises in self.promises.items() if slots.stores_promises(slot) for promise in promises
+        ]
         for slot in dict.fromkeys(promise.header.slot for promise in open_):
             slots.put_back_promises(slot, self.promises[slot])
         # Sort promises by age, because nodes drop the oldest first.

@@ -213,6 +213,10 @@ async def test_full_disks_refuse_writes_until_there_is_room_and_reads_continue()
             await _when(cluster, node, lambda status: status["entries"] == len(KEYS))
             log = cluster.data_directory(node) / "entries.sqlite-wal"
             resource.prlimit(cluster.pid(node), resource.RLIMIT_FSIZE, (log.stat().st_size, no_limit[1]))
+        # The nodes find out at a commit, so the first write has an unknown outcome.
+        unknown = await client.write("first", b"before")
+        assert isinstance(unknown, Failed)
+        assert "has no room" in unknown.detail
         refused = await client.write(KEYS[0], b"refused")
         assert isinstance(refused, Failed)
         assert "storage" in refused.detail
@@ -247,13 +251,14 @@ def _syncer(cluster: LocalCluster, node: int) -> Syncer:
 async def test_with_power_a_reply_waits_until_its_data_is_on_disk() -> None:
     """With durability "power", a reply leaves only when its data is on the disk.
 
-    Reads wait too, because a value that was returned must not be forgotten.
+    Reads of its key wait too, because a value that was returned must not be forgotten. Other reads do not.
     """
     async with (
         LocalCluster(f=0, storage="sqlite", durability="power", tls=False) as cluster,
         await cluster.client() as client,
     ):
-        await client.set("k", b"before")
+        await client.set_many({"k": b"before", "other": b"quiet"})
+        reader = await cluster.client()
         syncer, disk = _syncer(cluster, 0), threading.Event()
         at_once = syncer._sync
 
@@ -264,7 +269,10 @@ async def test_with_power_a_reply_waits_until_its_data_is_on_disk() -> None:
         writing = asyncio.create_task(client.set("k", b"after"))
         done, _ = await asyncio.wait([writing], timeout=0.3)
         assert not done
-        reading = asyncio.create_task(client.get("k"))
+        while syncer._running is None:  # noqa: ASYNC110 - nothing announces a sync
+            await asyncio.sleep(0.01)
+        assert await reader.get("other") == b"quiet"
+        reading = asyncio.create_task(reader.get("k"))
         done, _ = await asyncio.wait([reading], timeout=0.3)
         assert not done
         disk.set()
@@ -272,6 +280,15 @@ async def test_with_power_a_reply_waits_until_its_data_is_on_disk() -> None:
         await reading
         syncer._sync = at_once
         assert await client.get("k") == b"after"
+
+
+async def test_a_plain_write_needs_one_sync() -> None:
+    async with LocalCluster(f=0, storage="sqlite", durability="power", tls=False) as cluster:
+        client = await cluster.client()
+        await client.set("k", b"first")
+        before = _syncer(cluster, 0).syncs_count
+        await client.set("k", b"second")
+        assert _syncer(cluster, 0).syncs_count == before + 1
 
 
 async def test_a_node_ends_after_a_failed_sync_and_restarts_without_its_stored_state() -> None:

@@ -64,7 +64,7 @@ class Handler:
     def sign(self) -> None:
         """Do nothing, because no signature is delayed here."""
 
-    def stored(self) -> bool:
+    def stored(self, answered: object = ()) -> bool:
         if next(self._stores, True):
             self.journal.clear()
             return True

@@ -38,7 +38,7 @@ async def test_answers_wait_for_storage_although_sessions_share_its_future(monke
         clients = [await cluster.client() for _ in range(3)]
         synced, waiting = asyncio.get_running_loop().create_future(), asyncio.Semaphore(0)
 
-        def stored() -> Any:
+        def stored(answered: object = ()) -> Any:
             waiting.release()
             return synced
 

@@ -63,7 +63,7 @@ class Handler:
     def sign(self) -> None:
         self.ballots.sign()
 
-    def stored(self) -> bool:
+    def stored(self, answered: object = ()) -> bool:
         takes = next(self._stores, True)
         self.happened.append("store" if takes else "refuse")
         if takes:

@@ -119,7 +119,7 @@ async def test_a_failed_sync_of_a_checkpoint_ends_all_answers(
     monkeypatch.setattr(module, "LOG_BYTES_STEP", 1)
     kept = Kept(place / "a", durability=durability)
     while kept.storage._moving is None:
-        kept.write()
+        kept.frame([("store", 0, 1)])
     kept.storage._moving.result()
     with pytest.raises(OSError, match="lost data"):
         await kept.storage.synced()

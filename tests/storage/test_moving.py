@@ -399,10 +399,10 @@ def test_a_full_disk_stops_a_move_and_the_next_start_completes_it(tmp_path: Path
     (pages,) = database.execute("PRAGMA page_count").fetchone()
     database.execute("DELETE FROM probe")
     database.execute(f"PRAGMA max_page_count = {pages}").fetchall()
-    # Small rows still fit into existing pages, so add promises until they need more.
+    # Small rows still fit into existing pages, so add entries until they need more.
     for number in range(200):
         draft = Draft(home.node.configuration, "w2", nonce=number).put(f"p{number}", at_us=home.now_us + number)
-        home.node.handle(draft.prepare(), home.now_us)
+        home.node.handle(draft.commit(), home.now_us)
     with pytest.raises(DiskFailed, match="has begun, and storage cannot move to it"):
         home.next(_replacing(FIRST))
     crashed = home.killed("b")
@@ -411,7 +411,6 @@ def test_a_full_disk_stops_a_move_and_the_next_start_completes_it(tmp_path: Path
     assert found is not None
     assert found.carried is not None
     assert found.carried.kept > 0
-    assert found.carried.promises > 0
     crashed.storage.close()
 
 

@@ -20,12 +20,14 @@ from quorumcache.client.backing.sqlite_thread import SqliteThread
 from quorumcache.gateway.redis.lua import process as lua_process
 from quorumcache.net.background import Background
 from quorumcache.net.fair_turns import Turns
+from quorumcache.storage.syncing import Syncer
 from tests.support.virtual_time import CLOCK, REAL
 
 #: The threads of these modules are idle between their jobs, or only guard the test.
 _IDLE_THREADS: Final = (
     ThreadPoolExecutor.__module__,
     SqliteThread.__module__,
+    Syncer.__module__,
     "pytest_timeout",
     "tests.support.watchdog",
 )
@@ -42,6 +44,7 @@ def install() -> None:
     _wrap(ThreadPoolExecutor, "submit", _submit)
     _wrap(_WorkItem, "run", _work)
     _wrap(SqliteThread, "run", _run_sqlite)
+    _wrap(Syncer, "_begin", _begin_sync)
     _wrap(asyncio.BaseEventLoop, "run_in_executor", _submit)
     _wrap(subprocess.Popen, "__init__", _start_program)
     _wrap(BaseProcess, "start", _start_process)
@@ -97,6 +100,12 @@ def _run_sqlite(real: Callable[..., Any], *args: Any) -> Any:
     call = real(*args)
     CLOCK.add_job(_weakly(call, lambda call: call.cr_frame is not None))
     return call
+
+
+def _begin_sync(real: Callable[..., None], syncer: Syncer, loop: asyncio.AbstractEventLoop) -> None:
+    real(syncer, loop)
+    if (begun := syncer._running) is not None:
+        CLOCK.add_job(_weakly(syncer, lambda syncer: syncer._running is begun and not loop.is_closed()))
 
 
 def _start_program(real: Callable[..., None], program: subprocess.Popen[Any], /, *args: Any, **kwargs: Any) -> None:

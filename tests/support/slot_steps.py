@@ -18,9 +18,15 @@ KEYS = [slot(f"k{i}") for i in range(4)]
 OPERATIONS = ("store", "drop", "promise", "settle", "drop promise", "floor", "activate")
 
 
+class _Slots(Slots):
+    def stores_promises(self, slot: bytes) -> bool:
+        """Treat these registers like keys with fields, so that tests cover the rows of promises."""
+        return True
+
+
 def new_slots() -> Slots:
     """Return two recovering shards with room for a few entries, and a journal."""
-    slots = Slots(configuration_of(shards=2), floor_us=0, recovering=True, bytes_max=6000, promises_max=100)
+    slots = _Slots(configuration_of(shards=2), floor_us=0, recovering=True, bytes_max=6000, promises_max=100)
     slots.journal = Journal()
     return slots
 
@@ -79,6 +85,7 @@ def picture(slots: Slots) -> dict[str, Any]:
         "promises": {
             key: [(p.header, p.recorded_us, p.group, p.intent, p.leaves, p.position) for p in sorted(open_, key=_order)]
             for key, open_ in sorted(slots.open.items())
+            if slots.stores_promises(key)
         },
         "shards": [(shard.floor_us, shard.recovering, shard.gone.copy()) for shard in slots.shards],
     }

@@ -14,7 +14,7 @@ from quorumcache.core import merkle
 from quorumcache.core import messages as m
 from quorumcache.core.client.context import Context
 from quorumcache.core.client.draft import draft
-from quorumcache.core.client.failures import rejection, summary_of, too_few
+from quorumcache.core.client.failures import commit_refusal_text, rejection, summary_of, too_few
 from quorumcache.core.client.operation import NEVER_US, Operation
 from quorumcache.core.client.outcome import MISMATCH, NO_PERMISSION, UNAVAILABLE, UNKNOWN, Failed
 from quorumcache.core.client.overtaken import Overtaken
@@ -47,11 +47,12 @@ class CommitPart:
     `positions[place]` gives the position.
     """
 
-    __slots__ = ("partial", "positions", "request", "sent_us", "tally")
+    __slots__ = ("partial", "positions", "reason", "request", "sent_us", "tally")
 
     def __init__(self, positions: list[int], request: m.Commit, tally: Tally[None], sent_us: int) -> None:
         self.positions = positions
         self.sent_us = sent_us
+        self.reason = ""
         self.request = request
         self.tally = tally  # counts the nodes that confirmed all places
         self.partial: dict[int, set[int]] = {}  # node -> the places that it confirmed, if not all
@@ -397,6 +398,8 @@ class WriteBatch(Operation):
             if len(part.partial[node]) == count:
                 part.tally.answer(node, None, now_us)
                 del part.partial[node]
+            if m.COMMIT_FULL in codes:
+                part.reason = commit_refusal_text(self._context.configuration.nodes[node].name, m.COMMIT_FULL)
             if m.REVOKED in codes:
                 part.tally.refuse(node)
         if not part.partial:
@@ -538,6 +541,7 @@ class WriteBatch(Operation):
         if self._states[i] == CERTIFIED:
             self._leave(i)
             detail = f"fewer than {q} of {members} nodes stored it in time"
+            detail += next((f": {x.reason}" for x in self._commits.values() if x.reason and i in x.positions), "")
             self._context.finish_write(write, Failed(UNKNOWN, detail))
             for request_id, part in list(self._commits.items()):
                 if all(self._states[at] == LEFT for at in part.positions):

@@ -130,9 +130,6 @@ def resume(
         node.slots.journal = None
         return Resumed(node, None, unrecovered_joins(chain, node.slots.behind, key, has_joined))
     place, node = found[0]
-    if node.slots.types:
-        # The barriers of single keys are not stored. This barrier covers all keys instead.
-        node.slots.key_barrier_us = now_us + 2 * node.configuration.max_skew_us
     joining = unrecovered_joins(chain[: place + 1], node.slots.behind, key, has_joined)
     for after in range(place + 1, len(chain)):
         before, node = node, node_of(after)

@@ -77,6 +77,10 @@ class Promises:
         """Return the type of the slot's namespace, or None if its keys have no fields."""
         return self.types.get(slot[: 1 + slot[0]]) if self.types else None
 
+    def stores_promises(self, slot: bytes) -> bool:
+        """Return whether storage keeps the slot's promises. The barrier of the next start covers all others (§3)."""
+        return slot[: 1 + slot[0]] in self.types
+
     def place_of(self, slot: bytes) -> bytes:
         """Return the slot under which shards and memory list the key: its base if it has fields, otherwise `slot`."""
         return slot if self.type_of(slot) is None else base_slot_of(slot)
