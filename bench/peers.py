@@ -4,7 +4,8 @@
 - Replicated Redis: a server and three replicas, with TLS. Each `SET` is sent together with `WAIT 2`.
 - etcd: three members with TLS, and files in a temporary directory. The client speaks gRPC, and reads linearizably.
 
-Only quorumcache tolerates lying nodes, and only etcd writes to the disk.
+Only quorumcache tolerates lying nodes, and it runs twice: in memory like Redis, and with SQLite's durability `power`
+like etcd.
 """
 
 from __future__ import annotations
@@ -208,13 +209,18 @@ async def all_sides(tls: bool) -> AsyncIterator[dict[str, Side]]:
     """Start quorumcache and all its peers."""
     async with contextlib.AsyncExitStack() as stack:
         place = stack.enter_context(tempfile.TemporaryDirectory(prefix="quorumcache-bench-"))
-        signed, writer, _ = stack.enter_context(running_cluster(tls=tls))
-        blocking = SyncClient(signed, key=writer)
-        stack.push_async_callback(asyncio.to_thread, blocking.close)
-        pair = await stack.enter_async_context(quorumcache_pair(signed, writer))
+
+        async def ours(storage: str) -> Side:
+            signed, writer, _ = stack.enter_context(running_cluster(tls=tls, storage=storage))
+            blocking = SyncClient(signed, key=writer)
+            stack.push_async_callback(asyncio.to_thread, blocking.close)
+            pair = await stack.enter_async_context(quorumcache_pair(signed, writer))
+            return Side(pair, (blocking.get, lambda key: blocking.set(key, VALUE)))
+
         yield {
-            "quorumcache": Side(pair, (blocking.get, lambda key: blocking.set(key, VALUE))),
+            "quorumcache": await ours("memory"),
             "Redis": await stack.enter_async_context(redis_side(place, 0)),
             "replicated Redis": await stack.enter_async_context(redis_side(tempfile.mkdtemp(dir=place), 3)),
+            "with SQLite": await ours("sqlite-power"),
             "etcd": await stack.enter_async_context(etcd_side(place)),
         }
