@@ -210,9 +210,9 @@ def _fields_hide_root(patches: Patches) -> None:
 )
 def _write_during_move_lost(patches: Patches) -> None:
     def make(read_root: Any) -> Any:
-        async def read(self: Any, slot: bytes, *, fences: bool = False) -> Any:
+        async def read(self: Any, slot: bytes, *, fences: bool = False, **more: bool) -> Any:
             if not fences:
-                vars(self)["root"] = await read_root(self, slot)
+                vars(self)["root"] = await read_root(self, slot, **more)
             return self.root
 
         return read

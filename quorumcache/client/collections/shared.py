@@ -173,7 +173,7 @@ class SharedHandle(Handle):
             return await write.in_fields()
         began_us, outcomes = now_us(), list[Outcome]()
         done: list[Outcome] = [Written(b"")] * len(write.changes or [None])
-        root = await self._read_root(root_slot)
+        root = await self._read_root(root_slot, with_base=write.changes is not None)
         try:
             for _ in range(_ATTEMPTS_MAX):
                 if self._is_root(root):
@@ -273,11 +273,11 @@ class SharedHandle(Handle):
         (found,) = await super()._read_many([self._probe_slot()])
         return generation_of(found.header) if found else b""
 
-    async def _read_root(self, slot: bytes, *, fences: bool = False) -> Found | Missed:
+    async def _read_root(self, slot: bytes, *, fences: bool = False, with_base: bool = False) -> Found | Missed:
         """Read the exact slot. With `fences`, make sure that an expired root does not return."""
         operations = self._operations
         for _ in range(_ROOT_READS_MAX):
-            outcome = await operations.read(slot)
+            outcome = await (self._read_with_base(slot) if with_base else operations.read(slot))
             if isinstance(outcome, Found):
                 return outcome
             if not isinstance(outcome, Missed):
@@ -287,6 +287,17 @@ class SharedHandle(Handle):
                 if not (fences and is_expired) or await self._collection().fence():
                     return outcome
         raise Unavailable("the nodes did not agree in time whether a Redis gateway has moved the key: try again")
+
+    async def _read_with_base(self, slot: bytes) -> Outcome:
+        """Read the exact slot. Find out meanwhile whether the key is new, which saves its first write a round trip."""
+        operations = self._operations
+        engine = await operations.open()
+        if engine.core.generations.knows(self._base):
+            return await operations.read(slot)
+        root, base = await operations.read_many([slot, self._probe_slot()])
+        if isinstance(root, Missed) and isinstance(base, Missed) and base.vouchers >= operations.configuration.q:
+            engine.core.generations.note_miss(self._base, now_us())
+        return root
 
     # --- the exact namespace ---
 

@@ -156,6 +156,15 @@ class Generations:
         """Forget the base of the key of `slot`."""
         self._known.pop(base_slot_of(slot), None)
 
+    def knows(self, slot: bytes) -> bool:
+        """Return whether the client remembers, reads or creates the base in `slot`."""
+        return slot in self._known or slot in self._learning or slot in self._creating
+
+    def note_miss(self, slot: bytes, now_us: int) -> None:
+        """Let a write create the key of the base `slot` without a read, because nodes have just vouched for a miss."""
+        if not self.knows(slot):
+            self._vacate(slot, now_us + self._context.configuration.grace_us)
+
     def route(self, writes: list[PendingWrite], now_us: int) -> list[list[PendingWrite]]:
         """Return the writes that can be proposed now, in units that must stay together. The others wait for a base."""
         ready: list[list[PendingWrite]] = []
