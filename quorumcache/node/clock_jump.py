@@ -46,7 +46,8 @@ class ClockJump:
     def _latest_promise_us(self) -> int:
         slots = self._running.node.slots
         votes = [] if slots.instances is None else [stamp_time(each.promised) for _, each in slots.instances.items()]
-        return max([slots.floor_max_us, *(promise.header.time_us for promise in slots.promises), *votes])
+        promises = [promise.header.time_us for promise in slots.promises]
+        return max(slots.floor_max_us, slots.register_barrier_us, *promises, *votes)
 
     def _floor_of_a_start_us(self) -> int:
         return self._running.configuration.first_floor_us(time.time_ns() // 1000)

@@ -28,7 +28,7 @@ def status_of(
     nodes = configuration.nodes
     in_use = {x.key: x.name for x in configuration.writers if x.status != "revoked"} | {x.key: x.name for x in nodes}
     # A start sets the floor 2 `max_skew` ahead. Only a clock that was set back leaves it further ahead.
-    ahead_us = slots.floor_max_us - now_us
+    ahead_us = max(slots.floor_max_us, slots.register_barrier_us) - now_us
     # A full node may never have room for all that its peers hold.
     is_catching_up = lifecycle.resumed and not slots.evicted_count
     status = {

@@ -24,7 +24,7 @@ from quorumcache.storage.progress import Progress
 
 #: Format 2 has the column `gone` in the table `shards`, and exact entries may share a batch (`granted_together`).
 #: In format 3, exact entries may be packed (`Held.packed`). Format 4 has checkpoints of keys with fields, separate
-#: floors for plain and exact entries, and lapsed locks. `upgrade` converts older databases.
+#: floors for plain and exact entries, lapsed locks, and the horizon. `upgrade` converts older databases.
 DATABASE_FORMAT: Final = 4
 #: Queries for values are padded to one of these sizes, so that only a few statements have to be prepared.
 _VALUES_COUNTS: Final = (1, 8, 64, 512)
@@ -33,6 +33,8 @@ _SUM_MASK: Final = (1 << 63) - 1
 _INSTANCES: Final = "CREATE TABLE IF NOT EXISTS instances (slot BLOB PRIMARY KEY, instance BLOB, crc INTEGER)"
 #: The limits of departed_shards.py. The table is made when it is first needed. Its row counts in `Totals.prepares`.
 _LIMITS: Final = "CREATE TABLE IF NOT EXISTS limits (id INTEGER PRIMARY KEY, limits BLOB, crc INTEGER)"
+#: `Slots.horizon_us`. The table is made when it is first needed.
+_HORIZON: Final = "CREATE TABLE IF NOT EXISTS horizon (id INTEGER PRIMARY KEY, time_us INTEGER)"
 #: The row of progress.py. A database that lacks the table gets it when it is opened.
 _PROGRESS: Final = "CREATE TABLE progress (database_id INTEGER, number INTEGER)"
 _TABLES: Final = (
@@ -91,7 +93,7 @@ class Totals(msgspec.Struct):
     """Counts and sums (modulo 2^63) that reveal missing rows.
 
     `entries_sum` adds up the `term` of each entry. `prepares` counts the rows of promises and instances, and
-    `prepares_sum` adds up their checksums.
+    `prepares_sum` adds up their checksums and the horizon.
     """
 
     entries: int = 0
@@ -214,6 +216,8 @@ class Change:
             count, total = self._instance_changes(journal, slots)
             prepares_count += count
             prepares_sum += total
+        self._slots, self._horizon_us = slots, slots.horizon_for(journal)
+        prepares_sum += self._horizon_us - slots.horizon_us
         more = (entries, entries_sum, prepares_count, prepares_sum)
         self._totals_before = totals
         self.totals = totals.plus(*more)
@@ -315,7 +319,8 @@ class Change:
     def is_empty(self) -> bool:
         """Whether no row changes."""
         entries = self._entries or self._entries_gone or self._released
-        return not (entries or self._changed or self._instances or self._instances_gone or self._shards)
+        promises = self._changed or self._horizon_us != self._slots.horizon_us
+        return not (entries or promises or self._instances or self._instances_gone or self._shards)
 
     @property
     def adds(self) -> bool:
@@ -353,11 +358,15 @@ class Change:
             many("DELETE FROM instances WHERE slot = ?", self._instances_gone)
         if self._shards:
             many("INSERT OR REPLACE INTO shards VALUES (?, ?, ?, ?, ?)", self._shards)
+        if self._horizon_us != self._slots.horizon_us:
+            database.execute(_HORIZON)
+            database.execute("INSERT OR REPLACE INTO horizon VALUES (1, ?)", (self._horizon_us,))
         if self.totals != self._totals_before:
             _write_totals(database, self.totals)
 
     def settle(self) -> None:
         """Update the tables in memory after the transaction succeeded."""
+        self._slots.horizon_us = self._horizon_us
         for row, prepare in self._changed.items():
             if prepare.promises:
                 self._prepares[row] = prepare
@@ -511,6 +520,13 @@ def read_limits(database: sqlite3.Connection) -> dict[int, int]:
             raise Damaged("the list of void rows is not what was written")
         limits = _limits_of(raw)
     return limits
+
+
+def read_horizon(database: sqlite3.Connection) -> int:
+    """Return the horizon, or 0 if there is none. The totals reveal a wrong one. Raises Damaged."""
+    if not database.execute("SELECT 1 FROM sqlite_master WHERE name = 'horizon'").fetchall():
+        return 0
+    return sum(time_us for _, time_us in _checked(database, "SELECT id, time_us FROM horizon", ()))
 
 
 def read_shards(database: sqlite3.Connection) -> Iterator[tuple[int, int, int, dict[bytes, int]]]:

@@ -312,7 +312,8 @@ class SqliteStorage:
                 raise Damaged("it has votes, but the configuration has no exact namespace")
             slots.instances.put_back(slot, instance)
             crcs.append(crc)
-        self._totals = rows.Totals().plus(count, total, len(crcs), sum(crcs))
+        slots.horizon_us = rows.read_horizon(database)
+        self._totals = rows.Totals().plus(count, total, len(crcs), sum(crcs) + slots.horizon_us)
         if self._totals != rows.read_totals(database):
             raise Damaged("rows are missing")
         # Nothing else would ever delete void rows, or batches that no entry uses.

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from quorumcache.core.node.store.held import Held
+from quorumcache.core.node.store.promises import Promises
 from quorumcache.core.node.store.slots import Slots
 from quorumcache.core.node.upkeep.recovery import Recovery
 from sim.mutants.base import Catalogue, Patches
@@ -152,13 +153,6 @@ def _restart_forgets_floors(patches: Patches) -> None:
     patches.wrap(Disk, "load", make)
 
 
-@add("3: after a restart, a barrier covers the promises that were not stored", fast=True, scenario="promise_lost")
-def _no_barrier_after_restart(patches: Patches) -> None:
-    def make(resume: Any) -> Any:
-        def mutant(self: Slots, now_us: int) -> None:
-            resume(self, now_us)
-            self.barrier_us = 0
-
-        return mutant
-
-    patches.wrap(Slots, "resume", make)
+@add("3: the horizon covers the promises that are not stored", fast=True, scenario="promise_lost")
+def _no_horizon(patches: Patches) -> None:
+    patches.set(Promises, "horizon_for", lambda self, journal: 0)

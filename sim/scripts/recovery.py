@@ -86,7 +86,7 @@ def taken_and_lost(director: Director) -> Iterator[int]:
 def promise_lost(director: Director) -> Iterator[int]:
     """A node grants a header and loses power. The writer then asks it for another header with the same stamp.
 
-    The promise was not stored. Without the barrier, both headers would get a certificate.
+    The promise was not stored. Without the horizon, both headers would get a certificate.
     """
     attacker, node = director.attacker, director.forgetful
     yield from director.write_first_entry()

@@ -37,7 +37,7 @@ class Disk:
         self.entries: dict[bytes, Held | None] = {}
         #: The stored values. A value may leave memory once it is stored here.
         self.values: dict[Held, bytes] = {}
-        self._rows = 0
+        self._rows = self._horizon_us = 0
         self.promises: dict[bytes, tuple[Promise, ...]] = {}
         self.instances: dict[bytes, Instance | None] = {}
         self.shards = {shard.number: slots.to_store(shard) for shard in slots.shards}
@@ -61,6 +61,7 @@ class Disk:
             before = {held for entries, *_ in self._before for held in entries.values() if held is not None}
             kept = before.union(held for held in self.entries.values() if held is not None)
             self.values = {held: salted for held, salted in self.values.items() if held in kept}
+        self._horizon_us = slots.horizon_us = slots.horizon_for(journal)
         for slot in journal.promises:
             self.promises[slot] = tuple(open_.get(slot, ()))
         for number, shard in journal.shards.items():
@@ -81,6 +82,7 @@ class Disk:
 
     def load(self, slots: Slots) -> None:
         """Put the stored state into new slots."""
+        slots.horizon_us = self._horizon_us
         for slot in sorted(self.entries):
             slots.put_back(slot, self.entries[slot])
         open_ = [

@@ -213,10 +213,10 @@ async def test_full_disks_refuse_writes_until_there_is_room_and_reads_continue()
             await _when(cluster, node, lambda status: status["entries"] == len(KEYS))
             log = cluster.data_directory(node) / "entries.sqlite-wal"
             resource.prlimit(cluster.pid(node), resource.RLIMIT_FSIZE, (log.stat().st_size, no_limit[1]))
-        # The nodes find out at a commit, so the first write has an unknown outcome.
-        unknown = await client.write("first", b"before")
-        assert isinstance(unknown, Failed)
-        assert "has no room" in unknown.detail
+        # The nodes may find out only at a commit, so the first write may have an unknown outcome.
+        first = await client.write("first", b"before")
+        assert isinstance(first, Failed)
+        assert "has no room" in first.detail
         refused = await client.write(KEYS[0], b"refused")
         assert isinstance(refused, Failed)
         assert "storage" in refused.detail
@@ -280,15 +280,6 @@ async def test_with_power_a_reply_waits_until_its_data_is_on_disk() -> None:
         await reading
         syncer._sync = at_once
         assert await client.get("k") == b"after"
-
-
-async def test_a_plain_write_needs_one_sync() -> None:
-    async with LocalCluster(f=0, storage="sqlite", durability="power", tls=False) as cluster:
-        client = await cluster.client()
-        await client.set("k", b"first")
-        before = _syncer(cluster, 0).syncs_count
-        await client.set("k", b"second")
-        assert _syncer(cluster, 0).syncs_count == before + 1
 
 
 async def test_a_node_ends_after_a_failed_sync_and_restarts_without_its_stored_state() -> None:

@@ -28,7 +28,7 @@ MUTANTS_BY_WORDS: Final = {
     "*Own digest*": ("no-change-is-enough", "copies-outlast-a-gap"),
     "*Quorum* (R)": ("one-denial-ignored",),
     "*Expiry* (R)": ("copies-never-expire",),
-    "*Barrier* (R)": ("no-barrier-after-restart",),
+    "*Horizon* (R)": ("no-horizon",),
     "**Old promises**": ("promises-never-age", "no-floor-on-promise-drop"),
     "`REVOKED`": ("commit-ignores-rights", "commit-rights-last"),
     "`stamp.time <= floor`": ("commit-below-floor", "recovering-counts", "evicted-does-not-count"),

@@ -588,3 +588,22 @@ def test_stored_limits_keep_their_format() -> None:
         database.execute("UPDATE limits SET limits = x'810264'")
         with pytest.raises(rows.Damaged):
             rows.read_limits(database)
+
+
+@pytest.mark.parametrize("moves", [False, True])
+def test_the_horizon_stands_in_for_promises_whatever_the_clock_says(tmp_path: Path, moves: bool) -> None:
+    home = Home(tmp_path / "a")
+    before = home.storage.transactions_count
+    for number in range(20):
+        home.put(number, commit=False)
+    assert home.storage.transactions_count == before + 1
+    latest_us = max(promise.header.time_us for promise in home.node.slots.promises)
+    if moves:
+        home.next(_replacing(FIRST))
+    crashed = home.killed("b")
+    home.storage.close()
+    found = crashed.resume()
+    crashed.storage.close()
+    assert found is not None
+    found.node.slots.resume(0)
+    assert found.node.slots.register_barrier_us >= latest_us

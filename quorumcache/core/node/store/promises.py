@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Sequence
+from typing import Final
 
 from quorumcache.core.config import Configuration
 from quorumcache.core.model import Header
@@ -20,6 +21,9 @@ from quorumcache.core.types.base import base_slot_of, generation_of, is_base_slo
 from quorumcache.core.types.checkpoints import (
     is_checkpoint_slot,
 )
+
+#: A longer step saves writes to the disk, but a node refuses prepares for that long after a quick restart.
+_HORIZON_STEP_US: Final = 500_000
 
 
 class Promises:
@@ -62,6 +66,10 @@ class Promises:
         self.shards = [Shard(i, floor_us, recovering) for i in range(configuration.shards)]
         #: No shard's floor is above this time. Most stamps are above it, so their shard need not be looked up.
         self.floor_max_us = floor_us
+        #: The stored horizon: no promise that storage has left out is later. Only storage sets it.
+        self.horizon_us = 0
+        #: The horizon at the node's start. Registers get no promise at or below this time.
+        self.register_barrier_us = 0
         self.promise_age_us = 2 * configuration.max_skew_us + configuration.op_time_us
 
     @property
@@ -78,8 +86,17 @@ class Promises:
         return self.types.get(slot[: 1 + slot[0]]) if self.types else None
 
     def stores_promises(self, slot: bytes) -> bool:
-        """Return whether storage keeps the slot's promises. The barrier of the next start covers all others (§3)."""
+        """Return whether storage keeps the slot's promises. The horizon covers all others (§3)."""
         return slot[: 1 + slot[0]] in self.types
+
+    def horizon_for(self, journal: Journal) -> int:
+        """Return the horizon that storage has to write with the changes in `journal`."""
+        horizon_us, open_ = self.horizon_us, self.open
+        for slot in journal.promises:
+            for promise in open_.get(slot, ()):
+                if promise.header.time_us > horizon_us and not self.stores_promises(slot):
+                    horizon_us = promise.header.time_us + min(self.configuration.max_skew_us, _HORIZON_STEP_US)
+        return horizon_us
 
     def place_of(self, slot: bytes) -> bytes:
         """Return the slot under which shards and memory list the key: its base if it has fields, otherwise `slot`."""

@@ -110,8 +110,8 @@ class Slots(Promises):
         self.end_recovery: Callable[[Shard], bool] | None = None
         self.evicted_count = 0
         self.reaped_count = 0
-        #: No key gets a promise at or below this time. A start with stored state sets it.
-        self.barrier_us = 0
+        #: Keys with fields get no promise at or below this time. A start with stored state sets it.
+        self.key_barrier_us = 0
         #: The base slots of the keys that have a `Wear`, and of some that no longer do.
         self.worn: dict[bytes, None] = {}
         self.rounds = Rounds(configuration)
@@ -454,8 +454,8 @@ class Slots(Promises):
                 self.instances.put_back(slot, instance)
         for number, floors in journal.floors.items():
             # A key that was put back has lost its barrier. The raised floor covers that barrier, but is about to go
-            # back down. So keep its time in `barrier_us`, which applies to all keys.
-            self.barrier_us = max(self.barrier_us, self.shards[number].floor_us if self.types else 0)
+            # back down. So keep its time in `key_barrier_us`, which applies to all keys with fields.
+            self.key_barrier_us = max(self.key_barrier_us, self.shards[number].floor_us if self.types else 0)
             shard = self.shards[number]
             shard.floor_us, shard.lag_us, shard.exact_floor_us = floors
         journal.clear_undone()
@@ -545,8 +545,9 @@ class Slots(Promises):
 
     def resume(self, now_us: int) -> None:
         """Continue with the stored state after a start. The node may have missed messages."""
-        # This barrier stands in for the barriers of keys and the promises for registers, which are not stored.
-        self.barrier_us = now_us + 2 * self.configuration.max_skew_us
+        self.register_barrier_us = self.horizon_us
+        # This barrier stands in for those of all keys, which are not stored.
+        self.key_barrier_us = now_us + 2 * self.configuration.max_skew_us
         # Promises start to age again, so that the node has time to ask other nodes about them.
         for promise in self.promises:
             promise.recorded_us = now_us
@@ -565,8 +566,8 @@ class Slots(Promises):
         assert (self.values is None) == (old.values is None), "both have their values in the same place"
         self.current, self.keys, self.journal, self.frozen = old.current, old.keys, old.journal, old.frozen
         self.open, self.promises, self.promised_in_key = old.open, old.promises, old.promised_in_key
-        self._reap, self._reap_max, self.barrier_us = old._reap, old._reap_max, old.barrier_us
-        self.worn = old.worn
+        self._reap, self._reap_max, self.key_barrier_us = old._reap, old._reap_max, old.key_barrier_us
+        self.worn, self.horizon_us, self.register_barrier_us = old.worn, old.horizon_us, old.register_barrier_us
         for key in map(self.keys.get, self.worn) if self.rounds.length_us != old.rounds.length_us else ():
             if key is not None and key.wear is not None:
                 key.wear.forget_until(key.newest_us)
