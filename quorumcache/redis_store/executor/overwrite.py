@@ -73,9 +73,10 @@ class Overwrite(Batch):
             (change, header, salted, now_us), self._made, (slot,) = self._made, None, self._names
             if type(decided := outcomes[0]) is Decided:
                 return self._written(decided, salted)
-            # A repeated commit needs the view, and recognises the first one by its salt.
+            # A repeated commit needs the view, and recognises the first one by its salt and expiry.
             if (view := self._try_alone(record_of(header, salted), now_us)) is not None:
                 self._has_proposed, view.salts[slot] = True, change.salt
+                view.roots[slot] = view.root(slot)._replace(expires_at_us=change.expires_at_us)
         return super().set_result(outcomes)
 
     def _written(self, decided: Decided, replaced: bytes) -> None:

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import random
+from time import time_ns
 from typing import Any
 
 import pytest
@@ -15,6 +17,7 @@ from quorumcache.gateway.redis import RedisGateway
 from quorumcache.gateway.redis.execution import jobs
 from quorumcache.gateway.redis.state.departures import Departures
 from quorumcache.gateway.redis.state.messaging.notifications import Notifications
+from quorumcache.redis_store.database import Database
 from quorumcache.redis_store.executor.batch import Batch
 from quorumcache.redis_store.executor.eviction import Eviction
 from quorumcache.redis_store.executor.overwrite import Overwrite
@@ -111,3 +114,6 @@ async def test_an_unknown_outcome_is_reported_or_found_out(
         monkeypatch.setattr(Eviction, "expects_room", True)  # The batch then repeats its commit.
         assert await r.set("unsure", "newer", ex=1000)
         assert await r.get("unsure") == b"newer"
+        expiries_us = itertools.count(time_ns() // 1000 + 10**9, 1000)
+        monkeypatch.setattr(Database, "default_expiry_us", lambda _: next(expiries_us))
+        assert await r.set("unsure", "with the namespace's time to live")
