@@ -235,7 +235,7 @@ class Generations:
             return
         if isinstance(outcome, Found):
             assert outcome.entry is not None
-            self._found(slot, outcome.entry, writes, now_us)
+            self._found(slot, outcome.entry, writes, read.began_us, now_us)
             return
         self._known.pop(slot, None)
         if not isinstance(outcome, Missed):
@@ -247,7 +247,9 @@ class Generations:
                     context.finish_write(write, outcome)
             return
         for write in filterfalse(_may_create, writes):
-            if write.slot == slot or outcome.vouchers > context.configuration.f:
+            if write.began_us > read.began_us:
+                self._later(write, now_us, is_news=True)  # The key may have been created before the write began.
+            elif write.slot == slot or outcome.vouchers > context.configuration.f:
                 context.finish_write(write, outcome)
             else:
                 write.reason = _DISAGREEMENT
@@ -267,13 +269,15 @@ class Generations:
         for write in writes:
             context.make_ready(write)
 
-    def _found(self, slot: bytes, base: Entry, writes: list[FieldWrite], now_us: int) -> None:
-        """Go on with `writes`, after a read has found the live `base`."""
+    def _found(self, slot: bytes, base: Entry, writes: list[FieldWrite], read_us: int, now_us: int) -> None:
+        """Go on with `writes`, after a read that began at `read_us` has found the live `base`."""
         self.remember(base)
         generation, ready, refused = generation_of(base.header), list[FieldWrite](), list[FieldWrite]()
         for write in writes:
             refused_us = now_us if write.committed == generation else write.tried_us
-            if _is_for_another(write, generation):
+            if _is_for_another(write, generation) and write.began_us > read_us:
+                self._later(write, now_us, is_news=True)
+            elif _is_for_another(write, generation):
                 self._context.finish_write(write, Missed(0))
             elif write.tried == generation and _may_create(write) and refused_us >= self.patient_until_us(write):
                 write.tried = b""
