@@ -27,13 +27,14 @@ from quorumcache.core.node.upkeep.anti_entropy import AntiEntropy
 from quorumcache.net.pings import Pings
 from quorumcache.node.job_tasks import JobTasks
 from quorumcache.storage.directory import RUNNING, Directory
+from quorumcache.storage.progress import Progress, why_behind
 from quorumcache.testing.byzantine import Behaviour
 from quorumcache.wire import codec, handshake, keys
 from sim.product.environment import FastKey
 from sim.product.network import Network, Socket
 from sim.product.plan import OP_TIME_US, step_of
 from sim.product.process import Process
-from sim.world.disk import StateOnDisk
+from sim.world.disk import Disk, StateOnDisk
 from sim.world.key_record import SealMemory
 
 #: Twice as long as in a real node, because most of a run is idle time.
@@ -66,6 +67,17 @@ class Machine:
     def wipe(self) -> None:
         """Lose the stored entries. The key and its record stay."""
         self.state.disk, self.was_wiped = None, True
+
+    def copy_of_disk(self) -> tuple[Disk, Progress]:
+        """Return the stored state, for `roll_back` in the same epoch."""
+        assert self.state.disk is not None
+        return self.state.disk.copy(), self.state.progress
+
+    def roll_back(self, copy: tuple[Disk, Progress]) -> None:
+        """Put back an earlier state of the disk. The node's real rule decides whether that counts."""
+        self.state.disk, stored = copy
+        if why_behind(stored, self.state.progress):
+            self.wipe()
 
     def reboot(self, data_directory: Path) -> None:
         """Come back after a power cut. The node's real rule decides whether its stored state still counts."""

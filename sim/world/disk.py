@@ -5,6 +5,7 @@ A power failure can lose the last writes. The rest then does not count as stored
 
 from __future__ import annotations
 
+import copy
 import random
 from collections import OrderedDict, deque
 from collections.abc import Callable
@@ -18,6 +19,7 @@ from quorumcache.core.node.store.journal import Journal
 from quorumcache.core.node.store.slots import Slots, StoredShard
 from quorumcache.core.node.store.values import Values
 from quorumcache.errors import DiskFailed
+from quorumcache.storage.progress import Progress
 
 #: A power failure loses at most this many of the last writes.
 LOST_MAX: Final = 32
@@ -71,6 +73,12 @@ class Disk:
             self.instances[slot] = None if instance is NONE else instance
         journal.clear()
 
+    def copy(self) -> Disk:
+        """Return a copy that later writes do not change."""
+        other = copy.copy(self)
+        vars(other).update({name: copy.copy(table) for name, table in vars(self).items()})
+        return other
+
     def lose(self, count: int) -> None:
         """Simulate a power failure: undo the last `count` writes, but at most LOST_MAX."""
         for _ in range(min(count, len(self._before))):
@@ -112,6 +120,8 @@ class StateOnDisk:
         self.disk: Disk | None = None
         #: If True, the next move to another epoch fails.
         self.refuses_move = False
+        #: The note beside the node's key: the number of its latest disk, and how often it has written to that.
+        self.progress = Progress(0, 0)
         self._cold = cold
         #: The digest of the configuration that the stored state belongs to.
         self._digest = b""
@@ -131,7 +141,9 @@ class StateOnDisk:
     def write(self, node: Node, journal: Journal) -> None:
         if self.disk is None:
             self.disk, self._digest = Disk(node.slots), node.configuration.digest
+            self.progress = Progress(self.progress.database_id + 1, 0)
         self.disk.write(journal, node.slots)
+        self.progress = Progress(self.progress.database_id, self.progress.transaction + 1)
         values, draw = node.slots.values, self._cold
         if values is not None and draw is not None and draw.random() < 0.5:
             for pool in node.slots.memory.pools:

@@ -13,6 +13,7 @@ from sim.product.workloads import (
     cached,
     collections,
     commands,
+    disks,
     expiries,
     former,
     full,
@@ -25,6 +26,7 @@ from sim.product.workloads import (
     maps,
     plain,
     queues,
+    removal,
     revocation,
     skew,
     strings,
@@ -54,4 +56,6 @@ WORKLOADS: Final[dict[str, Callable[[Stage], Coroutine[Any, Any, None]]]] = {
     "lasting": lasting.run,
     "former": former.run,
     "wear": wear.run,
+    "disks": disks.run,
+    "removal": removal.run,
 }

@@ -38,6 +38,8 @@ CHECKERS = {
     "plain": {"plain-keys"},
     "former": {"former-keys"},
     "wear": {"worn-keys"},
+    "disks": {"old-disks"},
+    "removal": {"removed-namespace"},
     "lasting": {"lasting-data"},
     "strings": {"linearizable", "pages-whole", "pages-freed"},
 }
