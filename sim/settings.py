@@ -147,6 +147,11 @@ SCRIPT_NEEDS: Final = {
     "half_written": Needs("exact"),
     "replaced_sibling": Needs("siblings"),
     "promise_lost": Needs(),
+    "base_held_back": Needs("map", keeps_state=True),
+    "base_at_absent_nodes": Needs("map", keeps_state=True),
+    "deletion_at_one_node": Needs("map", keeps_state=True),
+    "revoked_while_behind": Needs("map", epochs=True, keeps_state=True),
+    "revoked_while_behind_exact": Needs("exact", epochs=True, keeps_state=True),
 }
 
 

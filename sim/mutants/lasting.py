@@ -6,6 +6,7 @@ from typing import Any
 
 from quorumcache.core.client.fields import full_read
 from quorumcache.core.node import fields
+from quorumcache.core.node.store.own_floors import OwnFloors
 from quorumcache.core.node.store.slots import Slots
 from quorumcache.core.node.upkeep import catch_up
 from quorumcache.core.node.upkeep.leftovers import Leftovers
@@ -67,3 +68,33 @@ def _lack_vouches(patches: Patches) -> None:
 @add("6, commit 6: a node confirms no field while a later base is open", scenario="created_twice")
 def _contested_field_confirmed(patches: Patches) -> None:
     patches.set(fields, "is_contested", lambda node, header: False)
+
+
+@add("6, commit 7: a late base needs f+1 holders", scenario="base_held_back")
+def _late_base_taken(patches: Patches) -> None:
+    patches.set(fields, "is_late_base", lambda node, header, now_us: False)
+
+
+@add("8, rule 11: a node gives up a generation that q peers refuse as late", scenario="base_at_absent_nodes")
+def _late_base_kept(patches: Patches) -> None:
+    patches.set(catch_up.CatchUp, "_outlived", lambda self, slot, peer: None)
+
+
+@add("7, floor 6: a node keeps the end of a key until 2f peers have it", scenario="deletion_at_one_node")
+def _reaps_before_peers_fetch(patches: Patches) -> None:
+    patches.set(catch_up.CatchUp, "_keep_for_peer", lambda self, slot: None)
+
+
+@add("7, floor 6: a comparison before the arrival of a key's end does not count", scenario="deletion_at_one_node")
+def _late_deletion_reaped_at_once(patches: Patches) -> None:
+    patches.wrap(Slots, "_place", lambda place: lambda self, slot, held, end_min_us=0: place(self, slot, held))
+
+
+@add("7, floor 8: a revocation raises the plain floor only after catching up", scenario="revoked_while_behind")
+def _revocation_raises_plain_floor(patches: Patches) -> None:
+    patches.set(OwnFloors, "_has_caught_up", lambda self, shard, time_us, is_exact: not is_exact)
+
+
+@add("7, floor 8: a revocation raises the exact floor only after catching up", scenario="revoked_while_behind_exact")
+def _revocation_raises_exact_floor(patches: Patches) -> None:
+    patches.set(OwnFloors, "_has_caught_up", lambda self, shard, time_us, is_exact: is_exact)

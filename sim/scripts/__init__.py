@@ -8,7 +8,19 @@ from __future__ import annotations
 
 from typing import Final
 
-from sim.scripts import abandoned, clocks, epochs, exact, exact_epochs, fields, joining, lasting, losses, recovery
+from sim.scripts import (
+    abandoned,
+    clocks,
+    epochs,
+    exact,
+    exact_epochs,
+    fields,
+    joining,
+    lasting,
+    losses,
+    recovery,
+    unfinished,
+)
 
 #: Each script is a generator that takes a `Director`. Each `yield` is a wait in microseconds.
 SCRIPTS: Final = {
@@ -69,5 +81,10 @@ SCRIPTS: Final = {
         abandoned.half_written,
         fields.replaced_sibling,
         recovery.promise_lost,
+        unfinished.base_held_back,
+        unfinished.base_at_absent_nodes,
+        unfinished.deletion_at_one_node,
+        unfinished.revoked_while_behind,
+        unfinished.revoked_while_behind_exact,
     )
 }

@@ -87,5 +87,8 @@ def picture(slots: Slots) -> dict[str, Any]:
             for key, open_ in sorted(slots.open.items())
             if slots.stores_promises(key)
         },
-        "shards": [(shard.floor_us, shard.recovering, shard.gone.copy()) for shard in slots.shards],
+        "shards": [
+            (x.floor_us, x.recovering, x.gone.copy() if slots.state_of(x) else slots.own_floors.above_floors(x))
+            for x in slots.shards
+        ],
     }

@@ -35,7 +35,7 @@ _REFUSALS: Final = {
 _COMMIT_REFUSALS: Final = {
     m.REVOKED: "has revoked the writer",
     m.RECOVERING: _REFUSALS[m.SILENT],
-    m.ORPHAN: "does not rely on the signatures of former nodes",
+    m.ORPHAN: "takes this old entry only if other nodes hold it",
     m.COMMIT_FULL: _REFUSALS[m.FULL],
 }
 _REJECTIONS: Final = {

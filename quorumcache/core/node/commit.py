@@ -101,9 +101,10 @@ def commit_bundle(
 def offer(node: NodeState, header: Header, held: Held, now_us: int, *, is_urgent: bool = False) -> int:
     """Do the same as `store` for an entry that only its certificate speaks for.
 
-    An orphan is not even confirmed as outdated, because a reader would count that and return it.
+    An orphan is not even confirmed as outdated, because a reader would count that and return it. A late base
+    needs f+1 holders too.
     """
-    if node.verifier.is_orphan(held.batch.certificate, held.position):
+    if node.verifier.is_orphan(held.batch.certificate, held.position) or fields.is_late_base(node, header, now_us):
         before = node.slots.current.get(header.slot)
         if (before is None or before.digest != held.digest) and not node.configuration.is_revoked(header.writer):
             node.orphans.add(header.slot, is_urgent=is_urgent)
@@ -136,7 +137,7 @@ def store(node: NodeState, header: Header, held: Held, now_us: int) -> int:
             return m.OK
     elif header.time_us <= slots.floor_max_us:
         shard = slots.shard(slot)
-        if header.time_us <= shard.plain_floor_us and not any(
+        if header.time_us <= slots.floor_of(slot) and not any(
             p.header.digest == held.digest for p in slots.open.get(slot, ())
         ):
             if slots.frozen and slot in slots.open:

@@ -319,7 +319,7 @@ def _keeps_out(node: NodeState, instances: Instances, header: Header, held: Held
         return False  # The node has forgotten nothing in the slot that is later than its lock.
     if _is_passed_over(instances, header, held):
         return True
-    return header.time_us <= node.slots.shard(header.slot).exact_floor_us and not is_open(instances, header, now_us)
+    return header.time_us <= node.slots.exact_floor_of(header.slot) and not is_open(instances, header, now_us)
 
 
 def _is_passed_over(instances: Instances, header: Header, held: Held) -> bool:
@@ -386,7 +386,8 @@ def report(node: NodeState, request: m.ExactReport, now_us: int) -> m.Reply:
         if held is not None:
             slots.value_of(held)  # Load the value only if the entry is on this page.
         items.append(m.ExactHeld(entry, locked))
-    return m.ExactReportReply(request.id, now_us, shard.exact_floor_us, items, len(items) < len(names))
+    floor_us = node.slots.own_floors.reported_us(shard, is_exact=True)
+    return m.ExactReportReply(request.id, now_us, floor_us, items, len(items) < len(names))
 
 
 def signed_bytes(signed: tuple[Grant, ...]) -> int:

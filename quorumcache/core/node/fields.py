@@ -84,11 +84,11 @@ def refusal_of(node: NodeState, kind: FieldType, wanted: Promise, now_us: int) -
             return m.Refusal(position, m.GENERATION, 0, key.base.entry())
     elif (
         (generation != stamp or slot != base_slot)
-        and stamp_time(generation) <= shard.plain_floor_us
+        and stamp_time(generation) <= slots.floor_of(slot)
         and not any(p.header.stamp == generation and not p.header.metadata for p in slots.open.get(base_slot, ()))
     ):
         # The node can never store this generation: it is below the floor, and its base is not promised.
-        return m.Refusal(position, m.GENERATION, shard.plain_floor_us, None, "the key's generation is gone here")
+        return m.Refusal(position, m.GENERATION, slots.floor_of(slot), None, "the key's generation is gone here")
     if slot == base_slot and generation == stamp and header.kind != DELETE:
         refusal = _refusal_to_begin(node, wanted, key, now_us)
         if refusal is not None:
@@ -196,6 +196,23 @@ def is_contested(node: NodeState, header: Header) -> bool:
     return not all(promise.is_withdrawn for promise in _later_bases(node, header))
 
 
+def is_late_base(node: NodeState, header: Header, now_us: int) -> bool:
+    """Return whether `header` is the base of a creation that is over, and would end fields that were written since.
+
+    That creation may have failed, and those fields may be acknowledged (§6, commit 7).
+    """
+    key = node.slots.keys.get(header.slot)
+    if key is None or header.kind == DELETE or key.is_given_up or not _is_live(key, now_us):
+        return False
+    generation = generation_of(header.raw)
+    if generation <= key.generation:
+        return False
+    time_us = stamp_time(generation)
+    promise = next((each for each in node.slots.open.get(header.slot, ()) if each.header.stamp == generation), None)
+    is_over = time_us < now_us - node.configuration.op_time_us if promise is None else promise.is_withdrawn
+    return is_over and any(held.time_us > time_us for held in key.fields.values())
+
+
 def _is_live(key: Key, now_us: int) -> bool:
     """Return whether the key is neither deleted nor expired, by the node's clock."""
     expires_at_us = header_expires_at(key.base.header)
@@ -213,7 +230,7 @@ def store(node: NodeState, kind: FieldType, header: Header, held: Held, now_us: 
     generation = rank[:GENERATION_BYTES]
     if key is None:
         shard = slots.shard(slot)
-        if stamp_time(generation) <= shard.plain_floor_us and not (
+        if stamp_time(generation) <= slots.floor_of(slot) and not (
             slot == base_slot
             and generation == stamp
             and any(p.header.digest == held.digest for p in slots.open.get(slot, ()))

@@ -74,8 +74,9 @@ def report(node: NodeState, request: m.Report, now_us: int) -> m.Reply:
     page, more, partial = page_of(
         node.slots, shard, request.after, m.REPORT_ENTRIES_MAX, m.REPLY_VALUES_BYTES_MAX, request.since_us
     )
-    # A node that joins also takes exact entries from its second report.
-    floor_us = shard.floor_us if request.since_us and node.slots.instances is not None else shard.plain_floor_us
+    floor_us = node.slots.own_floors.reported_us(shard, is_exact=False)
+    if request.since_us and node.slots.instances is not None:
+        floor_us = shard.floor_us  # A node that joins also takes exact entries from its second report.
     return m.ReportReply(request.id, now_us, floor_us, [node.slots.entry_of(held) for held in page], more, partial)
 
 

@@ -230,7 +230,7 @@ class FullKeyRead(Operation):
             self._leave_banned(tuple(self._tally.answers))
 
     def _doubt(self, digest: bytes, node: int) -> None:
-        """Count that `node` lacks an orphan. If q nodes do, it is not complete, and the views with it are dropped."""
+        """Count that `node` lacks an orphan or late base. If q nodes do, it is not complete: drop its views."""
         doubters = self._doubters.setdefault(digest, set())
         doubters.add(node)
         if len(doubters) >= self._tally.needed and digest not in self._banned:
@@ -519,7 +519,7 @@ class FullKeyRead(Operation):
             if code == m.REVOKED:
                 self._ban(digest, node)
                 self._relay.fetch(node)
-            elif code == m.ORPHAN and self._context.is_orphan(self._pool[digest]):
+            elif code == m.ORPHAN and (request_id == self._base_id or self._context.is_orphan(self._pool[digest])):
                 self._doubt(digest, node)
                 self._unanswered.add((request_id, node))  # The node asks its peers, and may confirm later.
         if all(code in (m.OK, m.EVICTED, m.OTHER, m.REVOKED) for code in reply.codes):

@@ -187,8 +187,8 @@ class Shard:
         self.recovering = recovering
         # A dict keeps its order. The order of a set would depend on the interpreter's hash seed.
         self.slots: dict[bytes, None] = {}
-        #: Slot -> stamp time, for entries of revoked writers that were dropped before the shard recovered. The node may
-        #: have confirmed them, so it takes nothing older from reports. Storage keeps this with the shard's floor.
+        #: Slot -> its own floor: the time of an entry that an epoch dropped before the node had recovered or caught up.
+        #: The node may have confirmed that entry, so it takes nothing older. Storage keeps this with the shard's floor.
         self.gone: dict[bytes, int] = {}
         #: The cached checksum for anti-entropy. Each change of the shard clears it.
         self.sum = b""

@@ -117,7 +117,7 @@ class Instances:
     def floor_in(self, slot: bytes) -> int:
         """Return the time up to which the empty `slot` takes no entry from a peer."""
         open_from_us = self.get(slot).open_from_us
-        return open_from_us - 1 if open_from_us else self._slots.shard(slot).exact_floor_us
+        return open_from_us - 1 if open_from_us else self._slots.exact_floor_of(slot)
 
     def notes_of(self, shard: Shard) -> dict[bytes, int]:
         """Return what storage has to keep about the exact slots of `shard`, beside its floor and state."""

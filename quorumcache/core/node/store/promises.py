@@ -102,6 +102,11 @@ class Promises:
         """Return the slot under which shards and memory list the key: its base if it has fields, otherwise `slot`."""
         return slot if self.type_of(slot) is None else base_slot_of(slot)
 
+    def exact_floor_of(self, slot: bytes) -> int:
+        """Return the exact floor of the slot's shard, or the slot's own floor if that is higher."""
+        shard = self.shard(slot)
+        return max(shard.exact_floor_us, shard.gone.get(slot, 0))
+
     def _note_floors(self, shard: Shard) -> None:
         if self.journal is not None:
             self.journal.shards[shard.number] = shard

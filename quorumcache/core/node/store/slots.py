@@ -41,6 +41,7 @@ from quorumcache.core.node.store.memory import (
     Pool,
     unpacked_cost,
 )
+from quorumcache.core.node.store.own_floors import OwnFloors
 from quorumcache.core.node.store.promises import Promises
 from quorumcache.core.node.store.tombstones import BURIED_BYTES, Buried, graves_of
 from quorumcache.core.node.store.values import HOT_OVERHEAD_BYTES, USES_OVERHEAD_BYTES, Values
@@ -102,6 +103,7 @@ class Slots(Promises):
         self.instances: Instances | None = None
         if configuration.exact_prefixes:
             self.instances = Instances(self, configuration.exact_prefixes, silent=recovering)
+        self.own_floors = OwnFloors(self, self.instances)
         #: None unless some keys belong to shards that the node has left. No shard in `shards` lists these keys.
         self.departure: Departure | None = None
         #: The shards that were recovering when an epoch accepted a loss. Their recovery may end without q reports.
@@ -260,7 +262,8 @@ class Slots(Promises):
             self.shard(slot).slots[slot] = None
         if keyed:
             self._place_in_key(slot, place, held)
-        self._place(slot, held)
+        # Only comparisons after this moment can show that peers have the end of a key too (§7, rule 6).
+        self._place(slot, held, now_us - self.promise_age_us + 1 if keyed else 0)
         if not (keyed and is_checkpoint_slot(slot)):
             self.feed.note(held.header)
         return True
@@ -275,12 +278,12 @@ class Slots(Promises):
             return 0
         return sum(map(self.cost_of, key.fields.values()))
 
-    def _place(self, slot: bytes, held: Held) -> None:
+    def _place(self, slot: bytes, held: Held, end_min_us: int = 0) -> None:
         self._enter(slot, held)
         if held.batch.certificate.ballot == PACKED and type(held) is Held and held.header[KIND_AT] == DELETE:
             self.graveyard.waiting[slot] = None
         elif needs_reaping(held.header) and (self.type_of(slot) is None or is_base_slot(slot)):
-            self.schedule_reap(slot, held.stamp, max(header_expires_at(held.header), held.time_us))
+            self.schedule_reap(slot, held.stamp, max(header_expires_at(held.header), held.time_us, end_min_us))
 
     def _place_in_key(self, slot: bytes, base_slot: bytes, held: Held) -> None:
         """Make `held` the base or a field of its key. Remove the fields that a new generation ends."""
@@ -361,8 +364,9 @@ class Slots(Promises):
     def floor_of(self, slot: bytes) -> int:
         """Return the time up to which the node may have forgotten an entry of `slot`."""
         if self.instances is not None and self.instances.of(slot):
-            return min(self.shard(slot).exact_floor_us, self.instances.floor_in(slot))
-        return self.shard(slot).plain_floor_us
+            return min(self.exact_floor_of(slot), self.instances.floor_in(slot))
+        shard = self.shard(slot)
+        return max(shard.plain_floor_us, shard.gone.get(self.place_of(slot), 0)) if shard.gone else shard.plain_floor_us
 
     def give_up(self, slot: bytes) -> None:
         """Treat a leftover like an expired key: plan to reap it, and let a new generation begin meanwhile."""
@@ -522,8 +526,7 @@ class Slots(Promises):
     def to_store(self, shard: Shard) -> StoredShard:
         """Return all that storage keeps of a shard beside its entries. `put_back_shard` takes it again."""
         state = self.state_of(shard)
-        # State 0 means that the shard has recovered. Nothing reads `gone` then.
-        gone = shard.gone.copy() if state else {}
+        gone = shard.gone.copy() if state or not shard.gone else self.own_floors.above_floors(shard)
         if self.instances is not None:
             gone.update(self.instances.notes_of(shard))
         return shard.floor_us, state | shard.lag_us << _FLAG_BITS, gone
@@ -536,7 +539,7 @@ class Slots(Promises):
         """End a shard's recovery."""
         super().activate(shard)
         if not self.is_behind(shard.number):
-            shard.gone.clear()
+            shard.gone = self.own_floors.above_floors(shard)
 
     @property
     def behind(self) -> list[int]:
@@ -611,6 +614,7 @@ class Slots(Promises):
             if state & 4:
                 self.instances.joining.add(number)
         self.floor_max_us = max(self.floor_max_us, floor_us)
+        self.own_floors.follow(shard)
 
     def _release(self, held: Held, slot: bytes) -> None:
         """Stop counting an entry that is no longer current."""
@@ -781,6 +785,7 @@ class Slots(Promises):
         waiting: list[tuple[int, bytes, bytes]] = []
         if self.frozen:
             return 0
+        self.own_floors.tick()
         self.bury(now_us, 2 * count_max)
         self._review_overdue(4 * count_max)
         while reaped < count_max and looks < 4 * count_max and self._reap and self._reap[0][0] < now_us:

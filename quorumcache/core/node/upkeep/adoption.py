@@ -1,4 +1,4 @@
-"""Takes entries and locks whose certificates are orphans, if more than f peers hold them (§9, former keys)."""
+"""Takes orphaned entries and locks (§9, former keys), and late bases (§6), if more than f peers hold them."""
 
 from __future__ import annotations
 

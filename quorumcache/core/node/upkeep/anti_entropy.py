@@ -12,7 +12,7 @@ from collections import deque
 from typing import Final
 
 from quorumcache.core import messages as m
-from quorumcache.core.model import Entry, Malformed, header_slot, slot_parts
+from quorumcache.core.model import Entry, Malformed, header_slot, parse_header, slot_parts
 from quorumcache.core.node import commit
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.reports import RECOVERING_SUM, SUM_BYTES, SUM_WORK_MAX, sum_of
@@ -171,6 +171,7 @@ class AntiEntropy:
             self._taken = self._useless = self._wasted_bytes = 0
             self._leaves_out = False
             self._wanted_in.clear()
+            self._catch_up.begin_round(peer)
             if self.exact is not None:
                 self.exact.begin_round(peer, now_us)
             return
@@ -306,14 +307,14 @@ class AntiEntropy:
                     self._store(answer.entry, slot, now_us)
         elif isinstance(request, m.Outline) and isinstance(reply, m.OutlineReply):
             if reply.base is not None:
-                self._store(reply.base, request.slot, now_us)
+                self._store_of_key(reply.base, request.slot, now_us)
                 for entry in reply.entries:
-                    self._store(entry, None, now_us)
+                    self._store_of_key(entry, None, now_us)
                 self._want_buckets(request.slot, reply.buckets)
                 self._want_checkpoint(request.slot, reply, now_us)
         elif isinstance(request, m.Fields) and isinstance(reply, m.FieldsReply):
             for entry in reply.entries:
-                self._store(entry, None, now_us)
+                self._store_of_key(entry, None, now_us)
         else:
             # The reply is a rejection, or does not fit the request.
             if isinstance(request, m.ShardSums):
@@ -428,6 +429,11 @@ class AntiEntropy:
                 self._requests[request.id] = request
                 self._send(self._peer, request)
 
+    def _store_of_key(self, entry: Entry, slot: bytes | None, now_us: int) -> None:
+        """Do the same as `_store` for a base or field of this round's peer."""
+        self._store(entry, slot, now_us)
+        self._catch_up.shown(self._peer, parse_header(entry.header), self._began_us)
+
     def _store(self, entry: Entry, slot: bytes | None, now_us: int) -> None:
         """Verify an entry, and store it by the rules of commit. Raises Malformed."""
         node = self.node
@@ -441,7 +447,9 @@ class AntiEntropy:
         if before is not None and before.digest == header.digest:
             return
         code = commit.offer(node, header, held_of(node, header, entry), now_us)
-        if code in (m.COMMIT_FULL, m.ORPHAN) and not node.configuration.is_exact(header.slot):
+        # No floor keeps a late base out, because the node has the key.
+        is_orphan = code == m.ORPHAN and node.verifier.is_orphan(entry.certificate, entry.position)
+        if (code == m.COMMIT_FULL or is_orphan) and not node.configuration.is_exact(header.slot):
             number = node.configuration.shard_of(header.slot)  # The node has not caught up on this shard.
             self._listed.pop(number, None)
             self._fetching.pop(number, None)

@@ -6,11 +6,17 @@ They show up to which time a node has caught up on a shard, and which of its key
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
+from typing import Final
 
-from quorumcache.core.model import TIME_US_MAX, header_is_delete
+from quorumcache.core.model import TIME_US_MAX, Header, header_is_delete, stamp_time
 from quorumcache.core.node.fences import reached_by
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.reports import time_at
+from quorumcache.core.node.store.instances import ended_at_us
+from quorumcache.core.types.base import base_slot_of, generation_of, is_base_slot, rank_of
+
+#: The most late bases that are noted for one peer. Further ones are found again in a later round.
+_OUTLIVED_MAX: Final = 1024
 
 
 class CatchUp:
@@ -18,22 +24,63 @@ class CatchUp:
 
     def __init__(self, node: Node, numbers: Iterable[int]) -> None:
         self._node = node
-        #: Shard -> peer -> when the last complete comparison began.
+        #: Shard -> peer -> the time that the last complete comparison reaches.
         self._compared_us: dict[int, dict[int, int]] = {number: {} for number in numbers}
         #: Shard -> peer -> the node's keys that the peer's last list lacked.
         self._lacked: dict[int, dict[int, set[bytes]]] = {}
+        #: Shard -> the earliest deletion or expiry of a key that the present round's peer has yet to fetch.
+        self._unspread_us: dict[int, int] = {}
+        #: Peer -> the slots and generations of the node's keys that the peer refuses as late bases.
+        self._outlived_at: dict[int, set[tuple[bytes, bytes]]] = {}
         for number in self._compared_us:
             shard = node.slots.shards[number]
             if shard.caught_up_us == TIME_US_MAX:
                 shard.caught_up_us = 0
 
+    def begin_round(self, peer: int) -> None:
+        """Make room for the notes of a round with `peer`."""
+        if len(self._outlived_at.get(peer, ())) == _OUTLIVED_MAX:
+            del self._outlived_at[peer]
+        self._unspread_us.clear()
+
+    def shown(self, peer: int, header: Header, began_us: int) -> None:
+        """Note that `peer` held the verified `header` after `began_us`. That matters if the node's key ranks higher."""
+        slots, base_slot = self._node.slots, base_slot_of(header.slot)
+        key = slots.keys.get(base_slot)
+        if key is None:
+            return
+        generation = generation_of(header.raw)
+        if is_base_slot(header.slot):
+            if rank_of(header.raw) < rank_of(key.base.header) and (key.is_deleted or generation == key.generation):
+                self._keep_for_peer(base_slot)
+            return
+        is_late = stamp_time(key.generation) < min(header.time_us, began_us - slots.promise_age_us)
+        if is_late and generation < key.generation and not key.is_deleted:
+            self._outlived(base_slot, peer)
+
+    def _keep_for_peer(self, slot: bytes) -> None:
+        """End the comparison before the key's deletion or expiry, unless the peer cannot take that base anyway."""
+        base, number = self._node.slots.current[slot], self._node.configuration.shard_of(slot)
+        if not self._node.verifier.is_orphan(base.batch.certificate, base.position):
+            self._unspread_us[number] = min(ended_at_us(base), self._unspread_us.get(number, TIME_US_MAX))
+
+    def _outlived(self, slot: bytes, peer: int) -> None:
+        """Give up a generation that q peers refuse as a late base. It was never complete."""
+        key = self._node.slots.keys[slot]
+        shown = self._outlived_at.setdefault(peer, set())
+        if len(shown) < _OUTLIVED_MAX:
+            shown.add((slot, key.generation))
+        count = sum((slot, key.generation) in each for each in self._outlived_at.values())
+        if count >= self._node.configuration.q and not key.is_given_up:
+            self._node.slots.give_up(slot)
+
     def compared(self, number: int, peer: int, began_us: int) -> None:
         """Note that the node has fetched all that `peer` held in a shard at `began_us`."""
         slots, times_us = self._node.slots, self._compared_us[number]
-        times_us[peer] = began_us
         # One of any 2f peers is a correct holder of each write that was complete by then. A write with a later stamp
         # than this may still have been on its way.
-        time_us = reached_by(self._node.configuration.q - 1, times_us.values()) - slots.promise_age_us
+        times_us[peer] = min(began_us - slots.promise_age_us, self._unspread_us.get(number, TIME_US_MAX) - 1)
+        time_us = reached_by(self._node.configuration.q - 1, times_us.values())
         slots.catch_up(slots.shards[number], time_us)
 
     def lacks(self, number: int, peer: int, lacked: Collection[bytes], now_us: int) -> None:

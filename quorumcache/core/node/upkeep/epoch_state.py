@@ -206,6 +206,7 @@ def carry(old: Slots, new: Slots, key: bytes, now_us: int, counting: Container[b
     new.departure, old.departure = old.departure, None
     for number in stays:
         new.shards[number] = old.shards[number]
+        new.own_floors.follow(new.shards[number])
     if after.loss_accepted_epoch == after.epoch:
         new.loss_accepted = frozenset(new.recovering)
     for number in joined:
@@ -296,18 +297,21 @@ def _drop_namespaces(old: Slots, names: Container[bytes]) -> None:
 
 
 def _drop(slots: Slots, slot: bytes, *, evicted: bool = False) -> None:
-    """Drop a key, and raise the floor over it."""
+    """Drop a key, and raise its own floor or that of its shard over it."""
     held, shard = slots.current.get(slot), slots.shard(slot)
     time_us = slots.newest_us(slot)
     if held is not None and held.ballot:
         # In an exact namespace, the floor also has to cover every ballot up to the entry's own.
         time_us = stamp_time(held.ballot)
-        slots.raise_exact_floor(shard, time_us)
     if slots.is_behind(shard.number):
         shard.gone[slot] = time_us
         if slots.journal is not None:
             slots.journal.shards[shard.number] = shard
-    slots.drop(slot, evicted=evicted)
+    slots.leave(slot, evicted=evicted)
+    if evicted:
+        slots.raise_floor(shard, time_us)
+    else:
+        slots.own_floors.add(slot, time_us)
 
 
 def _drop_locks(instances: Instances, old: Slots, after: Configuration) -> None:
@@ -318,7 +322,7 @@ def _drop_locks(instances: Instances, old: Slots, after: Configuration) -> None:
         if not after.is_exact(slot):
             instances.put(slot, NONE)
         elif locked is not None and after.is_revoked(header_writer(locked.header)):
-            old.raise_exact_floor(old.shard(slot), max(header_time(locked.header), stamp_time(locked.ballot)))
+            old.own_floors.add(slot, max(header_time(locked.header), stamp_time(locked.ballot)))
             instances.put(slot, Instance(instance.promised, instance.voted))
 
 

@@ -12,6 +12,7 @@ from quorumcache.core.client.outcome import Written
 from quorumcache.core.config import Configuration, amend
 from quorumcache.core.config.parts import Limits
 from quorumcache.core.node.state import NodeLimits
+from quorumcache.core.node.store.journal import Journal
 from quorumcache.core.node.upkeep.epoch_state import Carried, all_nodes_rejoin, carry, stays_in
 from tests.support.batches import Alone, passed_on
 from tests.support.cluster import START_US, configuration_of, key_of, slot
@@ -72,6 +73,27 @@ def test_a_revoked_writers_entries_and_promises_are_dropped_permanently() -> Non
     assert moved.codes(passed_on(honest.entry(), after)) == ["EVICTED"], (
         "an entry that was overwritten must not come back"
     )
+
+
+def test_a_dropped_entry_has_its_own_floor_until_the_shards_floor_is_stored() -> None:
+    """§7, rule 8. The own floor outlasts a restart and a failed write, and then frees its memory."""
+    alone = Alone(configuration_of(shards=1))
+    alone.commit(alone.draft().put("a", b"1", at_us=START_US))
+    alone.node.slots.shards[0].caught_up_us = 0
+    moved, _ = activate(alone, amend.revoke_writer(alone.configuration, "w1"))
+    slots = Alone(moved.configuration).node.slots
+    slots.put_back_shard(0, *moved.node.slots.to_store(moved.node.slots.shards[0]))
+    shard, slots.journal = slots.shards[0], Journal()
+    slots.own_floors.tick()
+    assert slots.floor_of(slot("b")) == START_US
+    slots.undo(slots.journal)
+    assert (slots.floor_of(slot("a")), slots.floor_of(slot("b"))) == (START_US, 0)
+    assert slots.own_floors.reported_us(shard, is_exact=False) == START_US
+    slots.own_floors.tick()
+    assert slots.to_store(shard) == (START_US, 0, {})
+    slots.journal.clear()
+    slots.own_floors.tick()
+    assert not shard.gone
 
 
 def test_entries_certified_before_the_oldest_epoch_are_evicted() -> None:

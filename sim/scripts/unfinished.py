@@ -1,0 +1,127 @@
+"""Scripts in which a failed write or a revocation must not cost an acknowledged key (§5, guarantee 9)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from quorumcache.core import messages as m
+from quorumcache.core.config import amend
+from quorumcache.core.model import slot_of, slot_parts
+from sim.checkers.base import describe
+from sim.scripts.director import LANE, Director
+from sim.world.nodes import NodeProcess
+from sim.world.record import OK, Op
+
+
+def _has_no_other_faults(director: Director) -> bool:
+    return set(director.cluster.features) - {"epochs"} == {"repair"} and not director.cluster.plan.faults
+
+
+def _succeeds(director: Director, op: Op) -> Iterator[int]:
+    yield from director.ended(op)
+    if _has_no_other_faults(director) and op.outcome != OK:
+        director.cluster.fail("liveness", f"{describe(op)} failed, although only f nodes were away")
+
+
+def _end_roles(director: Director) -> None:
+    for liar in director.liars:
+        liar.role = None
+
+
+def _outlive_a_creation(director: Director, holders: Sequence[NodeProcess]) -> Iterator[int]:
+    """Two creators get certificates. The later base reaches only `holders`, which are away while the key is written."""
+    nodes, writer, rival = director.cluster.nodes, director.writer, director.reader
+    others = [node for node in nodes if node not in holders]
+    _end_roles(director)
+    director.hold(m.Commit, (writer, rival), nodes)
+    first = director.start_keyed(writer, "put 0")
+    yield 3 * director.cluster.plan.grace_us + 20_000
+    second = director.start_keyed(rival, "put 1")
+    yield 20_000
+    director.cut(holders, [writer, *others])
+    director.release([rival], holders)
+    director.release([writer], nodes)
+    yield from director.ended(first, second)
+    yield director.op_time_us
+    yield from _succeeds(director, director.start_keyed(writer, "put 2"))
+    director.mend()
+    director.release([rival], nodes)
+
+
+def base_held_back(director: Director) -> Iterator[int]:
+    """The network or the liars hold back the base of a failed creation, until its rival has acknowledged fields."""
+    if _has_no_other_faults(director):  # A node that lags would take the base too. §5 names that gap.
+        yield from _outlive_a_creation(director, director.liars if director.cluster.seed % 3 else [])
+        for what in ("read", "put 3", "read"):
+            yield from _succeeds(director, director.start_keyed(director.reader, what))
+
+
+def base_at_absent_nodes(director: Director) -> Iterator[int]:
+    """Correct nodes return with the base of a failed creation. They have to take the key of their peers instead."""
+    if _has_no_other_faults(director):
+        for liar in director.liars:
+            liar.lies_to_peers = False  # The absent nodes are the f faulty ones.
+        yield from _outlive_a_creation(director, director.keepers)
+        yield 16 * director.op_time_us
+        director.cut(director.behind, [director.reader])
+        yield from _succeeds(director, director.start_keyed(director.reader, "read"))
+
+
+def deletion_at_one_node(director: Director) -> Iterator[int]:
+    """A deletion reaches one node, late. That node can compare with its peers, but they cannot fetch from it."""
+    node, nodes, writer = director.forgetful, director.cluster.nodes, director.writer
+    _end_roles(director)
+    yield from director.ended(director.start_keyed(writer, "put 1"))
+    director.hold(m.Commit, [writer], nodes)
+    yield from director.ended(director.start_keyed(writer, "drop"))
+    yield 4 * director.op_time_us
+    director.hold(m.Outline, [peer for peer in nodes if peer is not node], [node])
+    director.release([writer], [node])
+    yield 6 * director.op_time_us
+    director.cut(director.liars, [director.reader, *nodes])
+    director.release(nodes, nodes)
+    yield 4 * director.op_time_us
+    yield from _succeeds(director, director.start_keyed(director.reader, "put 2"))
+
+
+def _revoke_while_behind(director: Director, *, is_exact: bool) -> Iterator[int]:
+    """Nodes miss a key, get a later one, and drop that with its writer. They reboot, and then the liars fall silent."""
+    cluster, writer, revoked = director.cluster, director.writer, director.reader
+
+    def write() -> Op:
+        return director.start_exact(writer, "set") if is_exact else director.start_keyed(writer, "put 1")
+
+    if not _has_no_other_faults(director):  # Checkers of other runs do not expect a script to revoke a client.
+        return
+    _end_roles(director)
+    director.hold(m.ShardSums, director.behind, cluster.nodes)
+    director.cut(director.behind, [writer])
+    yield from director.ended(write())
+    yield 3 * director.skew_us
+    if is_exact:
+        slot = slot_of(slot_parts(director.exact_slot)[0], b"revoked")
+        yield from director.ended(revoked.start_exact("set", slot, phase="faults", lane=LANE, ttl_us=0))
+    else:
+        yield from director.ended(director.start(revoked, "write"))
+    assert revoked.key is not None
+    name = next(each.name for each in cluster.configuration.writers if each.key == revoked.key.public)
+    director.order(amend.revoke_writer(cluster.configuration, name), director.forgetful)
+    yield 3 * director.op_time_us
+    for node in director.behind:
+        node.crash()
+        node.restart(wipe=False)
+    director.mend()
+    director.cut(director.liars, [writer, *cluster.nodes])
+    director.release(director.behind, cluster.nodes)
+    yield 4 * director.op_time_us
+    yield from _succeeds(director, write())
+
+
+def revoked_while_behind(director: Director) -> Iterator[int]:
+    """A revocation must not raise a floor over a missed key with fields."""
+    yield from _revoke_while_behind(director, is_exact=False)
+
+
+def revoked_while_behind_exact(director: Director) -> Iterator[int]:
+    """A revocation must not raise a floor over a missed exact key."""
+    yield from _revoke_while_behind(director, is_exact=True)
