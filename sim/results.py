@@ -121,7 +121,7 @@ def engine_for(config: SimConfig, seed: int, plan: Plan, checkers: tuple[type[Ch
 def result_of(engine: Engine, start_us: int, began: float, checkers: tuple[type[Checker], ...] = ALL) -> Run:
     """Return the result of an engine that has run. `began` is the start, as `time.perf_counter` gave it."""
     config, seed, plan, record = engine.config, engine.seed, engine.plan, engine.record
-    loss_us = min([engine.exact_loss_us, *engine.retired.values()])
+    loss_us = min([engine.exact_losses.earliest_us, *engine.retired.values()])
     return Run(
         config=config,
         seed=seed,

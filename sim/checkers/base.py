@@ -12,6 +12,7 @@ from quorumcache.core import messages as m
 from quorumcache.core.config import Configuration
 from quorumcache.core.model import header_slot, header_writer
 from sim.world.exact_history import ExactHistory
+from sim.world.exact_losses import ExactLosses
 from sim.world.field_client import named
 from sim.world.nodes import NodeProcess
 from sim.world.record import Access, Op
@@ -45,10 +46,7 @@ class View(Protocol):
     compares: bool
     #: True if no node ever restarts without its stored state.
     keeps_state: bool
-    #: When two correct nodes first lacked their exact state at once, or a slot was first forfeited. Else TIME_US_MAX.
-    exact_loss_us: int
-    #: True once a loss was accepted while a correct node lacked its exact state. Old entries may then come back.
-    has_accepted_old: bool
+    exact_losses: ExactLosses
     exact_history: ExactHistory
     #: True if correct nodes always answer within the grace time, and lose nothing.
     calm: bool

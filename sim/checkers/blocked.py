@@ -17,7 +17,7 @@ def excuse_for_damage(view: View, slot: bytes) -> str:
     members = _members(view, slot)
     liars_count = sum(node.is_byzantine for node in members)
     has_lost = any(node.lost_count and not node.is_byzantine for node in members)
-    if view.now_us >= view.exact_loss_us or liars_count + has_lost > view.configuration.f:
+    if view.exact_losses.affects(slot) or liars_count + has_lost > view.configuration.f:
         return "exact keys that more than f faulty nodes have blocked"
     if "repair" not in view.features:
         return "blocked exact keys of nodes without anti-entropy"

@@ -71,7 +71,7 @@ class LiveEntriesStay(Checker):
             self._seen[process.number, slot] = process.lost_count, held
             place = process.number, slot, process.lost_count
             highest = self._highest[place] = max(self._highest.get(place, b""), held.stamp)
-            if held.stamp < highest and self.view.has_accepted_old:
+            if held.stamp < highest and self.view.exact_losses.is_accepted(slot):
                 self.leave_out("old entries that an accepted loss brought back")
             elif held.stamp < highest:
                 self.fail(f"node {process.number} took an entry of {slot[-8:]!r} that is older than one that it had")

@@ -143,12 +143,19 @@ class Exactness(Checker):
 
     def _replaces_an_old_entry(self, state: _Slot, before: _Decided, after: _Decided) -> bool:
         old = state.known.get(after.after)
-        return old is not None and old.stamp < before.stamp and self._allows_old_entries()
+        return old is not None and old.stamp < before.stamp and self._allows_old(header_slot(old.header))
 
-    def _allows_old_entries(self) -> bool:
-        if self.view.has_accepted_old:
+    def _may_be_lost(self, decided: _Decided) -> bool:
+        """Return whether too many nodes of the header's group have lacked their state since it was first proposed."""
+        since_us = header_time(decided.header) - self.view.op_time_us - 2 * self.view.max_skew_us
+        if is_affected := self.view.exact_losses.affects(header_slot(decided.header), since_us):
+            self.leave_out("entries that more than f faulty nodes may have lost")
+        return is_affected
+
+    def _allows_old(self, slot: bytes) -> bool:
+        if is_accepted := self.view.exact_losses.is_accepted(slot):
             self.leave_out("old entries that an accepted loss brought back")
-        return self.view.has_accepted_old
+        return is_accepted
 
     def _may_be_undone(self, decided: _Decided) -> bool:
         """Return whether the header may have disappeared: its writer is revoked, and no operation ever reported it."""
@@ -172,10 +179,10 @@ class Exactness(Checker):
         gap_us = 2 * configuration.op_time_us + 4 * configuration.max_skew_us
         if header_time(after.header) <= before.granted_us + gap_us:
             return "starts over too soon after"
-        if self.view.now_us < self.view.exact_loss_us and before.is_told:
+        if before.is_told:
             ends_us = header_expires_at(before.header)
             over = header_is_delete(before.header) or 0 < ends_us <= self.view.now_us + configuration.max_skew_us
-            if not over:
+            if not (over or self._may_be_lost(before)):
                 return "starts over as if the slot was empty, although nodes must still have"
         return ""
 
@@ -213,9 +220,7 @@ class Exactness(Checker):
         header = state.line[-1].header
         if header_is_delete(header) or 0 < header_expires_at(header) <= view.now_us + 2 * view.max_skew_us:
             return
-        if view.now_us >= view.exact_loss_us:
-            self.leave_out("misses after more than f nodes were faulty at once")
-        elif header_writer(header) not in view.revoked:
+        if header_writer(header) not in view.revoked and not self._may_be_lost(state.line[-1]):
             self.fail(f"{describe(op)}: q nodes vouched for the miss of {self._told(state.line[-1])}")
 
     def _check_order(self, op: Op, state: _Slot) -> None:
@@ -223,7 +228,7 @@ class Exactness(Checker):
         at = bisect.bisect_left(state.ended_us, op.start_us)
         earlier = state.highest[at - 1] if at else b""
         is_write = op.kind != "read" and not op.detail
-        if op.stamp and (op.stamp <= earlier if is_write else op.stamp < earlier and not self._allows_old_entries()):
+        if op.stamp and (op.stamp <= earlier if is_write else op.stamp < earlier and not self._allows_old(op.slot)):
             self.fail(f"{describe(op)} is ordered before an operation that ended before it began")
         if not op.stamp:
             return

@@ -1,8 +1,8 @@
 """Checks that transactions, plain reads and plain writes of the same keys are strictly serialisable (§18).
 
 There has to be one order of all of them in which each read sees the latest write, and which agrees with real time. The
-search is that of Wing and Gong (1993), over all keys at once. If a run may lose exact entries, the history is
-judged up to that moment.
+search is that of Wing and Gong (1993), over all keys at once. If a run may lose one of these keys, the history is
+judged up to that moment. The lost entry may have held the decision of a transaction over any of the other keys.
 """
 
 from __future__ import annotations
@@ -92,7 +92,8 @@ class Serializability(Checker):
         view = self.view
         correct = view.revoked.keys() - view.evil_writers
         revoked_us = [began_us for writer, began_us in view.retired.items() if writer in correct]
-        return min([view.exact_loss_us, *revoked_us])
+        slots = {slot for each in view.accesses for slot in (*each.reads, *each.writes)}
+        return min([TIME_US_MAX, *map(view.exact_losses.first_us, slots), *revoked_us])
 
     def finished(self) -> None:
         """Check the history. An access that is open when entries may get lost counts as one with an unknown outcome."""

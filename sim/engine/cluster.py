@@ -7,7 +7,7 @@ from typing import Any
 
 from quorumcache.core import messages as m
 from quorumcache.core.config import Configuration
-from quorumcache.core.model import DELETE, KIND_AT, TIME_US_MAX, header_slot, slot_of
+from quorumcache.core.model import DELETE, KIND_AT, header_slot, slot_of
 from quorumcache.core.node.state import NodeLimits
 from quorumcache.core.node.store.memory import BATCH_OVERHEAD_BYTES, ENTRY_OVERHEAD_BYTES, GRANT_OVERHEAD_BYTES
 from quorumcache.core.proofs.seals import Step
@@ -22,7 +22,7 @@ from sim.checkers import Checker
 from sim.checkers.liveness import HALVINGS
 from sim.engine.epochs import NOT_YET_US, Epochs
 from sim.engine.layout import configuration_of, graph_for
-from sim.engine.losses import Losses
+from sim.engine.losses import ANY_TIME_US, Losses
 from sim.engine.own_parts import as_judged, calls_for
 from sim.engine.plan import (
     Plan,
@@ -39,6 +39,7 @@ from sim.world.clock import Clock, World
 from sim.world.crypto import Suite
 from sim.world.exact_client import EXACT as EXACT_TYPE
 from sim.world.exact_history import ExactHistory
+from sim.world.exact_losses import ExactLosses
 from sim.world.network import Network
 from sim.world.nodes import NodeProcess
 from sim.world.primary import NAMESPACE
@@ -76,8 +77,7 @@ class Cluster:
         self.compares = compares(judged)
         self._losses = Losses(self)
         self.keeps_state = keeps_state(judged)
-        self.exact_loss_us = TIME_US_MAX
-        self.has_accepted_old = False
+        self.exact_losses = ExactLosses()
         self.exact_history = ExactHistory()
         self.features = judged.features
         self.phase = "faults"
@@ -388,8 +388,8 @@ class Cluster:
         self.epochs.ordered, self.epochs.is_coming = None, False
         self.configuration = successor
         self._losses.count_faults()
-        if successor.loss_accepted_epoch == successor.epoch and self._lacking_count():
-            self.exact_loss_us, self.has_accepted_old = min(self.exact_loss_us, self.now_us), True
+        if successor.loss_accepted_epoch == successor.epoch:
+            self.exact_losses.count(self.nodes, self.chain, self.now_us, is_accepted=True)
         for key, since_us in self.revoked.items():
             if since_us == NOT_YET_US and successor.is_revoked(key):
                 self.revoked[key] = self.now_us
@@ -401,25 +401,21 @@ class Cluster:
             self.world.at(self.now_us + draw.randrange(100_000), _move_writer, writer, successor)
         self.conspiracy.adopt(successor)
 
-    def _lacking_count(self) -> int:
-        return sum(node.lacks_exact_state and not node.is_byzantine for node in self.nodes)
-
     def _watch_recovery(self, _first: object, _second: object) -> None:
         """Note whether a node without its state gives up an entry. With f liars, it is one faulty node too many."""
         correct = [node for node in self.nodes if not node.is_byzantine]
         lost = [node for node in correct if node.lacks_exact_state]
         for node in lost:
             self.exact_history.note_forfeited(node, [peer for peer in correct if peer is not node])
-        if self.exact_history.forfeited:
-            self.exact_loss_us = min(self.exact_loss_us, self.now_us)
+        for slot in self.exact_history.forfeited:
+            self.exact_losses.forfeit(slot, self.now_us)
         if lost:
             self.world.at(self.now_us + self.op_time_us // 50, self._watch_recovery)
 
     def restarted(self) -> None:
         """Called when a correct node has restarted. It can no longer report the shards that it left."""
         self._losses.count_faults()
-        if self._lacking_count() > 1:
-            self.exact_loss_us = min(self.exact_loss_us, self.now_us)
+        self.exact_losses.count(self.nodes, self.chain, self.now_us, is_accepted=False)
         if self.exact_slots and sum(node.is_byzantine for node in self.nodes) >= self.configuration.f:
             self._watch_recovery(None, None)
         if self.epochs is not None:
@@ -442,7 +438,7 @@ class Cluster:
 
         A miss is excused if the run has left the promise for the key's shard, or if a Byzantine writer deleted the key.
         """
-        if self.excuse_for_loss(op.slot, 1):
+        if self.excuse_for_loss(op.slot, ANY_TIME_US):
             return False
         if op.type:
             # A key with fields: somebody may also have deleted it, or given it a time to live.

@@ -2,8 +2,15 @@
 
 from __future__ import annotations
 
+from typing import Final
+
+from quorumcache.core.model import header_slot, header_writer
+from quorumcache.core.types.base import base_slot_of
 from sim.checkers.base import View
 from sim.world.nodes import NodeProcess
+
+#: Stands for all entries or generations of a key.
+ANY_TIME_US: Final = 1
 
 
 def is_faulty(node: NodeProcess, shard: int) -> bool:
@@ -37,8 +44,27 @@ class Losses:
             return "keys of a shard with more than f faulty nodes"
         if "evict" in view.features:
             return "keys that a full node may have evicted"
-        if view.revoked:
-            return "keys below a revoked writer's entries"
-        if any(node.has_reaped_early for node in view.nodes if not node.is_byzantine):
-            return "keys of a node that the run lets reap before it has caught up"
+        slot = correct[0].node.slots.place_of(slot)
+        if view.revoked and not self._writers_of(slot).isdisjoint(view.revoked):
+            return "keys of a revoked writer"
+        if self._was_passed_early(slot, time_us):
+            return "keys that a node without anti-entropy has missed or reaped"
         return ""
+
+    def _writers_of(self, slot: bytes) -> set[bytes]:
+        view = self._view
+        evil = (header_writer(raw) for raw in view.evil_headers if base_slot_of(header_slot(raw)) == slot)
+        return {*evil, *(op.writer for op in view.ops if (op.base or op.slot) == slot and op.kind != "read")}
+
+    def _was_passed_early(self, slot: bytes, time_us: int) -> bool:
+        """Return whether a node that the run lets reap without catching up has a floor over the key, and lacked it."""
+        correct = [node for node in self._view.nodes if not node.is_byzantine]
+        times_us = {time_us}
+        if time_us == ANY_TIME_US:
+            times_us = {each_us for node in correct for each_us in node.stored_keys.times.get(slot, ())}
+        return any(
+            node.node.slots.floor_of(slot) >= each_us and node.stored_keys.has_missed_or_ended(slot, each_us)
+            for node in correct
+            if node.has_reaped_early
+            for each_us in times_us
+        )

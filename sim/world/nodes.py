@@ -40,6 +40,7 @@ from sim.world.key_record import SealMemory
 from sim.world.record import Op, Record
 from sim.world.request_batches import Frame, Frames
 from sim.world.split_requests import asked_in, stored_by, told_in
+from sim.world.stored_keys import StoredKeys
 
 #: Anti-entropy is quicker than in real nodes, because a run lasts only seconds.
 REPAIR_INTERVAL_US: Final = 150_000
@@ -170,6 +171,7 @@ class NodeProcess:
         self._splits = "pieces" in features and self._random.random() < _SPLITTING_NODES
         self._joining_at_crash: Joining = ()
         self._shown_state = "active"
+        self.stored_keys = StoredKeys()
         self._had_reaped = False
         self._reaps_early = "repair" not in features  # Without anti-entropy, the node would never reap.
         network.attach(number, self.receive)
@@ -209,8 +211,9 @@ class NodeProcess:
 
     @property
     def has_reaped_early(self) -> bool:
-        """True if the node may have reaped a key before it had caught up."""
-        return self._had_reaped or (self._reaps_early and self.node.slots.reaped_count > 0)
+        """True if the node may have reaped a key, or dropped a revoked writer's, before it had caught up."""
+        has_dropped = self.node.slots.reaped_count > 0 or any(x.status == "revoked" for x in self.configuration.writers)
+        return self._had_reaped or (self._reaps_early and has_dropped)
 
     def reap_early(self) -> None:
         """From now on, reap without catching up first, as a full node or one of an earlier version does."""
@@ -446,6 +449,7 @@ class NodeProcess:
     def store(self) -> None:
         """Write all changes to disk. Call this before a reply or request tells anybody about them."""
         if not self.node.slots.frozen and not self._is_stuck:
+            self.stored_keys.note(self.node.slots)
             write_changes(self.state, self.node)
         if self._held and self._held.has_news(self.node.slots.feed):
             self.world.at(self.world.now_us, self._answer_watches)

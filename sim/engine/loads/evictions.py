@@ -8,7 +8,7 @@ from quorumcache.core.client.coordinator import Coordinator
 from quorumcache.core.client.exact.draft import Change
 from quorumcache.core.client.outcome import Decided, Found, Outcome, Room
 from quorumcache.core.client.room import RoomQuestion
-from quorumcache.core.model import DELETE, PUT, SALT_BYTES, TIME_US_MAX, Malformed, slot_of
+from quorumcache.core.model import DELETE, PUT, SALT_BYTES, Malformed, slot_of
 from quorumcache.core.node.jobs import TICK_US
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.store.held import Held
@@ -66,7 +66,7 @@ class EvictionLoad(Load):
         slot = draw.choice(slots)
         found = yield read(draw.choice(cluster.clients), slot)
         is_replaced = isinstance(written[slot], Decided) and isinstance(outcomes[slot], Decided)
-        is_lossless = cluster.exact_loss_us == TIME_US_MAX and not cluster.revoked
+        is_lossless = not (cluster.exact_losses.affects(slot) or cluster.revoked)
         if is_replaced and is_lossless and isinstance(found, Found) and found.salted[SALT_BYTES:] == _COLD:
             cluster.fail("evictions", f"a read of {slot[-12:]!r} finds a value that was deleted or replaced")
         yield _together(draw.choice(cluster.clients), {slot: Change(PUT, b"again")})

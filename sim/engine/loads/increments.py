@@ -7,7 +7,7 @@ from typing import Final
 
 from quorumcache.core.client.exact.combined import Addition, Joining
 from quorumcache.core.client.outcome import UNKNOWN, Decided, Failed, Outcome
-from quorumcache.core.model import SALT_BYTES, TIME_US_MAX, slot_of
+from quorumcache.core.model import SALT_BYTES, slot_of
 from sim.engine.loads.base import Load, Program
 from sim.world.exact_client import EXACT
 
@@ -39,7 +39,7 @@ class IncrementLoad(Load):
         cluster = self.cluster
         if isinstance(outcome, Failed) and outcome.kind != UNKNOWN:
             self._possible -= 1
-        if not isinstance(outcome, Decided) or cluster.exact_loss_us < TIME_US_MAX or cluster.revoked:
+        if not isinstance(outcome, Decided) or cluster.exact_losses.affects(_NUMBER_SLOT) or cluster.revoked:
             return
         total = int(outcome.salted[SALT_BYTES:])
         if total in self._totals or not before < total <= self._possible:
