@@ -21,6 +21,8 @@ Report = Callable[[str, str], None]
 #: Joins the excuses of one checker in one run.
 EXCUSES_SEPARATOR = "; "
 
+BEYOND_F = "keys of a shard with more than f faulty nodes"
+
 
 class View(Protocol):
     """The run, as checkers see it."""

@@ -6,7 +6,7 @@ from typing import Final
 
 from quorumcache.core.model import header_slot, header_writer
 from quorumcache.core.types.base import base_slot_of
-from sim.checkers.base import View
+from sim.checkers.base import BEYOND_F, View
 from sim.world.nodes import NodeProcess
 
 #: Stands for all entries or generations of a key.
@@ -41,7 +41,7 @@ class Losses:
         if all(node.node.slots.floor_of(slot) < time_us for node in correct):
             return ""
         if view.configuration.shard_of(slot) in self._beyond_f:
-            return "keys of a shard with more than f faulty nodes"
+            return BEYOND_F
         if "evict" in view.features:
             return "keys that a full node may have evicted"
         slot = correct[0].node.slots.place_of(slot)

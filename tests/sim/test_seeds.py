@@ -191,3 +191,11 @@ def test_adversaries_are_given_no_way_to_other_keys() -> None:
             continue
         code = [line for line in path.read_text().splitlines() if "import" in line]
         assert not any("Suite" in line or "Ledger" in line or "wire.keys" in line for line in code), path
+
+
+@pytest.mark.thorough
+def test_nodes_that_cannot_recover_after_more_than_f_faults_need_not_be_in_step() -> None:
+    features = ("loss", "lateness", "wipe", "slow", "expire", "contention", "types", "repair", "exact", "epochs")
+    run = sim.run(SimConfig(features=features), 64003027)
+    assert not run.violations
+    assert "more than f faulty nodes" in run.raw.excuses["in step"]
