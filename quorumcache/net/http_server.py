@@ -57,11 +57,24 @@ class Connection(web.RequestHandler):
     they are many. aiohttp keeps the parts of a message in memory until its end, however long that takes.
     """
 
-    __slots__ = ("_slow", "_wire", "client", "is_unwanted", "on_event", "on_large", "received_bytes", "unread_bytes")
+    __slots__ = (
+        "_on_lost",
+        "_slow",
+        "_wire",
+        "client",
+        "is_unwanted",
+        "on_event",
+        "on_large",
+        "received_bytes",
+        "unread_bytes",
+    )
 
-    def __init__(self, server: web.Server, slow: SlowPeers[Connection], **options: Any) -> None:
+    def __init__(
+        self, server: web.Server, slow: SlowPeers[Connection], on_lost: Callable[[Connection], None], **options: Any
+    ) -> None:
         super().__init__(server, loop=asyncio.get_running_loop(), **options)
         self._slow = slow
+        self._on_lost = on_lost
         self._wire: asyncio.Transport | None = None
         self.received_bytes = self.unread_bytes = 0
         #: Set to close a connection that is still in its TLS handshake, and so has no transport yet.
@@ -83,6 +96,7 @@ class Connection(web.RequestHandler):
     def connection_lost(self, exc: BaseException | None) -> None:
         self._wire = None
         self._slow.remove(self)
+        self._on_lost(self)
         super().connection_lost(exc)
         if self.on_event is not None:
             self.on_event()
@@ -164,6 +178,7 @@ class _Accepts:
         handler = Connection(
             self._server,
             self._slow,
+            self._forget,
             logger=_log,
             access_log=None,
             keepalive_timeout=KEEPALIVE_S_MAX,
@@ -179,8 +194,8 @@ class _Accepts:
 
         The first request cancels the connection's `HEAD_S_MAX` timer, unless the connection has to open a session.
         """
-        if not self._for_sessions and (timer := self._silent.pop(request.protocol, None)) is not None:
-            timer.cancel()
+        if not self._for_sessions:
+            self._forget(request.protocol)
         try:
             return await self._answer(request)
         except web.HTTPException as fault:  # aiohttp would answer in plain text.
@@ -196,8 +211,12 @@ class _Accepts:
             cast(Connection, handler).is_unwanted = True
         self._silent.clear()
 
+    def _forget(self, handler: web.RequestHandler) -> None:
+        if (timer := self._silent.pop(handler, None)) is not None:
+            timer.cancel()
+
     def _end(self, handler: web.RequestHandler) -> None:
-        self._silent.pop(handler).cancel()
+        self._forget(handler)
         has_session = isinstance(handler, Connection) and handler.on_large is not None
         if not has_session and handler.transport is not None:
             handler.transport.abort()

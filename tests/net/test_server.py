@@ -35,7 +35,7 @@ async def test_sessions_that_are_over_are_freed_without_the_collector() -> None:
     """Python's garbage collector runs rarely in a node, and each session with TLS holds about 60 KiB."""
 
     def count() -> int:
-        return sum(type(each) is web.WebSocketResponse for each in gc.get_objects())
+        return sum(isinstance(each, web.WebSocketResponse | web.RequestHandler) for each in gc.get_objects())
 
     async with LocalCluster(f=0) as cluster:  # Peers would open sessions of their own meanwhile.
         async with await cluster.client():
@@ -47,7 +47,7 @@ async def test_sessions_that_are_over_are_freed_without_the_collector() -> None:
             for _ in range(5):
                 async with await cluster.client():
                     pass
-            async with asyncio.timeout(10):
+            async with asyncio.timeout(2):  # A timer of the listener must not keep them either.
                 while count() > before:  # noqa: ASYNC110 - there is no event for a closed connection
                     await asyncio.sleep(0.05)
         finally:
