@@ -41,11 +41,13 @@ def of_shards(node: NodeState, instances: Instances, numbers: list[int], now_us:
         if instance.open_from_us and (slot not in current or needs_reaping(current[slot].header)):
             number, below_us = configuration.shard_of(slot), instance.open_from_us - 1
             limits_us[number] = min(below_us, limits_us.get(number, below_us))
-    fences_us = []
+    fences_us, named_us = [], instances.named_fences_us
     for number in numbers:
-        fence_us = min(_fence_us(node, instances, node.shard_numbered(number), now_us), limits_us.get(number, now_us))
-        fences_us.append(0 if number in instances.silent else max(1, fence_us))
-        instances.named_fences_us[number] = max(fence_us, instances.named_fences_us.get(number, 0))
+        shard, fence_us = node.shard_numbered(number), 0
+        if shard.exact_floor_us:  # Most shards have never forgotten an exact entry.
+            fence_us = min(_fence_us(node, instances, shard, now_us), limits_us.get(number, now_us))
+            named_us[number] = max(fence_us, named_us.get(number, 0))
+        fences_us.append(0 if number in instances.silent else fence_us or 1)
     return fences_us
 
 

@@ -70,8 +70,8 @@ class MissedKeys(Recovery):
 
     def keep_only(self, number: int, peer: int, listed: set[bytes]) -> None:
         """Forget the slots of a shard that `peer` has suggested, unless they are `listed` again."""
-        notes = self._notes.get(number, {})
-        self._forget(number, [slot for slot, note in notes.items() if note.source == peer and slot not in listed])
+        if notes := self._notes.get(number):
+            self._forget(number, [slot for slot, note in notes.items() if note.source == peer and slot not in listed])
 
     def _forget(self, number: int, slots: list[bytes]) -> None:
         for slot in slots:
