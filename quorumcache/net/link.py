@@ -260,6 +260,7 @@ class Link:
                 if not self.is_away:
                     self.is_away = True
                     self._on_change(self.node.index, False, 0)
+            _drop_tracebacks(fault)
             return _means_absent(fault)
         session.is_first = is_first
         self._spares.append(session)
@@ -502,6 +503,13 @@ async def _close(websocket: aiohttp.ClientWebSocketResponse, pin: NodePin | None
 
 def _jitter() -> float:
     return 0.5 + random.random() / 2
+
+
+def _drop_tracebacks(fault: BaseException | None) -> None:
+    """Break the reference cycles of aiohttp's errors. Each holds its request, and nodes seldom collect garbage."""
+    while fault is not None and fault.__traceback__ is not None:
+        fault.__traceback__ = None
+        fault = fault.__cause__
 
 
 def _means_absent(fault: BaseException) -> bool:

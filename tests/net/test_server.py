@@ -52,3 +52,19 @@ async def test_sessions_that_are_over_are_freed_without_the_collector() -> None:
                     await asyncio.sleep(0.05)
         finally:
             gc.enable()
+
+
+async def test_attempts_to_reach_a_dead_peer_are_freed_without_the_collector() -> None:
+    def count() -> int:
+        return sum(type(each) is ConnectionRefusedError for each in gc.get_objects())
+
+    async with LocalCluster(tls=False) as cluster:
+        gc.collect()
+        gc.disable()
+        try:
+            before = count()
+            await cluster.kill(3)
+            await asyncio.sleep(10)
+            assert count() < before + 15  # Some attempts may be under way.
+        finally:
+            gc.enable()
