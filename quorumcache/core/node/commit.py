@@ -63,7 +63,8 @@ def commit_bundle(
                 if known.raw == raw and known.writer == writer and promise.group == group_id:
                     header = known
             digest = digest_of(raw) if header is None else header.digest
-            check_position(bundle, item, digest)
+            if item.path or leaves[position << 5 : (position + 1) << 5] != digest:
+                check_position(bundle, item, digest)
             if counts and counts[position] < q:
                 raise Malformed("too few grants promise this header")
             held = Held(digest, raw, salted, batch, position, None if leaves else item.path)

@@ -7,11 +7,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
-from quorumcache.core.model import header_expires_at
+from quorumcache.core.model import DELETE, header_expires_at
 from quorumcache.core.node.store.eviction import USES_MAX
 from quorumcache.core.node.store.held import Held, Promise
 from quorumcache.core.node.store.memory import batch_cost
-from quorumcache.core.node.store.slots import Slots, needs_reaping
+from quorumcache.core.node.store.slots import Slots
 
 
 def promise_all(slots: Slots, promises: Sequence[Promise]) -> None:
@@ -80,10 +80,12 @@ def store_all(slots: Slots, entries: Mapping[bytes, tuple[Held, Promise]]) -> bo
                 place.uses += 1
             if place.cost != cost:
                 memory.charge(slot, cost - place.cost)
-            if memory.release(before.batch, slot) and journal is not None:
+            if before.batch.held_count > 1:
+                before.batch.held_count -= 1
+            elif memory.release(before.batch, slot) and journal is not None:
                 journal.released.append(before.batch)
         current[slot] = held
-        if needs_reaping(raw):
+        if promise.header.expires_at_us or promise.header.kind == DELETE:
             slots.schedule_reap(slot, held.stamp, max(header_expires_at(raw), held.time_us))
         del open_[slot], table[promise]
         settled.append(promise)

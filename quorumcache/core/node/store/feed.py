@@ -57,7 +57,9 @@ class Feed:
         kept.extend(headers)
         self._bytes += sum(map(len, headers))
         self.head += len(headers)
-        while len(kept) > KEPT_MAX or self._bytes > KEPT_BYTES_MAX:
+        if (excess := len(kept) - KEPT_MAX) > 0:
+            self._bytes -= sum(map(len, [kept.popleft() for _ in range(excess)]))
+        while self._bytes > KEPT_BYTES_MAX:
             self._bytes -= len(kept.popleft())
 
     def since(self, after: int) -> list[bytes]:
