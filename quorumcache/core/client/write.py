@@ -38,6 +38,8 @@ from quorumcache.core.round_trips import VALUE_COST
 
 # The states of a header: it waits for grants, it waits for confirmations, or it has left the batch.
 ASKED, CERTIFIED, LEFT = 0, 1, 2
+#: From this attempt on, a field keeps its stamp if up to f nodes deny it. Nodes allow four open promises.
+_DENIED_ATTEMPTS_MAX = 3
 
 
 class CommitPart:
@@ -232,6 +234,9 @@ class WriteBatch(Operation):
         write.reason = summary_of(refusals, len(self._tally.answers), configuration)
         ahead_us = stamp_time(stamp) - context.clock.time_us(now_us)
         hoped = granted + self._tally.silent_count()
+        # Further stamps would use up a field's open promises, before a late node can make up for a denial.
+        if write.metadata and write.attempt >= _DENIED_ATTEMPTS_MAX and hoped >= configuration.q:
+            is_busy |= len(judgement.denials) == len(refusals)
         # Estimate how far ahead the stamp was when it was sent. Add the round trip twice: once for the time that has
         # passed, and once for the error of cluster time.
         if is_busy or should_resend_later(refusals, hoped, configuration.q, ahead_us + 2 * (now_us - self._asked_us)):
@@ -494,7 +499,7 @@ class WriteBatch(Operation):
             again = [
                 node
                 for node, refusals in self._tally.answers.items()
-                if any(self._states[i] == ASKED and r.code in NOT_NOW for i, r in refusals.items())
+                if any(self._states[i] == ASKED and self._may_pass(i, r) for i, r in refusals.items())
             ]
             for node in again:
                 self._tally.withdraw(node)
@@ -512,6 +517,9 @@ class WriteBatch(Operation):
         if self.take_resend(now_us):
             self._resend(now_us)
         self._schedule(now_us)
+
+    def _may_pass(self, i: int, refusal: m.Refusal) -> bool:
+        return refusal.code in NOT_NOW or (refusal.code == m.DENIED and self._writes[i].attempt >= _DENIED_ATTEMPTS_MAX)
 
     def _resend(self, now_us: int) -> None:
         context = self._context
