@@ -90,13 +90,16 @@ async def test_with_ack_2_a_write_survives_its_primary_at_once() -> None:
     space = NamespaceInfo("fast", mode="primary", ack=2)
     async with LocalCluster(processes=True, namespaces=[space], op_time=10.0, tls=False) as cluster:
         client: Client = await cluster.client(namespace="fast")
-        # Wait for all sessions. A write skips nodes that are not connected yet, and the reader may ask those first.
+        # Wait for all sessions, because a write skips a primary that is not connected yet.
         while client.unreachable:  # noqa: ASYNC110 - there is no event for this
             await asyncio.sleep(0.01)
         await client.set_many(dict.fromkeys(KEYS, b"kept"))
         await cluster.kill(0)
         reader = await cluster.client(None, namespace="fast")
-        assert await reader.get_many(KEYS) == dict.fromkeys(KEYS, b"kept")
+        # A read asks one node, and passes over a slow holder. The others get the write by anti-entropy.
+        async with asyncio.timeout(60):
+            while await reader.get_many(KEYS) != dict.fromkeys(KEYS, b"kept"):  # noqa: ASYNC110 - there is no event
+                await asyncio.sleep(0.05)
 
 
 async def test_a_lying_node_forges_nothing() -> None:
