@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from typing import Final
 
 from rich.console import Console
@@ -19,6 +20,17 @@ def _union(carts: list[list[str]]) -> list[str]:
 
 async def collide(console: Console) -> bool:
     """Tell the story with real results, and return whether they are right."""
+    # The nodes run in this process. On a slow machine, they have time to warn about the liar.
+    log = logging.getLogger("quorumcache")
+    level = log.level
+    log.setLevel(logging.ERROR)
+    try:
+        return await _tell(console)
+    finally:
+        log.setLevel(level)
+
+
+async def _tell(console: Console) -> bool:
     console.print("[bold]Two writers, one cart, and a liar[/]\nOf four nodes, n3 forges its answers.", highlight=False)
     async with LocalCluster(writers=tuple(_PURCHASES), byzantine={3: "forged-value"}) as cluster:
         writers = {name: await cluster.client(name, serializer="json") for name in _PURCHASES}
