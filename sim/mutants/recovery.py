@@ -122,12 +122,7 @@ def _torn_log_trusted(patches: Patches) -> None:
     patches.set(NodeProcess, "trusts_what_is_left", lambda self: True)
 
 
-@add(
-    "3, all requests: a node stores a promise before it sends the grant",
-    features_add=("crash",),
-    schemes=("equivocate",),
-    byzantine_writers=2,
-)
+@add("3: a node stores its promises for keys with fields before it sends the grant", scenario="created_twice")
 def _restart_forgets_promises(patches: Patches) -> None:
     def make(load: Any) -> Any:
         def mutant(self: Disk, slots: Slots) -> None:

@@ -44,12 +44,18 @@ def lacked_and_denied(director: Director) -> Iterator[int]:
 
 
 def created_twice(director: Director) -> Iterator[int]:
-    """Two slow writers each get a certificate for a new generation. The earlier generation arrives first."""
+    """Two slow writers each get a certificate for a new generation. The earlier generation arrives first.
+
+    In most seeds, the correct nodes reboot in between.
+    """
     nodes, clients, ops = director.cluster.nodes, (director.writer, director.reader), []
     director.hold(m.Commit, clients, nodes)
     for number, client in enumerate(clients):
         ops.append(director.start_keyed(client, f"put {number}"))
         yield 20_000 if number else 3 * director.cluster.plan.grace_us + 20_000
+    for node in (director.forgetful, *director.keepers, *director.behind) if director.cluster.seed % 5 else ():
+        node.crash()
+        node.restart(wipe=False)
     for client in clients:
         director.release([client], nodes)
         yield director.between(10_000, 30_000)
