@@ -10,6 +10,8 @@ import heapq
 from functools import partial
 from typing import Final
 
+from msgspec.structs import replace
+
 from quorumcache.core import merkle
 from quorumcache.core import messages as m
 from quorumcache.core.config.model import EXACT, Group
@@ -93,7 +95,7 @@ def take_vote(
         )
     if not (unlocks or instance.voted == header.digest) and (over := _over_limits(node, request, header, now_us)):
         return over
-    instances.put(slot, Instance(ballot, header.digest, locked, instance.lapsed_us))
+    instances.put(slot, Instance(ballot, header.digest, locked, instance.lapsed_us, instance.ending_us))
     if takes_turns:
         turns.voted(slot, ballot, now_us)
     return None
@@ -147,7 +149,7 @@ def take_lock(
         node.refused_counts[m.FULL] += 1
         return m.BallotReply(request.id, now_us, m.FULL, detail="the node has no room for a lock")
     voted = instance.voted if ballot == instance.promised else b""
-    instances.put(header.slot, Instance(ballot, voted, locked))
+    instances.put(header.slot, Instance(ballot, voted, locked, ending_us=instance.ending_us))
     return None
 
 
@@ -337,7 +339,7 @@ def _refuse_entry(node: NodeState, instances: Instances, header: Header, now_us:
         # The vote may be for an older header, which it would let pass the floor.
         if node.slots.frozen:
             return m.COMMIT_FULL
-        instances.put(header.slot, Instance(instance.promised, b"", instance.locked, instance.lapsed_us))
+        instances.put(header.slot, replace(instance, voted=b""))
     return m.EVICTED
 
 

@@ -85,7 +85,7 @@ def state_after(node: Node, request: m.Request, trouble: int, now_us: int) -> li
         slots.bury(now_us, 10)
     return [
         node.handle(request, now_us, key_of("w2").public if trouble == 7 else None),
-        (instances.items(), instances.turns._lines, instances._endings_us, some, journal.instances),
+        (instances.items(), instances.turns._lines, some, journal.instances),
         ({slot: held and held.digest for slot, held in journal.entries.items()}, len(journal.released)),
         [(held.entry(), held.path, held.batch.held_count) for held in slots.current.values()],
         (slots.shards[0].sum, list(slots.shards[0].slots), slots._reap, list(slots.graveyard.waiting)),

@@ -103,3 +103,8 @@ def test_a_move_does_not_hide_that_one_field_of_a_write_failed() -> None:
 @pytest.mark.thorough
 def test_an_accepted_loss_unblocks_a_key_that_reached_half_of_the_nodes() -> None:
     assert not run_seed(5000061, "full").violations
+
+
+@pytest.mark.thorough
+def test_a_restart_does_not_block_a_key_whose_deletion_found_no_room() -> None:
+    assert not run_seed(21100806, "full").violations

@@ -211,6 +211,8 @@ class Instance(msgspec.Struct, frozen=True, gc=False):
     locked: Locked | None = None
     #: The time of the header whose lock has lapsed in this empty slot. UNSET is false, and is left out of stored rows.
     lapsed_us: int | msgspec.UnsetType = msgspec.UNSET
+    #: If a locked tombstone or expiring entry has found no room: its time, and when the node could forget it.
+    ending_us: tuple[int, int] | msgspec.UnsetType = msgspec.UNSET
 
     @property
     def open_from_us(self) -> int:

@@ -9,6 +9,8 @@ from collections import OrderedDict
 from collections.abc import Collection, Container, Iterable, Mapping
 from typing import Final
 
+from msgspec.structs import replace
+
 from quorumcache.core.messages import Locked
 from quorumcache.core.model import (
     DELETE,
@@ -98,8 +100,8 @@ class Instances:
         self._ends_us: OrderedDict[bytes, int] = OrderedDict()
         #: The slots with a lapsed lock, the oldest first.
         self._lapsed: OrderedDict[bytes, None] = OrderedDict()
-        #: Slots whose locked tombstone or expiring entry found no room -> its time, and when the node could forget it.
-        self._endings_us: dict[bytes, tuple[int, int]] = {}
+        #: Locked entries that found no room, with their ballots, while storage takes no writes.
+        self._unnoted: dict[bytes, tuple[Header, bytes]] = {}
         self.forgotten_count = 0
         self.turns = Turns(configuration.op_time_us, configuration.max_skew_us)
 
@@ -195,18 +197,23 @@ class Instances:
     def found_no_room(self, header: Header, ballot: bytes, now_us: int) -> None:
         """Note that the entry of `header` found no room. If it is locked and ends, `ended_us` tells of that end."""
         self.note_nearly_full(now_us)
-        locked = self.get(header.slot).locked
-        if locked is None or locked.header != header.raw:
+        self._note_ending(header, ballot)
+
+    def _note_ending(self, header: Header, ballot: bytes) -> None:
+        before = self.get(header.slot)
+        if before.locked is None or before.locked.header != header.raw:
             return
-        if end_us := header.time_us if header.kind == DELETE else header.expires_at_us:
-            self._endings_us[header.slot] = header.time_us, self._end_due_us(ballot, end_us)
+        if self._slots.frozen:
+            self._unnoted[header.slot] = header, ballot
+        elif end_us := header.time_us if header.kind == DELETE else header.expires_at_us:
+            self.put(header.slot, replace(before, ending_us=(header.time_us, self._end_due_us(ballot, end_us))))
 
     def ended_us(self, slot: bytes, now_us: int) -> int:
         """Return the time up to which headers of `slot` are over, because of an entry that found no room. Else 0.
 
         The node could store that tombstone or expired entry at present, and forget it at once.
         """
-        time_us, due_us = self._endings_us.get(slot, (0, now_us))
+        time_us, due_us = self.get(slot).ending_us or (0, now_us)
         return time_us - 1 if due_us < now_us else 0
 
     def note_nearly_full(self, now_us: int) -> None:
@@ -247,8 +254,6 @@ class Instances:
         """Remove the instances of `slots`, which have locks. No writer may have limits."""
         self._note_all(slots)
         self._slots.memory.charge_promises(BALLOTS, -sum([_cost(slot, self._table.pop(slot)) for slot in slots]))
-        for slot in slots if self._endings_us else ():
-            self._endings_us.pop(slot, None)
 
     def _note_all(self, slots: Iterable[bytes]) -> None:
         if (journal := self._slots.journal) is not None:
@@ -279,7 +284,7 @@ class Instances:
             other.lost,
             other._lapsed,
         )
-        self._endings_us, self._ends_us, self.split = other._endings_us, other._ends_us, other.split
+        self._unnoted, self._ends_us, self.split = other._unnoted, other._ends_us, other.split
         self.isolation.take_over(other.isolation)
         self.forgotten_count = other.forgotten_count
 
@@ -292,8 +297,6 @@ class Instances:
             self._lapsed[slot] = None
         elif self._lapsed:
             self._lapsed.pop(slot, None)
-        if self._endings_us and (instance is None or instance.locked is None):
-            self._endings_us.pop(slot, None)
         if instance is not None:
             self._table[slot] = instance
         if self._slots.allowances is not None and (instance is None or not instance.promised):
@@ -317,7 +320,8 @@ class Instances:
         if locked is None and promised == stamp:
             self.put(slot, NONE)  # Only later headers may replace the entry, and no ballot is below its header's stamp.
         else:
-            self.put(slot, Instance(promised, before.voted if promised == before.promised else b"", locked))
+            voted = before.voted if promised == before.promised else b""
+            self.put(slot, replace(NONE if locked is None else before, promised=promised, voted=voted))
 
     def due_us(self, slot: bytes) -> int:
         """Return when the node may forget everything about `slot`.
@@ -386,7 +390,8 @@ class Instances:
 
     def _note_end(self, slot: bytes, held: Held, now_us: int) -> None:
         is_over = ended_at_us(held) + 2 * self._slots.configuration.max_skew_us < now_us
-        if is_over and self.isolation.has_peers and not self._all_peers_agree(slot, held.time_us):
+        may_be_missed = is_over and self.isolation.has_peers and not self._all_peers_agree(slot, held.time_us)
+        if may_be_missed or held.time_us <= self.ended_us(slot, now_us):
             self._ends_us[digest_of(slot)] = held.time_us
             if len(self._ends_us) > ENDS_MAX:
                 self._ends_us.popitem(last=False)
@@ -418,6 +423,8 @@ class Instances:
         table, current = self._table, self._slots.current
         if self._slots.frozen:
             return
+        while self._unnoted:
+            self._note_ending(*self._unnoted.popitem()[1])
         for _ in range(min(count_max, len(table))):
             slot, instance = next(iter(table.items()))
             if self._has_live_vote(instance, now_us):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 
 import pytest
+from msgspec import msgpack
 from msgspec.structs import replace
 
 from quorumcache.core import messages as m
@@ -13,6 +14,7 @@ from quorumcache.core.client.outcome import Decided, Found, Missed, Outcome
 from quorumcache.core.model import DELETE, TIME_US_MAX
 from quorumcache.core.node import exact_room
 from quorumcache.core.node.store.comparisons import Comparison
+from quorumcache.core.node.store.held import Instance
 from quorumcache.core.node.store.instances import SPLIT_SLOTS_MAX, Instances
 from quorumcache.core.node.upkeep.anti_entropy import AntiEntropy
 from quorumcache.core.node.upkeep.exact_recovery import ExactRecovery
@@ -406,6 +408,38 @@ def test_an_entry_goes_if_two_nodes_had_no_room_for_its_end(monkeypatch: pytest.
     assert group.holders() == {A, B, C, Z}
     group.live(40)
     assert group.holders() == set()
+
+
+def deletion_without_room(group: Group) -> None:
+    """Let all nodes lock a deletion. Only A and B get its commit, while their disks are full."""
+    old = Hand(group.configuration, group.now_us)
+    end = Hand(group.configuration, group.now_us + 1, after=old.header, value=b"", kind=DELETE)
+    for index in group.nodes:
+        group.answer(index, old.commit())
+        assert group.answer(index, end.lock()).code == m.OK
+    for index in (A, B):
+        before, group.nodes[index].slots.frozen = group.instances(index).items(), True
+        assert group.answer(index, end.commit()).codes[0] == m.COMMIT_FULL
+        assert group.instances(index).items() == before
+        group.nodes[index].slots.frozen = False
+
+
+def test_nodes_that_had_no_room_for_a_deletion_vouch_for_it() -> None:
+    deletion_without_room(group := Group())
+    group.live(25)
+    for index in (A, B):
+        group.machines[index].exact.disputes.add(lock_slot(), C)  # As when other keys of the shard differ.
+    group.live(35)
+    assert not group.holders()
+
+
+def test_an_end_without_room_is_stored_with_its_lock() -> None:
+    deletion_without_room(group := Group())
+    group.live(1)
+    stored = msgpack.encode(group.instances(A).get(lock_slot()))
+    restarted = Group().instances(A)
+    restarted.put_back(lock_slot(), msgpack.decode(stored, type=Instance))
+    assert restarted.ended_us(lock_slot(), TIME_US_MAX) >= group.nodes[A].slots.current[lock_slot()].time_us
 
 
 def test_an_isolated_node_forgets_all_the_same_when_it_needs_room() -> None:
