@@ -141,6 +141,8 @@ SCRIPT_NEEDS: Final = {
     "reaped_while_behind": Needs("map", keeps_state=True),
     "lacked_and_denied": Needs("map", keeps_state=True),
     "created_twice": Needs("map", keeps_state=True),
+    "created_and_timed_out": Needs("map", keeps_state=True),
+    "many_siblings": Needs("siblings"),
     "deleted_while_away": Needs("map", keeps_state=True),
     "recovered_late": Needs("map"),
     "missed_below_the_floor": Needs("map", keeps_state=True),

@@ -64,7 +64,7 @@ class JobTasks:
 
             def send(outbox: Outbox) -> None:
                 self._after_step()
-                peers.send(each for each in outbox if _is_understood(peers, *each))
+                peers.send(_understood(peers, outbox))
 
             def receive(peer: int, reply: m.Reply) -> None:
                 send(lifecycle.receive(job, peer, reply, clock_us()))
@@ -83,6 +83,16 @@ class JobTasks:
                 await (work.wait() if pause_us is None else asyncio.sleep(pause_us / 1e6))
 
 
-def _is_understood(peers: Peers, nodes: tuple[int, ...], request: m.Request) -> bool:
-    """Return whether `nodes` know this kind of request. Otherwise they would end the session."""
-    return type(request) is not m.Fences or all(m.FENCES_PROTOCOL in peers.links[node].protocols for node in nodes)
+def _understood(peers: Peers, outbox: Outbox) -> Outbox:
+    """Return `outbox` in a form that nodes of earlier protocols know. Otherwise they would end the session."""
+
+    def speak(nodes: tuple[int, ...], protocol: int) -> bool:
+        return all(protocol in peers.links[node].protocols for node in nodes)
+
+    kept: list[tuple[tuple[int, ...], m.Request]] = []
+    for nodes, each in outbox:
+        if type(each) is m.ReportRest and not speak(nodes, m.REPORT_REST_PROTOCOL):
+            kept.append((nodes, m.Report(each.id, each.configuration, each.shard, each.after, each.since_us)))
+        elif type(each) is not m.Fences or speak(nodes, m.FENCES_PROTOCOL):
+            kept.append((nodes, each))
+    return kept

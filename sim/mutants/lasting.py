@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from typing import Any
 
-from quorumcache.core.client.fields import full_read
+from quorumcache.core.client.fields import full_read, generations
 from quorumcache.core.node import fields
 from quorumcache.core.node.store.own_floors import OwnFloors
 from quorumcache.core.node.store.slots import Slots
 from quorumcache.core.node.upkeep import catch_up
 from quorumcache.core.node.upkeep.leftovers import Leftovers
 from quorumcache.core.node.upkeep.recovery import Recovery
+from quorumcache.core.types.base import base_slot_of
 from sim.mutants.base import Catalogue, Patches
 
 catalogue = Catalogue()
@@ -68,6 +69,24 @@ def _lack_vouches(patches: Patches) -> None:
 @add("6, commit 6: a node confirms no field while a later base is open", scenario="created_twice")
 def _contested_field_confirmed(patches: Patches) -> None:
     patches.set(fields, "is_contested", lambda node, header: False)
+
+
+@add("6, commit 6: a client never withdraws a base whose commit it has sent", scenario="created_and_timed_out")
+def _committed_base_withdrawn(patches: Patches) -> None:
+    patches.set(generations, "UNKNOWN", None)
+
+
+@add("7, recovery 7: a node takes siblings from several pages", scenario="many_siblings")
+def _split_siblings_skipped(patches: Patches) -> None:
+    def make(continued: Any) -> Any:
+        def mutant(self: Recovery, report: Any, *page: Any) -> Any:
+            if report.is_amid_siblings:
+                report.crowded.add(base_slot_of(report.after))
+            return continued(self, report, *page)
+
+        return mutant
+
+    patches.wrap(Recovery, "_continued_base", make)
 
 
 @add("6, commit 7: a late base needs f+1 holders", scenario="base_held_back")

@@ -75,6 +75,8 @@ SCRIPTS: Final = {
         lasting.reaped_while_behind,
         lasting.lacked_and_denied,
         lasting.created_twice,
+        lasting.created_and_timed_out,
+        lasting.many_siblings,
         lasting.deleted_while_away,
         lasting.recovered_late,
         lasting.missed_below_the_floor,

@@ -62,6 +62,37 @@ def created_twice(director: Director) -> Iterator[int]:
     yield from director.ended(*ops)
 
 
+def created_and_timed_out(director: Director) -> Iterator[int]:
+    """The later of two creators runs out of time, and writes under the earlier generation. Then its base arrives."""
+    nodes, writer, rival = director.cluster.nodes, director.writer, director.reader
+    director.hold(m.Commit, (writer, rival), nodes)
+    director.hold(m.Reply, nodes, [rival])
+    failing = director.start_keyed(rival, "put 1")
+    yield director.op_time_us // 2
+    waiting = director.start_keyed(writer, "put 0")
+    yield 3 * director.cluster.plan.grace_us + 20_000
+    director.release(nodes, [rival])
+    yield 20_000
+    director.release([writer], nodes)
+    yield from director.ended(failing)
+    again = director.start_keyed(rival, "put 2")
+    yield from director.ended(waiting)
+    director.release([rival], nodes)
+    yield from director.ended(again)
+
+
+def many_siblings(director: Director) -> Iterator[int]:
+    """A node loses a key whose siblings do not fit on one page of a report. The liars are honest here."""
+    for liar in director.liars:
+        liar.role = None
+    for _ in range(m.REPORT_ENTRIES_MAX):
+        yield from director.ended(director.start_keyed(director.writer, "blind"))
+    yield from director.wipe()
+    yield 4 * director.op_time_us
+    director.cut(director.behind, [director.reader])
+    yield from director.found(director.start_keyed(director.reader, "read"))
+
+
 def deleted_while_away(director: Director) -> Iterator[int]:
     """Nodes miss the deletion of a key, and the others reap it. A writer needs these nodes to create the key again."""
     for liar in director.liars:

@@ -70,6 +70,7 @@ MESSAGE_KINDS: Final = (
     "RoomReply",
     "Confirm",
     "ConfirmReply",
+    "ReportRest",
 )
 KIND_OF: Final[dict[type, int]] = {getattr(m, name): number for number, name in enumerate(MESSAGE_KINDS)}
 MESSAGE_COLUMNS: Final = ("sent_us", "arrived_us", "source", "target", "kind", "id")

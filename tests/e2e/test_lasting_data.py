@@ -102,3 +102,20 @@ async def test_a_counter_that_two_nodes_lost_can_be_written_again() -> None:
         assert await wait_until_ready(cluster.configuration, timeout_s=90) == {}
         await counter.add(1)
         assert await counter.value(strict=True) == 1
+
+
+@pytest.mark.parametrize(("count", "size", "has_old_peers"), [(64, 1, False), (5, 1 << 20, False), (64, 1, True)])
+async def test_siblings_that_fill_several_pages_of_a_report_outlast_a_rolling_restart(
+    monkeypatch: pytest.MonkeyPatch, count: int, size: int, has_old_peers: bool
+) -> None:
+    if has_old_peers:
+        monkeypatch.setattr(m, "REPORT_REST_PROTOCOL", 99)
+    async with cluster_with() as cluster:
+        siblings, values = (await cluster.client()).siblings("k"), [bytes([number]) * size for number in range(count)]
+        for value in values:
+            await siblings.write(value)
+        for number in range(2):
+            await cluster.restart(number)
+            assert await wait_until_ready(cluster.configuration, timeout_s=90) == {}
+        assert await siblings.values(strict=True) == values
+        assert ("ReportRest" in cluster.node(3).node.request_counts) != has_old_peers

@@ -103,6 +103,7 @@ class Speech:
                 st.integers(0, 1024),
             ),
             st.builds(m.ReadFull, IDS, configurations, st.lists(slots, min_size=1, max_size=8)),
+            st.builds(m.ReportRest, IDS, configurations, st.integers(0, 9), slots, known=st.binary(max_size=17)),
             st.builds(m.Report, IDS, configurations, st.integers(0, (1 << 16) - 1), slots),
             st.builds(m.Ping, IDS, configurations),
             st.builds(m.AskSilence, IDS, configurations),

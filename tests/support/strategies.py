@@ -85,6 +85,7 @@ requests = st.one_of(
     st.builds(m.Commit, ids, hashes, st.lists(bundles, min_size=1, max_size=2)),
     st.builds(m.Read, ids, hashes, st.lists(slots, min_size=1, max_size=3), st.integers(0, 1024), st.integers(0, 1024)),
     st.builds(m.ReadFull, ids, hashes, st.lists(slots, min_size=1, max_size=8)),
+    st.builds(m.ReportRest, ids, hashes, st.integers(0, (1 << 16) - 1), slots, known=hashes),
     st.builds(m.Report, ids, hashes, st.integers(0, (1 << 16) - 1), slots),
     st.builds(m.Ping, ids, hashes),
     st.builds(m.AskSilence, ids, hashes),

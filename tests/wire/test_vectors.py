@@ -144,6 +144,7 @@ def every_message() -> list[m.Request | m.Reply]:
         m.ReadFull(4, digest, slots),
         m.ReadFullReply(4, clock_us, [m.FullAnswer(entry, START_US), m.FullAnswer(None, START_US)]),
         m.Report(5, digest, 7, slots[0]),
+        m.ReportRest(5, digest, 7, slots[0], 0, digest[:8]),
         m.ReportReply(5, clock_us, START_US, [entry], True, True),
         m.Outline(6, digest, slots[0]),
         m.OutlineReply(6, clock_us, entry, START_US, [entry], b"\x07" + digest),

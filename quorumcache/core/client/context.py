@@ -138,8 +138,8 @@ class Context(WriteQueue):
         """Return a random number of 64 bits."""
         return int.from_bytes(self.random_bytes(8), "big")
 
-    def _renew_nonce(self) -> None:
-        """Draw a new nonce, so that no stamp repeats although the client has forgotten a time that it proposed."""
+    def renew_nonce(self) -> None:
+        """Draw a new nonce, so that further stamps are those of another client object, and repeat no earlier one."""
         self.nonce = self.random_u64()
 
     def note_ahead(self, slot: bytes, time_us: int, now_us: int) -> None:
@@ -153,7 +153,7 @@ class Context(WriteQueue):
                 self._ahead = {s: t for s, t in self._ahead.items() if t > present_us}
                 while len(self._ahead) >= self.ahead_max:
                     del self._ahead[next(iter(self._ahead))]
-                    self._renew_nonce()
+                    self.renew_nonce()
             self._ahead[slot] = time_us
 
     def ahead_of(self, slot: bytes) -> int:

@@ -257,7 +257,7 @@ class Coordinator(Context):
         was_guessed = not clock.is_known
         clock.report(node, reply.clock_us, now_us, reply.id & (m.HELD_IDS - 1), self._next_id)
         if was_guessed and clock.restart(now_us, 3 * self.configuration.max_skew_us):
-            self._renew_nonce()
+            self.renew_nonce()
         operation = self._routes.get(reply.id)
         if operation is None:
             if self.epoch_watcher.is_question(reply.id):

@@ -81,6 +81,8 @@ SHARD_SUMS_MAX: Final = 1024
 #: An outline contains the entries themselves if their headers, values and proofs fit into this.
 OUTLINE_BYTES_MAX: Final = 256 << 10
 FIELDS_KNOWN_MAX: Final = 65_536
+#: Nodes of earlier protocols end a session that sends `ReportRest`.
+REPORT_REST_PROTOCOL: Final = 5
 SCAN_KEYS_MAX: Final = 1024
 EVIDENCE_PROOFS_MAX: Final = 16
 #: A node ends a list once its keys have this many bytes. The last key may exceed it.
@@ -281,6 +283,15 @@ class Report(Request, tag=9):
     shard: Annotated[int, Meta(ge=0, lt=1 << 16)]
     after: SlotBytes = b""
     since_us: TimeUs = 0
+
+
+class ReportRest(Report, tag=56):
+    """A `Report` whose page begins with those entries of the key of `after` that are not `known`, as in `Fields`.
+
+    A sibling that has yet to be reported may be replaced by one in a slot before `after`.
+    """
+
+    known: Annotated[bytes, Meta(max_length=8 * FIELDS_KNOWN_MAX)] = b""
 
 
 class ReportReply(Reply, tag=10):
@@ -576,6 +587,7 @@ AnyRequest = (
     | LockAll
     | CommitAll
     | ExactReport
+    | ReportRest
     | Fences
     | AskSilence
     | AskRoom
@@ -631,6 +643,7 @@ TABLE: Final[dict[type[Request], type[Reply]]] = {
     Read: ReadReply,
     ReadFull: ReadFullReply,
     Report: ReportReply,
+    ReportRest: ReportReply,
     Ping: Pong,
     Outline: OutlineReply,
     Fields: FieldsReply,

@@ -28,7 +28,7 @@ from quorumcache.core.node import (
 )
 from quorumcache.core.node.state import NodeState
 
-_FOR_NODES: Final = (m.Report, m.ShardList, m.ExactReport)
+_FOR_NODES: Final = (m.Report, m.ReportRest, m.ShardList, m.ExactReport)
 TICK_WORK_MAX: Final = 256
 
 
@@ -95,6 +95,7 @@ ANSWERS: Final[dict[type[m.Request], Callable[..., m.Reply]]] = {
     m.Prepare: prepare.prepare,
     m.Commit: commit.commit,
     m.Report: reports.report,
+    m.ReportRest: reports.report,
     m.ShardSums: reports.shard_sums,
     m.ShardList: reports.shard_list,
     m.Scan: listing.scan,

@@ -8,6 +8,7 @@ replace one in the second, and the reader would miss both.
 from __future__ import annotations
 
 import heapq
+from collections.abc import Iterator
 from hashlib import blake2b
 from typing import Final
 
@@ -71,8 +72,9 @@ def report(node: NodeState, request: m.Report, now_us: int) -> m.Reply:
     shard = node.shard_numbered(request.shard)
     if request.after:
         slot_parts(request.after)
+    known = request.known if isinstance(request, m.ReportRest) else b""
     page, more, partial = page_of(
-        node.slots, shard, request.after, m.REPORT_ENTRIES_MAX, m.REPLY_VALUES_BYTES_MAX, request.since_us
+        node.slots, shard, request.after, m.REPORT_ENTRIES_MAX, m.REPLY_VALUES_BYTES_MAX, request.since_us, known
     )
     floor_us = node.slots.own_floors.reported_us(shard, is_exact=False)
     if request.since_us and node.slots.instances is not None:
@@ -81,17 +83,17 @@ def report(node: NodeState, request: m.Report, now_us: int) -> m.Reply:
 
 
 def page_of(
-    slots: Slots, shard: Shard, after: bytes, count_max: int, bytes_max: int, since_us: int = 0
+    slots: Slots, shard: Shard, after: bytes, count_max: int, bytes_max: int, since_us: int = 0, known: bytes = b""
 ) -> tuple[list[Held], bool, bool]:
     """Return the shard's next entries after the slot `after`, whether more follow, and whether the last key continues.
 
-    Only keys with an entry of `since_us` or later are included.
+    Only keys with an entry of `since_us` or later are included. `known` is that of a `ReportRest`.
     """
     page: list[Held] = []
     size = 0
     if after and slots.types:
         key = slots.keys.get(base_slot_of(after))
-        rest = () if key is None else heapq.nsmallest(count_max, (s for s in key.entries() if s > after))
+        rest = () if key is None else heapq.nsmallest(count_max, _rest_of(key, after, known))
         if key is not None and rest:
             page, size, whole = _part_of(key, list(rest), count_max, bytes_max)
             if not whole or len(page) >= count_max:
@@ -119,6 +121,13 @@ def page_of(
         if not whole or len(rest) < len(entries):
             return page, True, True
     return page, len(following) > count_max, False
+
+
+def _rest_of(key: Key, after: bytes, known: bytes) -> Iterator[bytes]:
+    if not known:
+        return (slot for slot in key.entries() if slot > after)
+    digests = {known[at : at + 8] for at in range(0, len(known), 8)}
+    return (slot for slot, held in key.entries().items() if held.digest[:8] not in digests)
 
 
 def _needs_own_page(slots: Slots, slot: bytes, key: Key, room: int, count_max: int, left: int, bytes_max: int) -> bool:

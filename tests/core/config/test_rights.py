@@ -238,6 +238,7 @@ def test_every_message_that_tells_of_entries_is_checked() -> None:
         m.VoteAll: m.VoteAll(1, digest, group, [header], [b""], bytes(64)),
         m.LockAll: m.LockAll(1, digest, group, [header], [b""], bytes(64), ()),
         m.ExactReport: m.ExactReport(1, digest, 0, b""),
+        m.ReportRest: m.ReportRest(1, digest, 0, secret),
         m.Fences: m.Fences(1, digest, [], [secret]),
     }
     # These need no check of the right to read:

@@ -20,7 +20,7 @@ from quorumcache.core.client.context import Context
 from quorumcache.core.client.fields.full_read import FullKeyRead
 from quorumcache.core.client.fields.refusal import GenerationConflict
 from quorumcache.core.client.operation import Operation
-from quorumcache.core.client.outcome import UNAVAILABLE, Failed, Found, Missed, Outcome, Written
+from quorumcache.core.client.outcome import UNAVAILABLE, UNKNOWN, Failed, Found, Missed, Outcome, Written
 from quorumcache.core.client.pending_write import FieldWrite, PendingWrite
 from quorumcache.core.client.refusal import Judgement, backoff_us
 from quorumcache.core.model import (
@@ -402,6 +402,8 @@ class Generations:
         known = self._known.get(base.slot)
         if known is not None and not isinstance(outcome, Written) and self._is_own(known):
             self.forget(base.slot)
+        if isinstance(outcome, Failed) and outcome.kind == UNKNOWN:
+            self._context.renew_nonce()  # The base may still arrive, so no later prepare may withdraw it.
         for write in waiting.take():
             write.time_min_us = max(write.time_min_us, base.time_min_us)
             write.reason = base.reason or write.reason

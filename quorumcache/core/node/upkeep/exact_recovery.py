@@ -166,8 +166,8 @@ class ExactRecovery(ReportCollector[_PeerReport, m.ExactReportReply]):
         is_stuck = self._is_loss_accepted(shard) and self._was_silent[shard.number]
         return self._asked.f + 1 if is_stuck else self._q
 
-    def _request(self, request_id: int, shard: Shard, after: bytes) -> m.Request:
-        return m.ExactReport(request_id, self._asked.digest, shard.number, after)
+    def _request(self, request_id: int, shard: Shard, report: _PeerReport) -> m.Request:
+        return m.ExactReport(request_id, self._asked.digest, shard.number, report.after)
 
     def _take(self, active: Round[_PeerReport], report: _PeerReport, reply: m.ExactReportReply) -> None:
         if reply.more and not reply.items:

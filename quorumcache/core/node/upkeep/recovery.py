@@ -35,8 +35,8 @@ ENTRIES_AT_ONCE: Final = 4096
 SHARD_ENTRIES_MAX: Final = 1 << 20
 #: How often slow peers get more time before the node turns to other shards. A liar may never finish its report.
 EXTENSIONS_MAX: Final = 7
-#: Siblings replace each other, so recovery has to compare them in pairs. To bound that work, it skips a key for which
-#: the reports have more than `REPLACING_MAX * fields_max` entries. Readers write such a key back later.
+#: Siblings replace each other, so recovery has to compare them in pairs. To bound that work, a report does not count
+#: for a key of which it has more than `REPLACING_MAX * fields_max` entries.
 REPLACING_MAX: Final = 4
 
 
@@ -48,9 +48,18 @@ class EntryReport(PeerReport):
         #: A header's bytes -> the first verified entry with this header. All reports of a round share this table.
         self.verified = verified
         self.partial = False
-        #: Keys that changed between two pages. The report may lack some of their fields.
+        #: Keys that vanished or began again between two pages. The report may lack some of their fields.
         self.broken: set[bytes] = set()
+        #: Keys with too many siblings.
+        self.crowded: set[bytes] = set()
+        #: The first 8 bytes of the digests of the last key's siblings.
+        self.siblings: list[bytes] = []
         self.entries: dict[bytes, tuple[Header, Entry]] = {}
+
+    @property
+    def is_amid_siblings(self) -> bool:
+        """Whether the next page has to bring all siblings of the last key that the report lacks."""
+        return self.partial and bool(self.siblings) and base_slot_of(self.after) not in self.crowded
 
     def shows(self, header: Header) -> bool:
         """Return whether the report has the entry of `header`."""
@@ -121,6 +130,8 @@ class Recovery(ReportCollector[EntryReport, m.ReportReply]):
         #: Joined shards that have had their first q reports, and are asked for once more.
         self._reported: set[int] = set()
         self._again: list[Shard] = []
+        #: Shards that were asked for once more because of a broken key. A liar can break one in every round.
+        self._repeated: set[int] = set()
         self.deadline_us = self._begin_us
         #: How many rounds have ended with too few reports.
         self.abandoned_count = 0
@@ -163,8 +174,9 @@ class Recovery(ReportCollector[EntryReport, m.ReportReply]):
         """
         return self._recent_us if shard.number in self._reported else 0
 
-    def _request(self, request_id: int, shard: Shard, after: bytes) -> m.Request:
-        return m.Report(request_id, self._asked.digest, shard.number, after, self._since_us(shard))
+    def _request(self, request_id: int, shard: Shard, report: EntryReport) -> m.Request:
+        page = request_id, self._asked.digest, shard.number, report.after, self._since_us(shard)
+        return m.ReportRest(*page, b"".join(report.siblings)) if report.is_amid_siblings else m.Report(*page)
 
     def _take(self, active: Round[EntryReport], report: EntryReport, reply: m.ReportReply) -> None:
         if reply.more and not reply.entries:
@@ -174,22 +186,29 @@ class Recovery(ReportCollector[EntryReport, m.ReportReply]):
         base = self._continued_base(report, headers, reply)
         if reply.more and not headers:
             raise Malformed("a page that only repeats a base")
+        unordered = base if report.is_amid_siblings else None
         report.partial = reply.partial
         for header, entry in zip(headers, reply.entries, strict=True):
-            if header.slot <= report.after:
+            may_go_back = unordered is not None and base is unordered and header.slot > unordered.slot
+            if header.slot <= report.after and (not may_go_back or report.shows(header)):
                 raise Malformed("a page out of order")
-            if slots.type_of(header.slot) is not None:
-                if is_base_slot(header.slot):
-                    base = header
-                elif (
-                    base is None
-                    or base_slot_of(header.slot) != base.slot
-                    or generation_of(header.raw) != generation_of(base.raw)
-                ):
-                    raise Malformed("a field without the base of its generation")
+            kind = slots.type_of(header.slot)
+            if kind is None or is_base_slot(header.slot):
+                base = header
+                report.siblings.clear()
+            elif (
+                base is None
+                or base_slot_of(header.slot) != base.slot
+                or generation_of(header.raw) != generation_of(base.raw)
+            ):
+                raise Malformed("a field without the base of its generation")
+            elif kind.replaces:
+                report.siblings.append(header.digest[:8])
+                if len(report.siblings) > REPLACING_MAX * kind.fields_max:
+                    report.crowded.add(base.slot)
             if self.node.configuration.shard_of(header.slot) != active.shard.number:
                 raise Malformed("an entry of another shard")
-            report.after = header.slot
+            report.after = max(report.after, header.slot)
             report.entries[header.slot] = self._kept(active, report, header, entry)
         if len(report.entries) > SHARD_ENTRIES_MAX:
             raise Malformed("a report with too many entries")
@@ -197,11 +216,9 @@ class Recovery(ReportCollector[EntryReport, m.ReportReply]):
     def _continued_base(self, report: EntryReport, headers: list[Header], reply: m.ReportReply) -> Header | None:
         """If this page continues the previous page's last key, remove that key's base from the page and return it.
 
-        The key is marked as broken if the report may lack fields. That is the case if the key vanished, changed its
-        generation, or was split although its fields replace each other.
+        The key is marked as broken if it vanished or changed its generation.
         """
-        kind = self.node.slots.type_of(report.after) if report.after else None
-        if kind is None:
+        if not report.after or self.node.slots.type_of(report.after) is None:
             return None
         base_slot = base_slot_of(report.after)
         if not headers or headers[0].slot != base_slot:
@@ -209,8 +226,7 @@ class Recovery(ReportCollector[EntryReport, m.ReportReply]):
                 report.broken.add(base_slot)
             return None
         base, entry = headers.pop(0), reply.entries.pop(0)
-        is_another = generation_of(base.raw) != generation_of(report.entries[base_slot][0].raw)
-        if is_another or (kind.replaces and report.partial):
+        if generation_of(base.raw) != generation_of(report.entries[base_slot][0].raw):
             report.broken.add(base_slot)
         report.entries[base_slot] = (base, entry)
         return base
@@ -232,6 +248,8 @@ class Recovery(ReportCollector[EntryReport, m.ReportReply]):
         return same
 
     def _has_doubts(self, reports: list[EntryReport]) -> bool:
+        if any(report.broken or report.crowded for report in reports):
+            return True
         if any(self._without_hearsay(report.entries.values(), reports) is not reports for report in reports):
             return True
         return any(
@@ -264,6 +282,10 @@ class Recovery(ReportCollector[EntryReport, m.ReportReply]):
             if not self._may_take_exact(active.shard):  # exact_recovery.py takes those entries with their locks.
                 slots = {slot: None for slot in slots if not self.node.configuration.is_exact(slot)}
             self._recover_all(slots, reports, now_us)
+            if self._lacks_broken_key(reports) and active.shard.number not in self._repeated:
+                self._repeated.add(active.shard.number)
+                self._waiting.insert(0, active.shard)
+                return
             if self._before is not None and active.began_us < self._settled_us:
                 self._reported.add(active.shard.number)
                 self._again.append(active.shard)
@@ -279,6 +301,9 @@ class Recovery(ReportCollector[EntryReport, m.ReportReply]):
             self._waiting.insert(0, active.shard)
             return
         self.node.slots.activate(active.shard)
+
+    def _lacks_broken_key(self, reports: list[EntryReport]) -> bool:
+        return any(slot not in self.node.slots.current for report in reports for slot in report.broken)
 
     def _give_up(self, shard: Shard) -> bool:
         """Make a lost shard active without its entries. Return False if it is no such shard."""
@@ -374,8 +399,9 @@ class Recovery(ReportCollector[EntryReport, m.ReportReply]):
         """
         node, slots = self.node, self.node.slots
         is_revoked = node.configuration.is_revoked
-        if base_slot in slots.current or any(base_slot in report.broken for report in reports):
+        if base_slot in slots.current:
             return
+        reports = [each for each in reports if base_slot not in each.broken and base_slot not in each.crowded]
         bases = [report.entries.get(base_slot) for report in reports]
         if not any(bases):
             return
@@ -396,8 +422,6 @@ class Recovery(ReportCollector[EntryReport, m.ReportReply]):
         chosen = [chosen[0], *_without_void(kind, chosen[1:])]
         gone: list[Header] = []
         if kind.replaces:
-            if len(chosen) > REPLACING_MAX * kind.fields_max:
-                return
             # One peer may report a field that another peer's field replaces. As in a commit, the replaced field only
             # raises the barrier. A node that kept both would differ from all other nodes for ever.
             left = {*kind.standing(header.raw for header, _ in chosen[1:]), chosen[0][0].raw}

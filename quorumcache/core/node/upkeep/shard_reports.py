@@ -173,8 +173,8 @@ class ReportCollector(ABC, Generic[R, P]):
         """Call `_begin_round` for the shards that are due."""
 
     @abstractmethod
-    def _request(self, request_id: int, shard: Shard, after: bytes) -> m.Request:
-        """Return the request for the page of `shard` that begins after the slot `after`."""
+    def _request(self, request_id: int, shard: Shard, report: R) -> m.Request:
+        """Return the request for the next page of `report`."""
 
     @abstractmethod
     def _take(self, active: Round[R], report: R, reply: P) -> None:
@@ -211,7 +211,7 @@ class ReportCollector(ABC, Generic[R, P]):
         self._send(peer, request_id, active)
 
     def _send(self, peer: int, request_id: int, active: Round[R]) -> None:
-        self.outbox.append(((peer,), self._request(request_id, active.shard, active.peers[peer].after)))
+        self.outbox.append(((peer,), self._request(request_id, active.shard, active.peers[peer])))
 
     def _count_unconfirmed(self, report: R, agreeing: list[R], size: int) -> None:
         """Count a value of `size` bytes in `report`. `agreeing` are the other reports that have the same value."""

@@ -130,13 +130,12 @@ def authors(node: Node) -> set[int]:
     return set() if key is None else {int.from_bytes(where[-8:], "big") for where in key.fields}
 
 
-@pytest.mark.parametrize(("count", "is_whole"), [(20, True), (63, True), (70, False)])
-def test_a_sibling_that_goes_between_two_pages_is_not_forgotten(count: int, is_whole: bool) -> None:
+@pytest.mark.parametrize("count", [20, 63, 70, 200])
+def test_a_sibling_that_goes_between_two_pages_is_not_forgotten(count: int) -> None:
     """A sibling that is replaced between two pages of a report does not make the report incomplete.
 
-    After the first page is sent, a new sibling may sort into that page and replace a sibling of the second page. Then
-    the report would name neither. So a key that fits on one page is sent on one page. A key that does not fit is not
-    taken at all.
+    After the first page is sent, a new sibling may sort into that page and replace a sibling of the second page. Pages
+    in the order of slots would name neither.
     """
     reporter, more = siblings(count)
     node = Node(FOUR, 1, key_of("node 1").sign, Verifier(verify, [FOUR]), started_us=START_US)
@@ -159,8 +158,5 @@ def test_a_sibling_that_goes_between_two_pages_is_not_forgotten(count: int, is_w
     assert len(authors(reporter)) == count
     last = 100 + count - 1
     found = authors(node)
-    if is_whole:
-        assert found
-        assert {99, last}.intersection(found)
-    else:
-        assert not found
+    assert len(found) == count
+    assert {99, last}.intersection(found)

@@ -130,7 +130,25 @@ def test_a_reported_sibling_is_kept_only_if_no_other_replaces_it() -> None:
     assert key.barrier_us >= max(header_time(raw) for raw, _ in found.fields or ())
 
 
-@pytest.mark.parametrize(("count", "comes_back"), [(3, True), (4, False)])
+@pytest.mark.parametrize(("f", "lies_count"), [(1, 1), (2, 99)], ids=["asked again", "enough other reports"])
+def test_a_key_is_recovered_although_it_vanishes_from_one_report(f: int, lies_count: int) -> None:
+    cluster = cluster_of(f, shards=1)
+    client, told = cluster.client(), list[m.Request]()
+    for token in [put(client, "map", b"%03d" % i) for i in range(100)]:
+        finish(client, token)
+
+    def lie(request: m.Request, reply: m.Reply) -> m.Reply:
+        if isinstance(request, m.Report) and request.after and len(told) < lies_count:
+            told.append(request)
+            return m.ReportReply(reply.id, reply.clock_us, 0, [], False)
+        return reply
+
+    cluster.lies[1] = lie
+    assert len(recovered(cluster, lambda page: None).slots.keys[base_slot("map")].fields) == 100
+    assert len(told) == 1
+
+
+@pytest.mark.parametrize(("count", "comes_back"), [(4, True), (5, False)])
 def test_a_key_with_too_many_reported_siblings_is_not_recovered(
     monkeypatch: pytest.MonkeyPatch, count: int, comes_back: bool
 ) -> None:
