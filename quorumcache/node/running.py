@@ -398,6 +398,11 @@ class RunningNode:
 
     def _freeze(self, journal: Journal, fault: NotStored) -> None:
         slots = self.node.slots
+        if journal.has_recovered:
+            advice = "Free or replace its disk, and start it again"
+            self.lifecycle.get_stuck(DiskFailed(f"{self.info.name} cannot store what it recovers: {fault}. {advice}"))
+            self._take_events()
+            return
         slots.undo(journal)
         slots.frozen = True
         self._probe_at_s = time.monotonic() + PROBE_S

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Any
 
 from quorumcache.core import messages as m
 from quorumcache.core.node.upkeep.recovery import Recovery
@@ -16,8 +17,10 @@ Tamper = Callable[[int, m.Request, m.Reply], m.Reply | None]
 class Restart:
     """A cluster whose node 0 restarts without state. `run` lets the recovery work for some time."""
 
-    def __init__(self, f: int = 1, *, shards: int = 1, fill: Callable[[Cluster], None] | None = None) -> None:
-        self.cluster = Cluster(configuration=configuration_of(f, shards=shards))
+    def __init__(
+        self, f: int = 1, *, shards: int = 1, fill: Callable[[Cluster], None] | None = None, **changes: Any
+    ) -> None:
+        self.cluster = Cluster(configuration=configuration_of(f, shards=shards, **changes))
         if fill is not None:
             fill(self.cluster)
         self.node = self.cluster.start(0)

@@ -97,7 +97,7 @@ class Lifecycle:
         self.anti_entropy: AntiEntropy | None = None
         #: True if the node started with stored state.
         self.resumed = False
-        #: True if storage or the record could not follow the node into its next epoch. The node is silent then.
+        #: True if storage or the record could not follow a new epoch or a recovery. The node is silent then.
         self.is_stuck = False
         self._loaded: Resumed | None = None
         self._joining: Joining = ()
@@ -178,7 +178,7 @@ class Lifecycle:
         try:
             reply = membership.handle(request, now_us, client)
         except DiskFailed as fault:
-            self._get_stuck(fault)
+            self.get_stuck(fault)
             return None
         return reply if not membership.moved or self._follow_moves(now_us) else None
 
@@ -214,7 +214,7 @@ class Lifecycle:
         except ConfigurationError as problem:
             self.events.append(problem)
         except DiskFailed as fault:
-            self._get_stuck(fault)
+            self.get_stuck(fault)
             return []
         if self.membership.moved:
             self._follow_moves(now_us)
@@ -241,7 +241,7 @@ class Lifecycle:
         try:
             self._begin_epoch(still_joining([*self._joining, *joined], membership.node.slots), now_us)
         except ConfigurationError as problem:
-            self._get_stuck(DiskFailed(str(problem)))
+            self.get_stuck(DiskFailed(str(problem)))
             return False
         self._update_jobs(now_us)
         return True
@@ -286,8 +286,8 @@ class Lifecycle:
     def _handle_own(self, request: m.Request, now_us: int) -> m.Reply | None:
         return self.handle(request, now_us, self._key)
 
-    def _get_stuck(self, fault: DiskFailed) -> None:
-        """Stop all answers and jobs. The next start finds the new epoch in the record, and moves the stored state."""
+    def get_stuck(self, fault: DiskFailed) -> None:
+        """Stop all answers and jobs. The next start goes on from the record and the stored state."""
         self.is_stuck = True
         self.jobs = []
         self.events.append(fault)

@@ -70,6 +70,8 @@ class Node(NodeState):
         """Drop old promises, expired entries and tombstones: a bounded number of them in each call."""
         self.slots.drop_old_promises(now_us, TICK_WORK_MAX)
         self.slots.reap(now_us, TICK_WORK_MAX)
+        if self.slots.values is not None:
+            self.slots.values.cool_excess()
         if self.slots.instances is not None:
             self.slots.instances.tick(now_us, TICK_WORK_MAX)
 

@@ -79,6 +79,8 @@ def report(node: NodeState, request: m.Report, now_us: int) -> m.Reply:
     floor_us = node.slots.own_floors.reported_us(shard, is_exact=False)
     if request.since_us and node.slots.instances is not None:
         floor_us = shard.floor_us  # A node that joins also takes exact entries from its second report.
+    if shard.recovering:
+        floor_us = max(floor_us, node.configuration.first_floor_us(now_us))
     return m.ReportReply(request.id, now_us, floor_us, [node.slots.entry_of(held) for held in page], more, partial)
 
 

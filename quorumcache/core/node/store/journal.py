@@ -17,9 +17,21 @@ class Journal:
     - `floors`: shard -> its previous floor.
     - `released`: batches that had no entry left at some moment.
     - `left`: shard -> stored entries that have left the slots with it. Storage keeps their rows for joining nodes.
+    - `reported_bytes`: the memory of recovered values that can leave it once they are written.
+    - `has_recovered`: whether a recovery relies on these changes, so that they cannot be undone.
     """
 
-    __slots__ = ("entries", "floors", "instances", "left", "promises", "released", "shards")
+    __slots__ = (
+        "entries",
+        "floors",
+        "has_recovered",
+        "instances",
+        "left",
+        "promises",
+        "released",
+        "reported_bytes",
+        "shards",
+    )
 
     def __init__(self) -> None:
         self.entries: dict[bytes, Held | None] = {}
@@ -29,6 +41,8 @@ class Journal:
         self.floors: dict[int, tuple[int, int, int]] = {}  # by shard: `floor_us`, `lag_us` and `exact_floor_us`
         self.released: list[Batch] = []
         self.left: dict[int, list[Held]] = {}
+        self.reported_bytes = 0
+        self.has_recovered = False
 
     def __bool__(self) -> bool:
         return bool(self.entries or self.promises or self.shards or self.instances or self.left)
@@ -46,3 +60,4 @@ class Journal:
         self.instances.clear()
         self.floors.clear()
         self.released.clear()
+        self.reported_bytes, self.has_recovered = 0, False

@@ -165,6 +165,18 @@ class Slots(Promises):
             return self._store_any(slot, held, now_us)
         return self.store_plain(slot, held, now_us)
 
+    def store_reported(self, slot: bytes, held: Held, now_us: int) -> bool:
+        """Do the same as `store` for an entry of a report. Its value needs no room if it can move to the disk.
+
+        A shard, or even a key, may be larger than the memory. The reports hold its values anyway.
+        """
+        if self.journal is None or self.values is None or not self.values.may_leave(held):
+            return self.store(slot, held, now_us)
+        self.journal.reported_bytes += (size := len(held.salted) + HOT_OVERHEAD_BYTES)
+        if not (is_stored := self.store(slot, held, now_us)):
+            self.journal.reported_bytes -= size
+        return is_stored
+
     def store_plain(self, slot: bytes, held: Held, now_us: int) -> bool:
         """Do the same as `store` for a plain key without fields, if all values are in memory.
 
@@ -445,8 +457,8 @@ class Slots(Promises):
         """Take back the changes in `journal`, which storage could not write.
 
         Only this method may lower a floor. No peer has heard of the higher floor, and a restart would forget it.
-        The end of a shard's recovery is not taken back. It stays in the journal, so that storage writes it later. If
-        the node restarts before that, it recovers the shard again, which does no harm.
+        The end of a shard's recovery is not taken back. So if the journal `has_recovered`, the node has to stop.
+        Its next start recovers the shard again.
         """
         for slot in sorted(journal.entries):  # A key's base comes before its fields.
             self.put_back(slot, journal.entries[slot])
@@ -677,6 +689,8 @@ class Slots(Promises):
         Only entries older than 2 max_skew are evicted, none of a recovering shard, and not the slot itself.
         """
         memory = self.memory
+        if self.journal is not None:
+            cost -= self.journal.reported_bytes
         if self.frozen or not memory.could_fit(slot, cost):
             return False
         values = self.values
@@ -714,7 +728,7 @@ class Slots(Promises):
                 return True
             if looks == _EVICT_LOOKS_MAX:
                 break
-        if self.end_recovery is not None:
+        if self.end_recovery is not None and not pool.bytes_max:
             # Recovering shards have filled the node, so it has no room for their lost entries anyway.
             shards = map(self.shard, islice(pool.policy.victims(), _EVICT_LOOKS_MAX))
             if any(map(self.end_recovery, shards)):

@@ -135,20 +135,31 @@ class Values:
         hot = self._hot[pool.number]
         slots = self._slots
         find = slots.memory.places.get
-        may_any = False
+        spared = None
         for looks in range(EXAMINED_VALUES_MAX if hot else 0):
             held = next(iter(hot))
             if held.row:
-                may_any = True
+                spared = spared or held
                 place = find(slots.place_of(header_slot(held.header)))
                 if place is None or not place.uses or looks >= EXAMINED_VALUES_MAX // 2:
                     self._cool(held, hot)
                     return True
                 place.uses -= 1
-            elif looks >= len(hot) and not may_any:
+            elif looks >= len(hot) and spared is None:
                 break
             hot.move_to_end(held)
-        return False
+        if spared is not None:
+            self._cool(spared, hot)
+        return spared is not None
+
+    def cool_excess(self) -> None:
+        """Remove the values from memory by which a recovery has exceeded its limit, or a quota."""
+        memory = self._slots.memory
+        for pool in memory.pools:
+            while 0 < pool.bytes_max < pool.bytes_used and self.cool_one(pool):
+                pass
+        while memory.bytes_used > memory.bytes_max and any(map(self.cool_one, memory.pools)):
+            pass
 
     def _cool(self, held: Held, hot: OrderedDict[Held, None]) -> None:
         del hot[held]

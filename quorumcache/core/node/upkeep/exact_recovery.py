@@ -24,9 +24,7 @@ from quorumcache.core.proofs.lineage import passes_over
 from quorumcache.core.proofs.orphans import has_right
 
 EXACT_SHARDS_AT_ONCE_MAX: Final = 4
-#: A report with more slots of one shard does not count, because a lying peer could go on for ever.
-SHARD_SLOTS_MAX: Final = 1 << 18
-#: A report with more locks that cannot be verified does not count either.
+#: A report with more locks that cannot be verified does not count.
 UNCLEAR_MAX: Final = 64
 
 
@@ -161,9 +159,9 @@ class ExactRecovery(ReportCollector[_PeerReport, m.ExactReportReply]):
     def _is_loss_accepted(self, shard: Shard) -> bool:
         return self._instances is not None and shard.number in self._instances.loss_accepted
 
-    def _needed(self, shard: Shard) -> int:
+    def _needed(self, active: Round[_PeerReport]) -> int:
         """Return how many reports are needed: q, or f+1 if the whole shard is still silent and a loss is accepted."""
-        is_stuck = self._is_loss_accepted(shard) and self._was_silent[shard.number]
+        is_stuck = self._is_loss_accepted(active.shard) and self._was_silent[active.shard.number]
         return self._asked.f + 1 if is_stuck else self._q
 
     def _request(self, request_id: int, shard: Shard, report: _PeerReport) -> m.Request:
@@ -201,7 +199,7 @@ class ExactRecovery(ReportCollector[_PeerReport, m.ExactReportReply]):
             others = [each for each in active.peers.values() if each is not report]
             agreeing = [each for each in others if each.found.get(slot, _NOTHING).headers == found.headers]
             self._count_unconfirmed(report, agreeing, found.size)
-        if len(report.found) > SHARD_SLOTS_MAX:
+        if len(report.found) > self._entries_max:
             raise Malformed("a report with too many entries")
 
     def _has_doubts(self, reports: list[_PeerReport]) -> bool:
@@ -239,24 +237,25 @@ class ExactRecovery(ReportCollector[_PeerReport, m.ExactReportReply]):
     def _conclude(self, active: Round[_PeerReport], reports: list[_PeerReport], now_us: int) -> None:
         assert self._instances is not None
         node, instances, shard = self.node, self._instances, active.shard
-        needed = self._needed(shard)
+        needed = self._needed(active)
         was_silent = self._was_silent.pop(shard.number)
         if self._before is not None and shard.number not in instances.joining:
             return  # Another recovery has finished the shard.
         shard_of = node.configuration.shard_of
         doubtful = sorted(slot for slot in instances.doubtful if shard_of(slot) == shard.number)
-        if len(reports) >= needed:
+        if len(reports) >= needed and not node.slots.frozen:
             wanted = sorted({slot for report in reports for slot in report.found}) if was_silent else doubtful
             doubtful = [slot for slot in wanted if not self._recover(slot, reports, now_us)]
             if was_silent:
                 # This floor covers every ballot older than the start, and those that peers have forgotten since.
                 floor_us = now_us - instances.life_us + node.configuration.max_skew_us
                 node.slots.raise_floor(shard, floor_us, plain=False)
+            self._rely_on_changes()
             instances.recovered(shard, doubtful)
             if self._before is not None:
                 return
         if doubtful or shard.number in instances.silent:
-            pause_us = 0 if self._before is not None else 2 * node.configuration.op_time_us
+            pause_us = 0 if self._before is not None and not node.slots.frozen else 2 * node.configuration.op_time_us
             self._again_us[shard.number] = now_us + pause_us
 
     def _recover(self, slot: bytes, reports: list[_PeerReport], now_us: int) -> bool:
@@ -321,7 +320,7 @@ class ExactRecovery(ReportCollector[_PeerReport, m.ExactReportReply]):
             header, entry = best
             batch = node.verifier.batch_of(entry)
             held = Held(header.digest, header.raw, entry.salted, batch, entry.position, entry.path)
-            if not node.slots.store(slot, held, now_us):
+            if not node.slots.store_reported(slot, held, now_us):
                 return False
             self.recovered_count += 1
         if lock is not None:

@@ -31,10 +31,6 @@ SHARDS_AT_ONCE_MAX: Final = 8
 #: Fewer shards are recovered at once if they are large, but at least one. Reports wait in memory until q are complete,
 #: and leave the memory fragmented afterwards.
 ENTRIES_AT_ONCE: Final = 4096
-#: A report with more entries of one shard does not count, because a lying peer could go on for ever.
-SHARD_ENTRIES_MAX: Final = 1 << 20
-#: How often slow peers get more time before the node turns to other shards. A liar may never finish its report.
-EXTENSIONS_MAX: Final = 7
 #: Siblings replace each other, so recovery has to compare them in pairs. To bound that work, a report does not count
 #: for a key of which it has more than `REPLACING_MAX * fields_max` entries.
 REPLACING_MAX: Final = 4
@@ -47,7 +43,7 @@ class EntryReport(PeerReport):
         super().__init__()
         #: A header's bytes -> the first verified entry with this header. All reports of a round share this table.
         self.verified = verified
-        self.partial = False
+        self.partial = self.is_recovering = False
         #: Keys that vanished or began again between two pages. The report may lack some of their fields.
         self.broken: set[bytes] = set()
         #: Keys with too many siblings.
@@ -97,7 +93,6 @@ class Recovery(ReportCollector[EntryReport, m.ReportReply]):
 
     _page_type = m.ReportReply
     _waits_for_quorum = True
-    _extensions_max = EXTENSIONS_MAX
 
     def __init__(
         self,
@@ -157,14 +152,19 @@ class Recovery(ReportCollector[EntryReport, m.ReportReply]):
             self._waiting += self._again
             self._again.clear()
         at_once = max(1, min(SHARDS_AT_ONCE_MAX, ENTRIES_AT_ONCE // max(1, self._entries_in_one)))
-        while self._waiting and len(self._rounds) < at_once:
+        while self._waiting and len(self._rounds) < at_once and not self.node.slots.frozen:
             shard = self._waiting.pop()
             if shard.recovering:
                 self._begin_round(shard, partial(EntryReport, {}), now_us)
 
-    def _needed(self, shard: Shard) -> int:
-        """Return q, or f+1 if a loss is accepted. The node then does not wait for peers that are gone."""
-        return self._asked.f + 1 if shard.number in self._loss_accepted else self._q
+    def _needed(self, active: Round[EntryReport]) -> int:
+        """Return f+1 if a loss is accepted. The node then does not wait for peers that are gone."""
+        return self._asked.f + 1 if active.shard.number in self._loss_accepted else self._quorum_of(active.complete)
+
+    def _quorum_of(self, reports: list[EntryReport]) -> int:
+        """Return q, plus the reports of recovering peers. More than f recovering nodes must not wait for each other."""
+        count = sum(report.is_recovering for report in reports)
+        return self._q + (count if count < self._asked.f else 0)
 
     def _since_us(self, shard: Shard) -> int:
         """Return the time of the oldest entries to ask for.
@@ -188,6 +188,7 @@ class Recovery(ReportCollector[EntryReport, m.ReportReply]):
             raise Malformed("a page that only repeats a base")
         unordered = base if report.is_amid_siblings else None
         report.partial = reply.partial
+        report.is_recovering |= reply.floor_us >= self._asked.first_floor_us(reply.clock_us)
         for header, entry in zip(headers, reply.entries, strict=True):
             may_go_back = unordered is not None and base is unordered and header.slot > unordered.slot
             if header.slot <= report.after and (not may_go_back or report.shows(header)):
@@ -210,7 +211,7 @@ class Recovery(ReportCollector[EntryReport, m.ReportReply]):
                 raise Malformed("an entry of another shard")
             report.after = max(report.after, header.slot)
             report.entries[header.slot] = self._kept(active, report, header, entry)
-        if len(report.entries) > SHARD_ENTRIES_MAX:
+        if len(report.entries) > self._entries_max:
             raise Malformed("a report with too many entries")
 
     def _continued_base(self, report: EntryReport, headers: list[Header], reply: m.ReportReply) -> Header | None:
@@ -275,13 +276,17 @@ class Recovery(ReportCollector[EntryReport, m.ReportReply]):
         self._certificates.clear()
         if not active.shard.recovering:
             return
-        if len(reports) >= self._q:
+        if self.node.slots.frozen:
+            self._waiting.append(active.shard)
+            return
+        if len(reports) >= max(self._q, self._needed(active)):
             slots = dict.fromkeys(slot for report in reports for slot in report.entries)
             self._entries_in_one = len(slots)
             self.node.slots.end_recovery = None
             if not self._may_take_exact(active.shard):  # exact_recovery.py takes those entries with their locks.
                 slots = {slot: None for slot in slots if not self.node.configuration.is_exact(slot)}
             self._recover_all(slots, reports, now_us)
+            self._rely_on_changes()
             if self._lacks_broken_key(reports) and active.shard.number not in self._repeated:
                 self._repeated.add(active.shard.number)
                 self._waiting.insert(0, active.shard)
@@ -294,7 +299,6 @@ class Recovery(ReportCollector[EntryReport, m.ReportReply]):
             self.given_up_count += 1
         else:
             self.abandoned_count += 1
-            self._extensions_max = max(self._extensions_max, 2 * active.extended_count)  # Reports may be that slow.
             if self._before is None:
                 self.node.slots.end_recovery = self._give_up
             # Try the shard again last, so that slow nodes delay only the shards that need them.
@@ -356,7 +360,7 @@ class Recovery(ReportCollector[EntryReport, m.ReportReply]):
             return  # The next-highest entry is no substitute: it may be older than a completed write.
         if self._is_doubtful(slot, header.time_us, reports):
             return
-        if node.slots.store(slot, held_of(node, header, entry), now_us):
+        if node.slots.store_reported(slot, held_of(node, header, entry), now_us):
             node.slots.settle_promises(slot, header.stamp)
             if node.slots.instances is not None and node.slots.instances.of(slot):
                 node.slots.instances.stored(slot, header.stamp, entry.certificate.ballot)
@@ -436,7 +440,7 @@ class Recovery(ReportCollector[EntryReport, m.ReportReply]):
         if any(map(is_revoked, [*writers, *(each.writer for each in gone)])):
             return
         for header, entry in chosen:
-            if not slots.store(header.slot, held_of(node, header, entry), now_us):
+            if not slots.store_reported(header.slot, held_of(node, header, entry), now_us):
                 if base_slot in slots.current:
                     slots.drop(base_slot)
                 return

@@ -14,11 +14,16 @@ from quorumcache.core.config.model import Configuration
 from quorumcache.core.model import Entry, Malformed
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.store.held import Shard
+from quorumcache.core.node.store.memory import ENTRY_OVERHEAD_BYTES
 from quorumcache.core.node.upkeep.peer_requests import PeerRequests
 from quorumcache.core.node.upkeep.removed_entries import before_removed
 
 #: After storing this many entries, a step leaves further rounds to the next step, so that clients are served between.
 STEP_ENTRIES: Final = 256
+#: How often slow peers get more time before the node turns to other shards. A liar may never finish its report.
+EXTENSIONS_MAX: Final = 7
+#: A report does not count if it has more entries than this, and than the node could hold. A liar could go on for ever.
+SHARD_ENTRIES_MAX: Final = 1 << 20
 
 
 class PeerReport:
@@ -75,7 +80,7 @@ class ReportCollector(ABC, Generic[R, P]):
     #: Whether a round with fewer than q reports lasts until its end, even if no further report can come.
     _waits_for_quorum = False
     #: How often a round gets more time while the peers that it needs still answer.
-    _extensions_max = 0
+    _extensions_max = EXTENSIONS_MAX
 
     def __init__(self, node: Node, first_id: int, before: Configuration | None, shards_at_once_max: int) -> None:
         self.node = node
@@ -95,6 +100,7 @@ class ReportCollector(ABC, Generic[R, P]):
         #: A peer with more unconfirmed bytes gets no further request until other peers catch up. Reports wait in
         #: memory, and a lying peer may have collected certificates for values that no node ever stored.
         self._unconfirmed_bytes_max = node.slots.memory.bytes_max // shards_at_once_max
+        self._entries_max = max(SHARD_ENTRIES_MAX, node.slots.memory.bytes_max // ENTRY_OVERHEAD_BYTES)
 
     def wake(self, now_us: int) -> None:
         """End the rounds whose time is over, repeat late requests, and begin further rounds."""
@@ -136,7 +142,7 @@ class ReportCollector(ABC, Generic[R, P]):
             if each.has_more and other not in active.requests and each.unconfirmed_bytes <= self._unconfirmed_bytes_max:
                 self._ask(other, active, now_us)
         complete = len(active.complete)
-        has_quorum = complete >= self._needed(active.shard)
+        has_quorum = complete >= self._needed(active)
         # With fewer than q reports, a peer that was late once may have the only copy. It gets the grace time.
         is_all = has_quorum and (
             not active.requests or (complete >= self._q and self._missing >= active.requests.keys())
@@ -158,14 +164,14 @@ class ReportCollector(ABC, Generic[R, P]):
         since_us = active.end_us - self._round_us
         complete = {peer for peer, report in active.peers.items() if report.complete}
         sending = {peer for peer in active.peers if self._heard_us.get(peer, 0) >= since_us}
-        return len(complete) < self._needed(active.shard) <= len(complete | sending)
+        return len(complete) < self._needed(active) <= len(complete | sending)
 
     def _is_orphan(self, entry: Entry) -> bool:
         """Return whether keys that had left before the asked epoch could have made the certificate of `entry`."""
         return self.node.verifier.is_orphan(entry.certificate, entry.position, self._before)
 
-    def _needed(self, shard: Shard) -> int:
-        """Return how many complete reports on `shard` are enough. After that, the round ends within the grace time."""
+    def _needed(self, active: Round[R]) -> int:
+        """Return how many complete reports are enough. After that, the round ends within the grace time."""
         return self._q
 
     @abstractmethod
@@ -203,8 +209,15 @@ class ReportCollector(ABC, Generic[R, P]):
     def _end_round(self, active: Round[R], now_us: int) -> None:
         self._missing.update(peer for peer in active.requests if self._heard_us.get(peer, -1) < active.began_us)
         self._requests.drop(active.requests.values())
+        if len(active.complete) < self._needed(active):
+            self._extensions_max = max(self._extensions_max, 2 * active.extended_count)  # Reports may be that slow.
         del self._rounds[active.shard.number]
         self._conclude(active, active.complete, now_us)
+
+    def _rely_on_changes(self) -> None:
+        """Note that the node will not ask again for what it has just stored."""
+        if (journal := self.node.slots.journal) is not None and (journal.entries or journal.instances):
+            journal.has_recovered = True
 
     def _ask(self, peer: int, active: Round[R], now_us: int) -> None:
         request_id = active.requests[peer] = self._requests.begin(active.shard.number, peer, now_us)

@@ -593,3 +593,17 @@ def test_one_silent_node_changes_no_read() -> None:
     assert group.read() == Missed(3)
     assert group.change(put(b"v"))
     assert isinstance(group.read(), Found)
+
+
+def test_an_exact_recovery_gives_slow_reports_more_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(m, "REPORT_ENTRIES_MAX", 1)
+    group = Group()
+    assert all(group.change(put(b"v"), f"k{number}") for number in range(8))
+    recovery = restart(group, Z)
+    for _ in range(30):
+        group.now_us += 3 * S
+        recovery.wake(group.now_us)
+        sent, recovery.outbox = recovery.outbox, []
+        for (peer,), request in sent:
+            recovery.receive(peer, group.answer(peer, request), group.now_us)
+    assert len(group.nodes[Z].slots.current) == 8

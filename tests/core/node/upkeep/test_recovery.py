@@ -5,12 +5,15 @@ from collections.abc import Callable
 import pytest
 
 from quorumcache.core import messages as m
+from quorumcache.core.config import NamespaceInfo
 from quorumcache.core.node.state import NodeLimits
 from quorumcache.core.node.upkeep import recovery as repair
+from quorumcache.core.node.upkeep import shard_reports
 from quorumcache.core.node.upkeep.recovery import Recovery
 from tests.support.batches import SECOND_US, Draft, passed_on
 from tests.support.cluster import START_US, Cluster, configuration_of, slot
 from tests.support.recovery import OP_TIME_US, Restart
+from tests.support.steps import finish
 
 
 def put(*nodes: int, key: str = "k", value: bytes = b"v", at_us: int = START_US) -> Callable[[Cluster], None]:
@@ -315,13 +318,46 @@ def test_a_report_counts_with_the_highest_floor_of_its_pages(monkeypatch: pytest
     assert restart.value("k0") == b"v"
 
 
-def test_a_report_without_end_does_not_count(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("could_hold_it", [False, True])
+def test_a_report_without_end_does_not_count(monkeypatch: pytest.MonkeyPatch, could_hold_it: bool) -> None:
     """A lying peer could report without end, so a report has a limited length."""
-    monkeypatch.setattr(repair, "SHARD_ENTRIES_MAX", 5)
+    monkeypatch.setattr(shard_reports, "SHARD_ENTRIES_MAX", 5)
+    if not could_hold_it:
+        monkeypatch.setattr(shard_reports, "ENTRY_OVERHEAD_BYTES", 1 << 40)
     restart = Restart(fill=both(*(put(1, 2, 3, key=f"k{i}") for i in range(6))))
     restart.run()
+    assert restart.recovery.finished == bool(restart.node.slots.current) == could_hold_it
+
+
+def test_the_report_of_a_second_empty_node_does_not_stand_in_for_a_paused_peer() -> None:
+    restart = Restart(f=2, fill=put(*range(7)))
+    restart.cluster.start(1)
+    restart.cluster.down = {6}
+    restart.run()
     assert not restart.recovery.finished
-    assert not restart.node.slots.current
+    restart.cluster.down = set()
+    restart.run()
+    assert restart.value() == b"v"
+
+
+def test_more_than_f_empty_nodes_do_not_wait_for_each_other() -> None:
+    restart = Restart(f=2)
+    for index in (1, 2):
+        restart.cluster.start(index)
+    restart.run()
+    assert restart.recovery.finished
+
+
+def test_a_recovery_waits_while_the_disk_takes_no_writes() -> None:
+    restart = Restart(fill=put(1, 2, 3))
+    restart.cluster.now_us = restart.recovery.deadline_us
+    restart.recovery.wake(restart.cluster.now_us)
+    restart.node.slots.frozen = True
+    restart.run()
+    assert (restart.recovery.finished, len(restart.asked)) == (False, 3)
+    restart.node.slots.frozen = False
+    restart.run()
+    assert restart.value() == b"v"
 
 
 def test_shards_of_other_groups_are_not_recovered() -> None:
@@ -371,3 +407,15 @@ def test_a_peer_with_many_unconfirmed_reports_is_cut_off() -> None:
     restart.run()
     assert pages < 10
     assert restart.value() == b"v"
+
+
+def test_a_namespace_at_its_quota_does_not_end_the_recovery_of_the_others() -> None:
+    restart = Restart(namespaces=(NamespaceInfo("test", quota_bytes=1 << 16), NamespaceInfo("other")))
+    restart.cluster.down = {3}
+    restart.run()
+    client = restart.cluster.client()
+    for number in range(4):
+        finish(client, client.write(f"k{number}", bytes(30_000)))
+        restart.cluster.advance(OP_TIME_US)
+    assert restart.node.refused_counts[m.FULL]
+    assert not restart.recovery.finished
