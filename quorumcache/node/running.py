@@ -400,7 +400,7 @@ class RunningNode:
         slots = self.node.slots
         if journal.has_recovered:
             advice = "Free or replace its disk, and start it again"
-            self.lifecycle.get_stuck(DiskFailed(f"{self.info.name} cannot store what it recovers: {fault}. {advice}"))
+            self.lifecycle.get_stuck(DiskFailed(f"{self.info.name} cannot store recovered entries: {fault}. {advice}"))
             self._take_events()
             return
         slots.undo(journal)

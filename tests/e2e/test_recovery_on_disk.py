@@ -56,7 +56,7 @@ async def test_a_node_stops_if_it_cannot_store_what_it_has_recovered(
         with monkeypatch.context() as patches:
             patches.setattr(SqliteStorage, "_make_room", fail)
             await asyncio.wait_for(cluster.node(3).failed.wait(), 90)
-        assert "cannot store what it recovers" in str(cluster.node(3).failure)
+        assert "cannot store recovered entries" in str(cluster.node(3).failure)
         await cluster.restart(3)
         assert await wait_until_ready(cluster.configuration, timeout_s=90) == {}
         assert (await cluster.status(3))["entries"] == 1

@@ -215,7 +215,7 @@ class ReportCollector(ABC, Generic[R, P]):
         self._conclude(active, active.complete, now_us)
 
     def _rely_on_changes(self) -> None:
-        """Note that the node will not ask again for what it has just stored."""
+        """Note that the node will not ask again for the entries and locks in its journal."""
         if (journal := self.node.slots.journal) is not None and (journal.entries or journal.instances):
             journal.has_recovered = True
 
