@@ -403,6 +403,7 @@ class Generations:
         if known is not None and not isinstance(outcome, Written) and self._is_own(known):
             self.forget(base.slot)
         if isinstance(outcome, Failed) and outcome.kind == UNKNOWN:
+            self.forget(base.slot)
             self._context.renew_nonce()  # The base may still arrive, so no later prepare may withdraw it.
         for write in waiting.take():
             write.time_min_us = max(write.time_min_us, base.time_min_us)

@@ -333,6 +333,10 @@ class Memory:
         pool = self.pool_of(key)
         return not pool.bytes_max or pool.bytes_used + cost <= pool.bytes_max
 
+    def is_bound_by_quota(self, pool: Pool) -> bool:
+        """Return whether a quota leaves `pool` less room than the node has."""
+        return 0 < pool.bytes_max < pool.bytes_used + self.bytes_max - self.bytes_used
+
     def could_fit(self, key: bytes, cost: int) -> bool:
         """Return whether `cost` bytes would fit into an empty node. If not, evicting other keys does not help."""
         most = self.pool_of(key).bytes_max or self.bytes_max

@@ -728,7 +728,7 @@ class Slots(Promises):
                 return True
             if looks == _EVICT_LOOKS_MAX:
                 break
-        if self.end_recovery is not None and not pool.bytes_max:
+        if self.end_recovery is not None and not self.memory.is_bound_by_quota(pool):
             # Recovering shards have filled the node, so it has no room for their lost entries anyway.
             shards = map(self.shard, islice(pool.policy.victims(), _EVICT_LOOKS_MAX))
             if any(map(self.end_recovery, shards)):

@@ -159,12 +159,24 @@ class Recovery(ReportCollector[EntryReport, m.ReportReply]):
 
     def _needed(self, active: Round[EntryReport]) -> int:
         """Return f+1 if a loss is accepted. The node then does not wait for peers that are gone."""
-        return self._asked.f + 1 if active.shard.number in self._loss_accepted else self._quorum_of(active.complete)
+        if active.shard.number in self._loss_accepted:
+            return self._asked.f + 1
+        reports = active.complete
+        is_beside_recovery = 0 < sum(report.is_recovering for report in reports) < self._asked.f
+        if is_beside_recovery and self._q <= len(reports) < len(active.peers) and self._may_save_a_key(active):
+            return len(reports) + 1
+        return self._q
 
-    def _quorum_of(self, reports: list[EntryReport]) -> int:
-        """Return q, plus the reports of recovering peers. More than f recovering nodes must not wait for each other."""
-        count = sum(report.is_recovering for report in reports)
-        return self._q + (count if count < self._asked.f else 0)
+    def _may_save_a_key(self, active: Round[EntryReport]) -> bool:
+        """Return whether the missing reports could end the doubt about a key that the floor keeps out of this node."""
+        slots, reports = self.node.slots, active.complete
+        return any(
+            len(reports) - self._q < _doubts_count(slot, time_us, reports) <= len(active.peers) - self._q
+            for report in reports
+            for slot, (header, _) in report.entries.items()
+            if slot == slots.place_of(slot) and slot not in slots.current and not self._asked.is_exact(slot)
+            if (time_us := stamp_time(generation_of(header.raw))) <= slots.floor_of(slot)
+        )
 
     def _since_us(self, shard: Shard) -> int:
         """Return the time of the oldest entries to ask for.
@@ -392,8 +404,7 @@ class Recovery(ReportCollector[EntryReport, m.ReportReply]):
         if time_us < self._since_us(shard) or time_us <= shard.gone.get(slot, 0):
             return True
         # Any q reports are enough, so reports whose floor causes doubt may be left out.
-        doubts = sum(slot not in report.entries and report.floor_us >= time_us for report in reports)
-        return len(reports) - doubts < self._q
+        return len(reports) - _doubts_count(slot, time_us, reports) < self._q
 
     def _recover_key(self, base_slot: bytes, fields: list[bytes], reports: list[EntryReport], now_us: int) -> None:
         """Store the highest base of a key, and the highest entry of each field in its generation.
@@ -450,6 +461,10 @@ class Recovery(ReportCollector[EntryReport, m.ReportReply]):
             slots.settle_promises(header.slot, header.stamp, rank_of(header.raw))
         slots.note_waste(base_slot)
         self.recovered_count += 1
+
+
+def _doubts_count(slot: bytes, time_us: int, reports: list[EntryReport]) -> int:
+    return sum(slot not in report.entries and report.floor_us >= time_us for report in reports)
 
 
 def _without_void(kind: FieldType, fields: list[tuple[Header, Entry]]) -> list[tuple[Header, Entry]]:

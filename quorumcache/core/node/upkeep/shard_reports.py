@@ -215,8 +215,9 @@ class ReportCollector(ABC, Generic[R, P]):
         self._conclude(active, active.complete, now_us)
 
     def _rely_on_changes(self) -> None:
-        """Note that the node will not ask again for the entries and locks in its journal."""
-        if (journal := self.node.slots.journal) is not None and (journal.entries or journal.instances):
+        """Note that the end of a recovery relies on the entries, locks and floors in the journal."""
+        journal = self.node.slots.journal
+        if journal is not None and (journal.entries or journal.instances or journal.floors):
             journal.has_recovered = True
 
     def _ask(self, peer: int, active: Round[R], now_us: int) -> None:

@@ -340,10 +340,12 @@ def test_the_report_of_a_second_empty_node_does_not_stand_in_for_a_paused_peer()
     assert restart.value() == b"v"
 
 
-def test_more_than_f_empty_nodes_do_not_wait_for_each_other() -> None:
-    restart = Restart(f=2)
-    for index in (1, 2):
+@pytest.mark.parametrize("empty", [(1,), (1, 2)])
+def test_empty_nodes_do_not_wait_for_a_dead_peer_that_could_save_no_key(empty: tuple[int, ...]) -> None:
+    restart = Restart(f=2, fill=put(*range(7)) if len(empty) == 2 else None)
+    for index in empty:
         restart.cluster.start(index)
+    restart.cluster.down = {6}
     restart.run()
     assert restart.recovery.finished
 
