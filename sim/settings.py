@@ -88,6 +88,8 @@ class Needs(NamedTuple):
     epochs: bool = False
     #: True if the script lets no node lose its state. Checkers then excuse no lost entry.
     keeps_state: bool = False
+    #: The quota of the namespace of registers, or 0.
+    quota_bytes: int = 0
 
 
 #: The scripts of sim/scripts/, by name.
@@ -154,6 +156,7 @@ SCRIPT_NEEDS: Final = {
     "deletion_at_one_node": Needs("map", keeps_state=True),
     "revoked_while_behind": Needs("map", epochs=True, keeps_state=True),
     "revoked_while_behind_exact": Needs("exact", epochs=True, keeps_state=True),
+    "quota_while_behind": Needs("map", keeps_state=True, quota_bytes=1 << 24),
 }
 
 

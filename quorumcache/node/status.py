@@ -29,8 +29,9 @@ def status_of(
     in_use = {x.key: x.name for x in configuration.writers if x.status != "revoked"} | {x.key: x.name for x in nodes}
     # A start sets the floor 2 `max_skew` ahead. Only a clock that was set back leaves it further ahead.
     ahead_us = max(slots.floor_max_us, slots.register_barrier_us) - now_us
-    # A full node may never have room for all that its peers hold.
-    is_catching_up = lifecycle.resumed and not slots.evicted_count
+    # A full node may never have room for all that its peers hold. A full quota holds up no comparison.
+    only_quotas_evict = slots.memory.has_quotas and not (slots.memory.pools[0].evicted_us or slots.is_nearly_full())
+    is_catching_up = lifecycle.resumed and (only_quotas_evict or not slots.evicted_count)
     status = {
         "name": info.name,
         "index": info.index,

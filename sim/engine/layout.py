@@ -11,7 +11,7 @@ from quorumcache.core.config import Configuration, NamespaceInfo, NodeInfo, Writ
 from quorumcache.core.config.amend import in_teams
 from sim.engine.plan import Plan
 from sim.engine.rights import with_tenant
-from sim.settings import SimConfig
+from sim.settings import SCRIPT_NEEDS, Needs, SimConfig
 from sim.world.clock import World
 from sim.world.crypto import Suite
 from sim.world.exact_client import EXACT
@@ -26,7 +26,7 @@ def configuration_of(config: SimConfig, plan: Plan, suite: Suite, writers: Seque
     """Return the configuration that a run starts with. `writers` has the names of the writers' keys, and may repeat
     them.
     """
-    namespaces = [NamespaceInfo("sim")]
+    namespaces = [NamespaceInfo("sim", quota_bytes=SCRIPT_NEEDS.get(plan.drama, Needs()).quota_bytes)]
     namespaces += [NamespaceInfo(kind, kind) for kind in sorted({*plan.types, *((EXACT,) if plan.exact else ())})]
     if plan.primary_keys:
         namespaces.append(NamespaceInfo(NAMESPACE.decode(), mode="primary", ack=plan.primary_ack))

@@ -117,3 +117,8 @@ def _revocation_raises_plain_floor(patches: Patches) -> None:
 @add("7, floor 8: a revocation raises the exact floor only after catching up", scenario="revoked_while_behind_exact")
 def _revocation_raises_exact_floor(patches: Patches) -> None:
     patches.set(OwnFloors, "_has_caught_up", lambda self, shard, time_us, is_exact: is_exact)
+
+
+@add("7, floor 8: a quota raises only the floor of its own namespace", scenario="quota_while_behind")
+def _quota_raises_plain_floor(patches: Patches) -> None:
+    patches.set(Slots, "raise_namespace_floor", lambda self, slot, time_us: self.raise_floor(self.shard(slot), time_us))

@@ -182,6 +182,7 @@ class NodeProgram:
         node = lifecycle.membership.node
         if node.slots.instances is not None:
             self.machine.was_full |= node.slots.instances.is_short_of_room(self._clock_us())
+            self.machine.was_full |= any(x.full_until_us or x.nearly_full_until_us for x in node.slots.memory.pools)
         write_changes(self.machine.state, node)
         if lifecycle.events:
             events, lifecycle.events = lifecycle.events, []

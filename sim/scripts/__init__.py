@@ -88,5 +88,6 @@ SCRIPTS: Final = {
         unfinished.deletion_at_one_node,
         unfinished.revoked_while_behind,
         unfinished.revoked_while_behind_exact,
+        lasting.quota_while_behind,
     )
 }

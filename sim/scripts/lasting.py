@@ -34,6 +34,22 @@ def reaped_while_behind(director: Director) -> Iterator[int]:
     yield from _write_and_read(director)
 
 
+def quota_while_behind(director: Director) -> Iterator[int]:
+    """Nodes miss a key. Before they catch up, a quota makes them drop a tombstone of another namespace."""
+    yield from _create_without_those_behind(director)
+    yield from director.ended(director.start(director.reader, "delete"))
+    yield 4 * director.op_time_us
+    for node in director.behind:
+        slots = node.node.slots
+        is_due = director.slot in slots.current and director.slot in slots.memory.pool_of(director.slot).overdue
+        if is_due and not (node.down or slots.frozen):
+            slots.drop(director.slot)
+    yield 4 * director.op_time_us
+    director.mend()
+    director.hold(m.OutlineReply, director.cluster.nodes, director.behind)
+    yield from _write_and_read(director)
+
+
 def lacked_and_denied(director: Director) -> Iterator[int]:
     """A writer hears from liars, from nodes that missed the key, and from only one holder. It runs out of patience."""
     yield from _create_without_those_behind(director)

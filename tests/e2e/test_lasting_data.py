@@ -11,6 +11,7 @@ import pytest
 from quorumcache import Client, OutcomeUnknown
 from quorumcache.core import messages as m
 from quorumcache.core.config import NamespaceInfo
+from quorumcache.core.model import slot_of
 from quorumcache.core.node.node import Node
 from quorumcache.ops.readiness import wait_until_ready
 from quorumcache.testing import LocalCluster
@@ -119,3 +120,19 @@ async def test_siblings_that_fill_several_pages_of_a_report_outlast_a_rolling_re
             assert await wait_until_ready(cluster.configuration, timeout_s=90) == {}
         assert await siblings.values(strict=True) == values
         assert ("ReportRest" in cluster.node(3).node.request_counts) != has_old_peers
+
+
+async def test_a_rebooted_node_is_ready_only_after_catching_up_although_a_quota_evicts() -> None:
+    spaces = [NamespaceInfo("small", quota_bytes=100_000)]
+    async with LocalCluster(shards=1, namespaces=spaces, tls=False, op_time=1, storage="sqlite") as cluster:
+        await cluster.kill(0)  # The write has to reach node 3.
+        await (await cluster.client()).namespace("small").set("old", b"v")
+        await cluster.restart(0)
+        await cluster.kill(3)
+        await cluster.restart(3)
+        node = cluster.node(3)
+        slots = node.node.slots
+        assert slots.make_room(slot_of(b"small", b"new"), 100_000, node.clock_us() + 2 * slots.age_us)
+        status = await cluster.status(3)
+        assert (status["evicted"], status["shards_behind"]) == (1, 1)
+        assert await wait_until_ready(cluster.configuration, timeout_s=90) == {}

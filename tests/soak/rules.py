@@ -44,7 +44,7 @@ MUTANTS_BY_WORDS: Final = {
     "*Silence*": ("no-seal", "old-configuration-accepted"),
     "*Age*": ("evict-young",),
     "*Catch up*": ("reaps-before-catching-up", "catches-up-with-one-peer", "reaps-before-peers-fetch"),
-    "*Own floors*": ("revocation-raises-plain-floor", "revocation-raises-exact-floor"),
+    "*Own floors*": ("revocation-raises-plain-floor", "revocation-raises-exact-floor", "quota-raises-plain-floor"),
     "*Late bases*": ("late-base-taken", "late-base-kept"),
     "*Plain floor*": ("promise-raises-plain-floor",),
     "*Never give up*": ("recovery-gives-up",),

@@ -80,10 +80,10 @@ def refused(request: m.Request, now_us: int, code: int, detail: str = "") -> m.R
 _tokens = itertools.count()
 
 
-def ask(client: Client, change: Changer, key: str = "k") -> object:
-    """Queue a compare-and-set. Its outcome appears in `outcomes` under the returned token."""
+def ask(client: Client, change: Changer, key: str | bytes = "k") -> object:
+    """Queue a compare-and-set of a key or slot. Its outcome appears in `outcomes` under the returned token."""
     token = ("exact", next(_tokens))
-    client.core.exact(lock_slot(key), change, token)
+    client.core.exact(lock_slot(key) if isinstance(key, str) else key, change, token)
     return token
 
 

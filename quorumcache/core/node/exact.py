@@ -273,7 +273,7 @@ def _refused(
     if not instances.make_room(slot, now_us):
         return m.BallotReply(request.id, now_us, m.BUSY, detail="the node's table of ballots is full")
     if not exact_room.may_vote(slots, header, now_us):
-        instances.isolation.lacks_room(now_us)
+        instances.isolation.lacks_room(now_us, slots.limiting_pool(slot))
         node.refused_counts[m.FULL] += 1
         return m.BallotReply(
             request.id, now_us, m.FULL, detail="the node is full, and evicts nothing from exact namespaces"

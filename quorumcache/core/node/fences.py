@@ -61,16 +61,16 @@ def _of_slot(node: NodeState, instances: Instances, slot: bytes, now_us: int) ->
     held, locked, shard = node.slots.current.get(slot), instances.get(slot).locked, node.slots.shard(slot)
     if held is not None:
         return m.SlotFence(held.digest, 0, 0) if locked is None else NO_FENCE
-    fence_us = min(_fence_us(node, instances, shard, now_us), instances.floor_in(slot))
+    fence_us = min(_fence_us(node, instances, shard, now_us, shard.namespace_floor_of(slot)), instances.floor_in(slot))
     peers_us = reached_by(node.configuration.q - 1, instances.comparisons.fences_in(shard.number, slot))
     return m.SlotFence(b"", fence_us, min(fence_us, max(peers_us, instances.forgotten_end_us(slot))))
 
 
-def _fence_us(node: NodeState, instances: Instances, shard: Shard, now_us: int) -> int:
-    """Return the fence of the shard's empty slots that have no lock.
+def _fence_us(node: NodeState, instances: Instances, shard: Shard, now_us: int, own_us: int = 0) -> int:
+    """Return the fence of the shard's empty slots that have no lock, in a namespace with the own floor `own_us`.
 
     A vote lets a recent header pass the floor (`exact.is_open`), so the fence stays below such headers.
     """
     if node.index not in node.configuration.shard_groups[shard.number].members:
         return 0
-    return max(0, min(shard.exact_floor_us, now_us - instances.gap_us - instances.life_us))
+    return max(0, min(max(shard.exact_floor_us, own_us), now_us - instances.gap_us - instances.life_us))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Final
 
 import msgspec
@@ -31,6 +31,7 @@ OWN_STAMPS: Final = b"*"
 PACKED: Final = b"+"
 #: The grants of that batch. A batch without any would be of mode primary.
 _OWN_GRANTS: Final = (Grant(0, b"", b""),)
+_NO_FLOORS: Final[Mapping[bytes, int]] = {}
 
 
 def granted_together(configuration: bytes, group: bytes, grants: tuple[Grant, ...]) -> Batch:
@@ -173,7 +174,18 @@ class Promise(msgspec.Struct, eq=False, gc=False):
 class Shard:
     """A shard's floor (microseconds, never decreasing), whether it is recovering, and which slots it has."""
 
-    __slots__ = ("caught_up_us", "exact_floor_us", "floor_us", "gone", "lag_us", "number", "recovering", "slots", "sum")
+    __slots__ = (
+        "caught_up_us",
+        "exact_floor_us",
+        "floor_us",
+        "gone",
+        "lag_us",
+        "namespace_floors",
+        "number",
+        "recovering",
+        "slots",
+        "sum",
+    )
 
     def __init__(self, number: int, floor_us: int, recovering: bool) -> None:
         #: Empty exact slots store no entry up to this time (§17). It is never above `floor_us`, which applies to votes.
@@ -190,6 +202,9 @@ class Shard:
         #: Slot -> its own floor: the time of an entry that an epoch dropped before the node had recovered or caught up.
         #: The node may have confirmed that entry, so it takes nothing older. Storage keeps this with the shard's floor.
         self.gone: dict[bytes, int] = {}
+        #: The first bytes of a slot -> the own floor of that namespace (§7, rule 8), which is never above `floor_us`.
+        #: A change replaces the mapping, because the journal keeps the previous one.
+        self.namespace_floors = _NO_FLOORS
         #: The cached checksum for anti-entropy. Each change of the shard clears it.
         self.sum = b""
 
@@ -197,6 +212,10 @@ class Shard:
     def plain_floor_us(self) -> int:
         """The floor for entries outside exact namespaces. Dropped promises and exact entries do not raise it (§7)."""
         return self.floor_us - self.lag_us
+
+    def namespace_floor_of(self, slot: bytes) -> int:
+        """Return the own floor of the slot's namespace, or 0."""
+        return self.namespace_floors.get(slot[: 1 + slot[0]], 0)
 
 
 class Instance(msgspec.Struct, frozen=True, gc=False):

@@ -28,7 +28,7 @@ from quorumcache.core.node.store.agreement import Agreement
 from quorumcache.core.node.store.comparisons import Comparisons
 from quorumcache.core.node.store.held import Held, Instance, Shard
 from quorumcache.core.node.store.isolation import Isolation
-from quorumcache.core.node.store.memory import BALLOTS
+from quorumcache.core.node.store.memory import BALLOTS, Pool
 from quorumcache.core.node.store.promises import Promises
 from quorumcache.core.proofs.ballots import PROOF_BYTES_MAX
 from quorumcache.core.proofs.lineage import FIRST
@@ -91,7 +91,7 @@ class Instances:
         self.comparisons = Comparisons(configuration.shards)
         #: Shard -> the highest fence that the node has named for it since its start.
         self.named_fences_us: dict[int, int] = {}
-        self.agreement = Agreement()
+        self.agreement = Agreement(has_quotas=slots.memory.has_quotas)
         self.isolation = Isolation(configuration.op_time_us, self.gap_us + self.life_us)
         # In the order of their last change, the oldest first.
         self._table: OrderedDict[bytes, Instance] = OrderedDict()
@@ -196,7 +196,7 @@ class Instances:
 
     def found_no_room(self, header: Header, ballot: bytes, now_us: int) -> None:
         """Note that the entry of `header` found no room. If it is locked and ends, `ended_us` tells of that end."""
-        self.note_nearly_full(now_us)
+        self.note_nearly_full(now_us, self._slots.limiting_pool(header.slot))
         self._note_ending(header, ballot)
 
     def _note_ending(self, header: Header, ballot: bytes) -> None:
@@ -216,9 +216,19 @@ class Instances:
         time_us, due_us = self.get(slot).ending_us or (0, now_us)
         return time_us - 1 if due_us < now_us else 0
 
-    def note_nearly_full(self, now_us: int) -> None:
-        """Let the node forget without waiting for comparisons, so that tombstones do not take its last room."""
-        self._nearly_full_until_us = now_us + self.gap_us + self.life_us
+    def note_nearly_full(self, now_us: int, pool: Pool | None = None) -> None:
+        """Let the node, or only `pool`, forget without comparisons, so that tombstones do not take its last room."""
+        until_us = now_us + self.gap_us + self.life_us
+        if pool is None:
+            self._nearly_full_until_us = until_us
+        else:
+            pool.nearly_full_until_us = until_us
+
+    def is_at_quota(self, pool: Pool, now_us: int) -> bool:
+        """Return whether `pool` has a quota, and has lately used it up, or nearly so."""
+        if not pool.bytes_max:
+            return False
+        return 4 * pool.exact_bytes > 3 * pool.bytes_max or now_us < max(pool.full_until_us, pool.nearly_full_until_us)
 
     def is_short_of_room(self, now_us: int) -> bool:
         """Return whether the node has lately been full, or nearly so."""
@@ -339,7 +349,9 @@ class Instances:
 
     def may_forget(self, slot: bytes, now_us: int) -> bool:
         """Return whether the slot's latest ballot is old enough to forget the slot, and the node has caught up."""
-        return self.due_us(slot) < now_us and not self.isolation.keeps_all(now_us) and self.has_caught_up(slot, now_us)
+        if self.due_us(slot) >= now_us or self.isolation.keeps_all(now_us, (self._slots.memory.pool_of(slot),)):
+            return False
+        return self.has_caught_up(slot, now_us)
 
     def hidden_until_us(self, slot: bytes, now_us: int) -> int:
         """Return the floor that clients see in place of the slot's entry, or 0 if they see the entry.
@@ -364,13 +376,24 @@ class Instances:
         """Return whether the node agrees with 2f peers up to the slot's latest ballot, or cannot wait for that."""
         if self.is_short_of_room(now_us) or not self.isolation.has_peers:
             return True
-        peers_count = self.agreement.peers_count(self._slots.shard(slot).number, self._latest_ballot_us(slot))
-        if peers_count >= self._slots.configuration.q - 1:
+        if self._latest_ballot_us(slot) <= self.agreed_us(self._slots.shard(slot)):
             return True
         pool = self._slots.memory.pool_of(slot)
         if 4 * pool.exact_bytes > 3 * self._slots.memory.exact_bytes_max(pool):
-            self.note_nearly_full(now_us)
-        return self.is_short_of_room(now_us)
+            self.note_nearly_full(now_us, self._slots.limiting_pool(slot))
+        return self.is_short_of_room(now_us) or self.is_at_quota(pool, now_us)
+
+    def agreed_us(self, shard: Shard) -> int:
+        """Return the time up to which the node agrees with 2f peers, apart from namespaces at their quotas."""
+        return self.agreement.beside_quotas.reached_us(shard.number, self._slots.configuration.q - 1)
+
+    def raise_floor_of(self, slot: bytes, time_us: int) -> None:
+        """Raise the exact floor of the slot's shard. With a quota and without agreement, only that of its namespace."""
+        slots, shard = self._slots, self._slots.shard(slot)
+        if slots.memory.pool_of(slot).bytes_max and time_us > self.agreed_us(shard):
+            slots.raise_namespace_floor(slot, time_us)
+        else:
+            slots.raise_exact_floor(shard, time_us)
 
     def retry_us(self, slot: bytes, now_us: int) -> int:
         """Return when to call `may_forget` again, after it returned False."""
@@ -383,7 +406,7 @@ class Instances:
         if held is not None:
             self.comparisons.forgotten(shard.number, slot, held.time_us)
             self._note_end(slot, held, now_us)
-        self._slots.raise_exact_floor(shard, self._latest_ballot_us(slot))
+        self.raise_floor_of(slot, self._latest_ballot_us(slot))
         self.put(slot, self._lapsed_lock(slot))
         self.forgotten_count += 1
         self._slots.raise_floor(shard, now_us - self.life_us, plain=False)

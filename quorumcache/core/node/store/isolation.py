@@ -6,6 +6,10 @@ slots: no invariant depends on it.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
+from quorumcache.core.node.store.memory import Pool
+
 
 class Isolation:
     """A node's contact with its groups. After a lapse of more than 2 `op_time_us`, it keeps all for `keep_us`."""
@@ -30,9 +34,12 @@ class Isolation:
             self.returned_us = at_us
         self._contact_us = max(self._contact_us, at_us)
 
-    def lacks_room(self, now_us: int) -> None:
-        """Note that the node refused a write for lack of room. It then forgets old entries, isolated or not."""
-        self._full_until_us = now_us + self._keep_us
+    def lacks_room(self, now_us: int, pool: Pool | None = None) -> None:
+        """Note that the node, or only `pool`, had no room for a write. It then forgets old entries, isolated or not."""
+        if pool is None:
+            self._full_until_us = now_us + self._keep_us
+        else:
+            pool.full_until_us = now_us + self._keep_us
 
     @property
     def has_peers(self) -> bool:
@@ -43,9 +50,10 @@ class Isolation:
         """Return whether the node has lately refused a write for lack of room."""
         return now_us < self._full_until_us
 
-    def keeps_all(self, now_us: int) -> bool:
-        """Return whether the node should forget nothing at present."""
-        return (now_us < self.returned_us + self._keep_us or self._has_lapsed(now_us)) and not self.is_full(now_us)
+    def keeps_all(self, now_us: int, pools: Iterable[Pool]) -> bool:
+        """Return whether the node should forget nothing in `pools` at present."""
+        is_isolated = now_us < self.returned_us + self._keep_us or self._has_lapsed(now_us)
+        return is_isolated and not self.is_full(now_us) and all(pool.full_until_us <= now_us for pool in pools)
 
     def _has_lapsed(self, now_us: int) -> bool:
         return 0 < self._contact_us < now_us - 2 * self._op_time_us

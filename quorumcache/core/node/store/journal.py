@@ -5,6 +5,8 @@ After each frame, storage writes what the journal names. If that fails, `Slots.u
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 from quorumcache.core.node.store.held import Held, Instance, Promise, Shard
 from quorumcache.core.proofs.certificate import Batch
 
@@ -14,7 +16,7 @@ class Journal:
 
     - `entries`, `promises`, `instances`: slot -> its previous content.
     - `shards`: the shards whose floor, state or `gone` changed.
-    - `floors`: shard -> its previous floor.
+    - `floors`: shard -> its previous `floor_us`, `lag_us`, `exact_floor_us` and `namespace_floors`.
     - `released`: batches that had no entry left at some moment.
     - `left`: shard -> stored entries that have left the slots with it. Storage keeps their rows for joining nodes.
     - `reported_bytes`: the memory of recovered values that can leave it once they are written.
@@ -38,7 +40,7 @@ class Journal:
         self.promises: dict[bytes, tuple[Promise, ...]] = {}
         self.instances: dict[bytes, Instance | None] = {}
         self.shards: dict[int, Shard] = {}
-        self.floors: dict[int, tuple[int, int, int]] = {}  # by shard: `floor_us`, `lag_us` and `exact_floor_us`
+        self.floors: dict[int, tuple[int, int, int, Mapping[bytes, int]]] = {}
         self.released: list[Batch] = []
         self.left: dict[int, list[Held]] = {}
         self.reported_bytes = 0

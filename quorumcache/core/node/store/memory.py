@@ -66,8 +66,10 @@ class Pool:
         "bytes_used",
         "evicted_us",
         "exact_bytes",
+        "full_until_us",
         "look_again_us",
         "namespace",
+        "nearly_full_until_us",
         "number",
         "overdue",
         "policy",
@@ -84,6 +86,8 @@ class Pool:
         self.policy = Policy(places)
         #: When the node last evicted a key of this pool, or 0.
         self.evicted_us = 0
+        #: Until these times, the quota of an exact namespace counts as used up, or nearly so (§17).
+        self.full_until_us = self.nearly_full_until_us = 0
         #: Slot -> when its entry was due to be reaped, and its stamp. These wait until the node has caught up.
         self.overdue: OrderedDict[bytes, tuple[int, bytes]] = OrderedDict()
         #: How many of `overdue` the node has not looked at since it last caught up further.

@@ -50,6 +50,9 @@ class OwnFloors:
     def reported_us(self, shard: Shard, *, is_exact: bool) -> int:
         """Return the floor for a report, which has to cover all plain or all exact slots of `shard`."""
         floor_us = shard.exact_floor_us if is_exact else shard.plain_floor_us
+        for prefix, time_us in shard.namespace_floors.items():
+            if (prefix in self._slots.configuration.exact_prefixes) == is_exact:
+                floor_us = max(floor_us, time_us)
         return max(floor_us, self._highest_us.get(shard.number, (0, 0))[is_exact])
 
     def tick(self) -> None:
@@ -68,7 +71,7 @@ class OwnFloors:
     def _has_caught_up(self, shard: Shard, time_us: int, *, is_exact: bool) -> bool:
         instances = self._instances
         if is_exact and instances is not None and instances.isolation.has_peers:
-            return instances.agreement.peers_count(shard.number, time_us) >= self._slots.configuration.q - 1
+            return time_us <= instances.agreed_us(shard)
         return time_us <= shard.caught_up_us
 
     def _raise(self, shard: Shard, time_us: int, *, is_exact: bool) -> None:

@@ -15,7 +15,7 @@ from quorumcache.core.node.store.allowance import Allowances
 from quorumcache.core.node.store.field_keys import Key
 from quorumcache.core.node.store.held import Held, Promise, Shard
 from quorumcache.core.node.store.journal import Journal
-from quorumcache.core.node.store.memory import Memory
+from quorumcache.core.node.store.memory import Memory, Pool
 from quorumcache.core.types import FieldType, types_by_prefix
 from quorumcache.core.types.base import base_slot_of, generation_of, is_base_slot, rank_of
 from quorumcache.core.types.checkpoints import (
@@ -103,14 +103,25 @@ class Promises:
         return slot if self.type_of(slot) is None else base_slot_of(slot)
 
     def exact_floor_of(self, slot: bytes) -> int:
-        """Return the exact floor of the slot's shard, or the slot's own floor if that is higher."""
+        """Return the exact floor of the slot's shard, or the own floor of the slot or its namespace if higher."""
         shard = self.shard(slot)
-        return max(shard.exact_floor_us, shard.gone.get(slot, 0))
+        floor_us = max(shard.exact_floor_us, shard.gone.get(slot, 0))
+        return max(floor_us, shard.namespace_floor_of(slot)) if shard.namespace_floors else floor_us
+
+    def limiting_pool(self, slot: bytes) -> Pool | None:
+        """Return the slot's pool if a lack of room there concerns only its quota, and not the whole node."""
+        pool = self.memory.pool_of(slot)
+        return pool if pool.bytes_max and not (self.frozen or self.is_nearly_full()) else None
+
+    def is_nearly_full(self) -> bool:
+        """Return whether entries that cannot be evicted fill three quarters of the node's memory."""
+        return 4 * sum(pool.exact_bytes for pool in self.memory.pools) > 3 * self.memory.bytes_max
 
     def _note_floors(self, shard: Shard) -> None:
         if self.journal is not None:
             self.journal.shards[shard.number] = shard
-            self.journal.floors.setdefault(shard.number, (shard.floor_us, shard.lag_us, shard.exact_floor_us))
+            floors = shard.floor_us, shard.lag_us, shard.exact_floor_us, shard.namespace_floors
+            self.journal.floors.setdefault(shard.number, floors)
 
     def raise_floor(self, shard: Shard, time_us: int, *, plain: bool = True) -> None:
         """Raise a shard's floor to `time_us`, and with `plain` its plain floor too. Neither ever goes down."""
@@ -128,6 +139,27 @@ class Promises:
             self._note_floors(shard)
             shard.exact_floor_us = time_us
             self.raise_floor(shard, time_us, plain=False)
+
+    def raise_namespace_floor(self, slot: bytes, time_us: int) -> None:
+        """Let the empty slots of one namespace, in the shard of `slot`, refuse entries up to `time_us`."""
+        shard = self.shard(slot)
+        if time_us > shard.namespace_floor_of(slot):
+            self._note_floors(shard)
+            shard.namespace_floors = {**shard.namespace_floors, slot[: 1 + slot[0]]: time_us}
+            self.raise_floor(shard, time_us, plain=False)
+
+    def merge_namespace_floors(self, shard: Shard, plain_us: int, exact_us: int) -> None:
+        """Raise the plain and the exact floor towards those of namespaces, but at most to these times."""
+        above = {}
+        for prefix, time_us in shard.namespace_floors.items():
+            is_exact = prefix in self.configuration.exact_prefixes
+            reached_us = min(time_us, exact_us if is_exact else plain_us)
+            (self.raise_exact_floor if is_exact else self.raise_floor)(shard, reached_us)
+            if reached_us < time_us:
+                above[prefix] = time_us
+        if above != shard.namespace_floors:
+            self._note_floors(shard)
+            shard.namespace_floors = above
 
     def activate(self, shard: Shard) -> None:
         """End a shard's recovery."""

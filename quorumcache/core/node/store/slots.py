@@ -20,6 +20,7 @@ from quorumcache.core.model import (
     HEADER_BYTES_MAX,
     KIND_AT,
     NO_EXPIRY,
+    TIME_US_MAX,
     Entry,
     header_expires_at,
     header_is_delete,
@@ -66,6 +67,8 @@ _ROOM_KEYS: Final = 16
 
 #: In storage, a shard's `lag_us` stands above this many bits for the flags of `Slots.state_of`.
 _FLAG_BITS: Final = 3
+#: Storage keeps the floor of a namespace among the `gone` slots, under these bytes and the namespace's prefix.
+_NAMESPACE_NOTE: Final = b"\0:"
 
 #: A shard's floor, its state with its `lag_us`, and its `gone`.
 StoredShard = tuple[int, int, dict[bytes, int]]
@@ -363,22 +366,39 @@ class Slots(Promises):
             wear.granted, wear.is_unsure = None, True
 
     def drop(self, slot: bytes, *, evicted: bool = False) -> None:
-        """Evict or reap a key, and raise its shard's floor to the time of its stamp.
+        """Evict or reap a key, and raise its floor to the time of its stamp.
 
         A key with fields goes as a whole: `slot` is its base, and the floor rises to its highest stamp.
         """
         time_us = self.newest_us(slot)
-        if self.instances is not None and self.instances.of(slot):
-            self.raise_exact_floor(self.shard(slot), time_us)
         self.leave(slot, evicted=evicted)
-        self.raise_floor(self.shard(slot), time_us, plain=not self.configuration.is_exact(slot))
+        self.raise_floor_of(slot, time_us)
+
+    def raise_floor_of(self, slot: bytes, time_us: int) -> None:
+        """Raise the floor of the slot's shard. With a quota, raise only that of its namespace until caught up."""
+        shard = self.shard(slot)
+        if self.instances is not None and self.instances.of(slot):
+            self.instances.raise_floor_of(slot, time_us)
+        # A node that is starting has not set `caught_up_us` yet.
+        elif self.memory.pool_of(slot).bytes_max and not time_us <= shard.caught_up_us < TIME_US_MAX:
+            self.raise_namespace_floor(slot, time_us)
+        else:
+            self.raise_floor(shard, time_us)
 
     def floor_of(self, slot: bytes) -> int:
         """Return the time up to which the node may have forgotten an entry of `slot`."""
         if self.instances is not None and self.instances.of(slot):
             return min(self.exact_floor_of(slot), self.instances.floor_in(slot))
         shard = self.shard(slot)
-        return max(shard.plain_floor_us, shard.gone.get(self.place_of(slot), 0)) if shard.gone else shard.plain_floor_us
+        if shard.gone or shard.namespace_floors:
+            return max(shard.plain_floor_us, shard.gone.get(self.place_of(slot), 0), shard.namespace_floor_of(slot))
+        return shard.plain_floor_us
+
+    def is_nearly_full(self) -> bool:
+        """Do the same as `Promises.is_nearly_full`, and consider the room in storage too."""
+        if self.values is not None and 4 * self.values.exact_bytes > 3 * self.values.stored_bytes_max:
+            return True
+        return super().is_nearly_full()
 
     def give_up(self, slot: bytes) -> None:
         """Treat a leftover like an expired key: plan to reap it, and let a new generation begin meanwhile."""
@@ -473,7 +493,7 @@ class Slots(Promises):
             # back down. So keep its time in `key_barrier_us`, which applies to all keys with fields.
             self.key_barrier_us = max(self.key_barrier_us, self.shards[number].floor_us if self.types else 0)
             shard = self.shards[number]
-            shard.floor_us, shard.lag_us, shard.exact_floor_us = floors
+            shard.floor_us, shard.lag_us, shard.exact_floor_us, shard.namespace_floors = floors
         journal.clear_undone()
 
     def put_back(self, slot: bytes, held: Held | None) -> None:
@@ -541,6 +561,8 @@ class Slots(Promises):
         gone = shard.gone.copy() if state or not shard.gone else self.own_floors.above_floors(shard)
         if self.instances is not None:
             gone.update(self.instances.notes_of(shard))
+        for prefix, time_us in shard.namespace_floors.items():
+            gone[_NAMESPACE_NOTE + prefix] = time_us
         return shard.floor_us, state | shard.lag_us << _FLAG_BITS, gone
 
     def is_behind(self, number: int) -> bool:
@@ -614,6 +636,8 @@ class Slots(Promises):
         """Raise a shard's floor to `floor_us`, and set its state and `gone`, in the form that `to_store` returns."""
         shard = self.shards[number]
         shard.gone.update(gone or {})
+        if notes := [note for note in shard.gone if note.startswith(_NAMESPACE_NOTE)]:
+            shard.namespace_floors = {note.removeprefix(_NAMESPACE_NOTE): shard.gone.pop(note) for note in notes}
         plain_us = max(shard.plain_floor_us, floor_us - (state >> _FLAG_BITS))
         shard.exact_floor_us = max(shard.exact_floor_us, shard.gone.pop(EXACT_FLOOR_NOTE, floor_us))
         if shard.gone.pop(LOST_NOTE, 0) and self.instances is not None:
@@ -679,7 +703,7 @@ class Slots(Promises):
         for slot, held in tombstones.items():
             graveyard.note_deletion(slot, self._exact_cost(held), now_us)
             self.schedule_reap(slot, held.stamp, held.time_us)
-        if self.instances is None or not self.instances.isolation.keeps_all(now_us):
+        if self.instances is None or not self.instances.isolation.keeps_all(now_us, self.memory.pools):
             for slot in graveyard.due(now_us, count_max):
                 self.schedule_reap(slot, stamp := current[slot].stamp, stamp_time(stamp))
 
@@ -777,6 +801,9 @@ class Slots(Promises):
             shard.caught_up_us = time_us
             for pool in self.memory.pools:
                 pool.unseen_count = len(pool.overdue)
+        if shard.namespace_floors and not self.frozen:
+            exact_us = 0 if self.instances is None else self.instances.agreed_us(shard)
+            self.merge_namespace_floors(shard, time_us, exact_us)
 
     def _has_caught_up(self, slot: bytes, due_us: int) -> bool:
         """Return whether the node has caught up to the end of a key. It may have missed a longer time to live."""

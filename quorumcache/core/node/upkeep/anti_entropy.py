@@ -449,7 +449,8 @@ class AntiEntropy:
         code = commit.offer(node, header, held_of(node, header, entry), now_us)
         # No floor keeps a late base out, because the node has the key.
         is_orphan = code == m.ORPHAN and node.verifier.is_orphan(entry.certificate, entry.position)
-        if (code == m.COMMIT_FULL or is_orphan) and not node.configuration.is_exact(header.slot):
+        is_full = code == m.COMMIT_FULL and node.slots.limiting_pool(header.slot) is None
+        if (is_full or is_orphan) and not node.configuration.is_exact(header.slot):
             number = node.configuration.shard_of(header.slot)  # The node has not caught up on this shard.
             self._listed.pop(number, None)
             self._fetching.pop(number, None)

@@ -309,7 +309,7 @@ def _drop(slots: Slots, slot: bytes, *, evicted: bool = False) -> None:
             slots.journal.shards[shard.number] = shard
     slots.leave(slot, evicted=evicted)
     if evicted:
-        slots.raise_floor(shard, time_us)
+        slots.raise_floor_of(slot, time_us)
     else:
         slots.own_floors.add(slot, time_us)
 

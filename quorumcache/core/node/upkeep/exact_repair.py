@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from quorumcache.core import messages as m
+from quorumcache.core.model import header_slot
 from quorumcache.core.node.fences import of_shards, reached_by
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.store.held import Held
@@ -157,7 +158,7 @@ class ExactRepair:
                 continue
             instances.comparisons.only_at_peer(number, self._peer, item.slot)
             if item.time_us > instances.floor_in(item.slot):
-                instances.agreement.differ(number, self._peer, item.time_us)
+                self._differ(number, item.slot, item.time_us)
             elif not instances.is_silent(item.slot):
                 self.disputes.add(item.slot, self._peer)
         if reply.more and reply.items:
@@ -172,4 +173,8 @@ class ExactRepair:
     def _compare(self, shard: int, held: Held, listed_us: int) -> None:
         """End the agreement before the peer's later entry, or before a deletion or expiry that the peer has missed."""
         if listed_us > held.time_us or (listed_us < held.time_us and needs_reaping(held.header)):
-            self._instances.agreement.differ(shard, self._peer, max(listed_us, held.time_us))
+            self._differ(shard, header_slot(held.header), max(listed_us, held.time_us))
+
+    def _differ(self, shard: int, slot: bytes, time_us: int) -> None:
+        is_at_quota = self._instances.is_at_quota(self._node.slots.memory.pool_of(slot), self._round_us)
+        self._instances.agreement.differ(shard, self._peer, time_us, is_at_quota=is_at_quota)

@@ -189,7 +189,7 @@ def test_a_tombstone_that_one_node_keeps_for_longer_is_hidden_from_clients() -> 
 
 
 class NeverAgrees(Agreement):
-    def peers_count(self, shard: int, time_us: int) -> int:
+    def reached_us(self, shard: int, count: int) -> int:
         return 0
 
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import pytest
 
 from quorumcache.core import messages as m
@@ -20,8 +22,8 @@ S = 1_000_000
 class Group(Cluster):
     """Four nodes with one shard, which do their upkeep in `live`. Nodes in `lonely` do not reach their peers."""
 
-    def __init__(self, limits: NodeLimits | None = None) -> None:
-        super().__init__(1, configuration(shards=1))
+    def __init__(self, limits: NodeLimits | None = None, **changes: Any) -> None:
+        super().__init__(1, configuration(shards=1, **changes))
         self.writer = self.client()
         self.lonely: set[int] = set()
         nodes = [self.start(index, floor_us=0, limits=limits) for index in range(4)]

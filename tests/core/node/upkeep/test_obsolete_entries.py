@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from quorumcache.core import messages as m
 from quorumcache.core.client.exact.draft import Changer
 from quorumcache.core.client.outcome import Decided, Found, Missed, Outcome
+from quorumcache.core.config import Configuration
 from quorumcache.core.model import DELETE, TIME_US_MAX
 from quorumcache.core.node import exact_room
 from quorumcache.core.node.store.comparisons import Comparison
@@ -28,8 +29,8 @@ A, B, C, Z = range(4)
 class Group(Cluster):
     """One group whose nodes tick, recover and compare their shards while `live` runs."""
 
-    def __init__(self, f: int = 1) -> None:
-        super().__init__(configuration=exact_configuration(f))
+    def __init__(self, f: int = 1, configuration: Configuration | None = None) -> None:
+        super().__init__(configuration=configuration or exact_configuration(f))
         self.writer = self.client()
         self.machines = {index: self._machine(index) for index in self.nodes}
         self.recoveries: dict[int, ExactRecovery] = {}
@@ -68,7 +69,7 @@ class Group(Cluster):
         self.nodes[index].incarnation = self.now_us.to_bytes(16, "big")
         self.machines[index] = self._machine(index)
 
-    def change(self, change: Changer, key: str = "k") -> bool:
+    def change(self, change: Changer, key: str | bytes = "k") -> bool:
         token = ask(self.writer, change, key)
         for _ in range(12):
             self.writer.run()
