@@ -112,6 +112,7 @@ def node(
     from quorumcache.node import RunningNode
     from quorumcache.node.key_lock import key_locked
     from quorumcache.storage import storage_of
+    from quorumcache.storage.directory import DATABASE_NAME
 
     with service_log(log_format, slow_ms), contextlib.ExitStack() as stack:
         path = cluster_path(cluster)
@@ -140,12 +141,13 @@ def node(
         record.check_agreed(configuration)
         limits = NodeLimits.within(memory_mib << 20, stored_mib << 20)
         keeps = storage_of(storage, data_dir, durability).keeps
+        database = data_dir / DATABASE_NAME if keeps and data_dir else None
 
         def make() -> RunningNode:
             kept = storage_of(storage, data_dir, durability)
             return RunningNode(configuration, secret, host=host, port=port, limits=limits, storage=kept, record=record)
 
-        run_loop(_run(configuration, secret.public, record, make, watch_stdin, keeps=keeps))
+        run_loop(_run(configuration, secret.public, record, make, watch_stdin, database))
 
 
 async def _run(
@@ -154,19 +156,18 @@ async def _run(
     record: SealRecord,
     make: Callable[[], RunningNode],
     watch_stdin: bool,
-    *,
-    keeps: bool,
+    database: Path | None,
 ) -> None:
     import asyncio
     import logging
 
     from quorumcache.cli.event_loops import end_of_service
     from quorumcache.core.node.applicant import is_member
-    from quorumcache.node.joining import learn_missed, wait_to_join, wait_unless_ended
+    from quorumcache.node.joining import wait_for_missed, wait_to_join, wait_unless_ended
 
     log = logging.getLogger("quorumcache.node")
     end = end_of_service(with_stdin=watch_stdin)
-    if not is_member(trusted, key, record, keeps=keeps):
+    if not is_member(trusted, key, record, keeps=database is not None):
         log.info(
             "no node has the key %s in epoch %d of cluster %s: waiting for an epoch that names it; see quorumcache "
             "admin add-node and apply",
@@ -175,10 +176,10 @@ async def _run(
             trusted.cluster_id,
         )
         waiting = asyncio.get_running_loop().create_task(wait_to_join(trusted, key, record), name="waiting to join")
-        if not await wait_unless_ended(waiting, end):
-            return
     else:
-        await learn_missed(trusted, record, LOOK_S)
+        waiting = asyncio.create_task(wait_for_missed(trusted, record, database, LOOK_S), name="missed epochs")
+    if not await wait_unless_ended(waiting, end):
+        return
     while await _serve(make(), end, log):
         log.warning("the node starts again with the corrected clock", extra={"event": "clock_corrected"})
         gc.unfreeze()  # The entries of the stopped node may be frozen.

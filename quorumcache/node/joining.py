@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import time
+from pathlib import Path
 
 from quorumcache.core.config import Configuration
+from quorumcache.core.config.succession import all_nodes_rejoin
 from quorumcache.core.node.applicant import Applicant
 from quorumcache.core.node.jobs import TICK_US
 from quorumcache.core.node.key_record import KeyRecord, chain_from, note_missed_step
@@ -13,6 +16,8 @@ from quorumcache.files.sealrecord import SealRecord
 from quorumcache.net.epoch_change import steps_from
 from quorumcache.net.peers import Peers
 from quorumcache.wire.keys import verify
+
+_log = logging.getLogger("quorumcache.node")
 
 
 async def wait_to_join(configuration: Configuration, key: bytes, record: KeyRecord) -> None:
@@ -36,8 +41,8 @@ async def learn_missed(configuration: Configuration, record: SealRecord, timeout
     """Ask other nodes for the steps to epochs that began while this node was away, and add them to its record.
 
     The record lacks them if the node is started with a later cluster file. Without them, the node cannot lead clients
-    and nodes with an older file to the present epoch. Nothing else depends on them: if nobody answers within
-    `timeout_s`, the next start asks again. Raises ConfigurationError if the record cannot be written.
+    and nodes with an older file to the present epoch. If nobody answers within `timeout_s`, the next start asks
+    again. Raises ConfigurationError if the record cannot be written.
     """
     configuration = chain_from(configuration, record)[-1]
     current = record.unfollowed(configuration)
@@ -50,6 +55,35 @@ async def learn_missed(configuration: Configuration, record: SealRecord, timeout
         if step.successor.configuration.epoch > configuration.epoch:
             break  # The node moves to later epochs after its start, like any node that was away.
         current = note_missed_step(record, current, step)
+
+
+async def wait_for_missed(
+    configuration: Configuration, record: SealRecord, database: Path | None, timeout_s: float
+) -> None:
+    """Repeat `learn_missed` for as long as the node could not move its `database` to the present epoch."""
+    await learn_missed(configuration, record, timeout_s)
+    if epoch := _stranded_epoch(configuration, record, database):
+        _log.warning(
+            "%s is of epoch %d, and no node of that epoch has shown the later ones: waiting for one. Start another "
+            "node. If all of them are gone, move the data directory away: this node then starts empty",
+            database,
+            epoch,
+        )
+    while _stranded_epoch(configuration, record, database):
+        await asyncio.sleep(1)
+        await learn_missed(configuration, record, timeout_s)
+
+
+def _stranded_epoch(configuration: Configuration, record: SealRecord, database: Path | None) -> int:
+    """Return the epoch of `database` if its entries still count, but no known configurations lead on. Otherwise 0."""
+    if database is None or not database.exists():
+        return 0
+    present = chain_from(configuration, record)[-1]
+    last = record.unfollowed(present)
+    if last is None or record.has_served(present) or all_nodes_rejoin(present, last):
+        return 0
+    is_known = any(each.digest == last.digest for each in record.past(present)[0])
+    return 0 if is_known or last.epoch < present.oldest_epoch else last.epoch
 
 
 async def wait_unless_ended(waiting: asyncio.Task[None], end: asyncio.Event) -> bool:

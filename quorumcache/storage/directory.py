@@ -18,6 +18,7 @@ from quorumcache.errors import DiskFailed, Misuse
 from quorumcache.files.disk import lock, replace_file, sync_directory
 from quorumcache.storage.room import free_and_reserve
 
+DATABASE_NAME: Final = "entries.sqlite"
 _MARK_FILE: Final = "state.json"
 _MARK_BYTES_MAX: Final = 4096
 _BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
@@ -48,7 +49,7 @@ class Directory:
 
     def __init__(self, path: Path, *, boot: str | None = None) -> None:
         self.path = path
-        self.database = path / "entries.sqlite"
+        self.database = path / DATABASE_NAME
         self._boot = boot_id() if boot is None else boot
         #: Whether the node can tell a crash of its process from a crash of its machine.
         self.knows_boot = bool(self._boot)

@@ -27,7 +27,7 @@ from quorumcache.errors import (
 from quorumcache.files.proof import check_proof
 from quorumcache.files.signing import write_draft
 from quorumcache.net.epoch_change import chain_from
-from quorumcache.node.joining import learn_missed
+from quorumcache.node.joining import learn_missed, wait_for_missed
 from quorumcache.storage import SqliteStorage
 from quorumcache.wire.keys import SigningKey
 from tests.support.changing_cluster import KEYS, Live, Load, live
@@ -251,6 +251,24 @@ async def test_a_node_that_was_away_shows_old_clients_the_later_epochs(tmp_path:
         chain = await chain_from(founded.configuration, timeout_s=5.0)
         assert [signed.configuration.epoch for signed in chain] == [2, 3]
         assert record.unfollowed(cluster.configuration) is None
+
+
+async def test_a_node_that_missed_two_epochs_waits_for_a_peer_and_keeps_its_database(tmp_path: Path) -> None:
+    async with live(tmp_path, is_new=True, storage="sqlite") as cluster:
+        *others, away = cluster.founded.nodes
+        await cluster.running.pop(away.public).stop()
+        await cluster.change(amend.retire_writer(cluster.configuration, "bob"))
+        await cluster.change(amend.set_quota(cluster.configuration, "default", 1 << 20))
+        for key in others:
+            await cluster.running.pop(key.public).stop()
+        record = cluster.record_of(away)
+        await wait_for_missed(cluster.configuration, record, tmp_path / "no database", 1.0)
+        waiting = asyncio.create_task(wait_for_missed(cluster.configuration, record, tmp_path, 1.0))
+        await asyncio.sleep(5)
+        assert not waiting.done()
+        await cluster.start(others[0])
+        await asyncio.wait_for(waiting, 60)
+        assert (await cluster.start(away, cluster.configuration)).lifecycle.resumed
 
 
 async def test_a_node_whose_disk_is_full_changes_its_epoch_at_its_next_start(tmp_path: Path) -> None:
