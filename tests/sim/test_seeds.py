@@ -199,3 +199,8 @@ def test_nodes_that_cannot_recover_after_more_than_f_faults_need_not_be_in_step(
     run = sim.run(SimConfig(features=features), 64003027)
     assert not run.violations
     assert "more than f faulty nodes" in run.raw.excuses["in step"]
+
+
+@pytest.mark.thorough
+def test_a_writer_that_runs_out_of_time_does_not_read_past_an_undecided_mark() -> None:
+    assert not sim.run(SimConfig(), 68000856).violations

@@ -58,7 +58,7 @@ def read_resolved(actor: Actor, slots: Iterable[bytes]) -> Program[dict[bytes, S
 def _without_marks(actor: Actor, seen: dict[bytes, Seen], *, may_peek: bool = False) -> Program[dict[bytes, Seen]]:
     """Return `seen` after reading its marked slots until they have no mark. Raises Stop.
 
-    With `may_peek`, a mark that the client cannot remove is returned with the content that it stands for.
+    With `may_peek`, a mark that the client may not remove is returned with the content that it stands for.
     """
     left = [slot for slot, each in seen.items() if each.mark is not None]
     while left:
@@ -67,7 +67,7 @@ def _without_marks(actor: Actor, seen: dict[bytes, Seen], *, may_peek: bool = Fa
                 actor.check_trust(seen, marked)
                 yield from _resolve(actor, identity, marked)
             except Stop as stop:
-                if not may_peek:
+                if not may_peek or stop.failed.kind != NO_PERMISSION:
                     raise Stop(Failed(stop.failed.kind, f"{HELD}: {stop.failed.detail}")) from None
                 peeked = yield from _peek(actor, identity, marked)
                 seen |= peeked
