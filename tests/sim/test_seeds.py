@@ -204,3 +204,8 @@ def test_nodes_that_cannot_recover_after_more_than_f_faults_need_not_be_in_step(
 @pytest.mark.thorough
 def test_a_writer_that_runs_out_of_time_does_not_read_past_an_undecided_mark() -> None:
     assert not sim.run(SimConfig(), 68000856).violations
+
+
+@pytest.mark.thorough
+def test_an_outdated_hint_does_not_hold_back_the_tokens_of_short_watches() -> None:
+    assert not sim.run(SimConfig(), 68002020).violations

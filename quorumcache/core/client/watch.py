@@ -337,7 +337,8 @@ class Watching:
 
         The positions lie after the changes in `told`. So do not resume from them until those changes are reported.
         """
-        waiting = itertools.chain(self._hints.values(), *self._reading.values())
+        hints = itertools.chain(self._hints.values(), *self._reading.values())
+        waiting = (hint for hint in hints if hint.rank > self._ranks.get(hint.slot, b""))
         oldest = min(waiting, key=lambda hint: hint.since_us, default=None)
         places = self.places if oldest is None else oldest.places
         return {
