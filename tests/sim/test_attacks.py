@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from quorumcache.core import messages as m
+from sim import scenarios
 from sim.adversary.shared_knowledge import FORGED_PARTS
 from sim.engine.plan import plan_of
 from sim.runner import Engine
@@ -22,6 +23,8 @@ SETTINGS = [
     SimConfig(features=(*EXTRAS, *more), byzantine_nodes=1, byzantine_writers=1, lies=("gossip",), operations=60)
     for more in (("transactions", "evictions", "copies"), ("types", "large", "primary", "epochs", "rights"))
 ]
+#: Only a key with many siblings needs `ReportRest`.
+SPLIT_KEYS = scenarios.load("many_siblings").but(features=("forgery", "tight"))
 
 
 def test_each_marked_rule_has_a_mutant() -> None:
@@ -46,8 +49,8 @@ def test_the_simulator_knows_each_message_type() -> None:
 def test_each_message_type_is_sent_and_forged() -> None:
     """If this fails for a new type, let a load send it to the nodes. The feature "forgery" then forges it."""
     sent, forged = set[str](), Counter[str]()
-    for seed in range(40):
-        config = SETTINGS[seed % len(SETTINGS)]
+    runs = [(SPLIT_KEYS, seed) for seed in range(6)] + [(SETTINGS[seed % len(SETTINGS)], seed) for seed in range(40)]
+    for config, seed in runs:
         engine = Engine(config, seed, plan_of(config, seed))
         engine.run()
         assert not engine.record.violations, f"seed {seed}"
