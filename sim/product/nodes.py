@@ -59,7 +59,7 @@ class Machine:
         self.record = SealMemory(lambda before: None, lambda before, step: None)
         self.is_unused = True
         self.was_wiped = False
-        #: Whether the node was ever so full that it forgot exact entries without catching up.
+        #: Whether a lack of room ever let the node forget exact entries without catching up.
         self.was_full = False
         #: The node's present lie, or None.
         self.behaviour: Behaviour | None = None
@@ -134,7 +134,7 @@ class NodeProgram:
 
     @property
     def exact_entries(self) -> dict[bytes, bytes]:
-        """Slot -> header, for all entries in the exact namespace."""
+        """The headers of all exact entries, by slot."""
         slots = self.node.slots
         assert slots.instances is not None
         return {slot: held.header for slot, held in slots.current.items() if slots.instances.of(slot)}

@@ -287,7 +287,7 @@ class Lifecycle:
         return self.handle(request, now_us, self._key)
 
     def get_stuck(self, fault: DiskFailed) -> None:
-        """Stop all answers and jobs. The next start goes on from the record and the stored state."""
+        """Stop all answers and jobs. The next start loads the record and the stored state."""
         self.is_stuck = True
         self.jobs = []
         self.events.append(fault)

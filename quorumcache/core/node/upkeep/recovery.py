@@ -158,7 +158,7 @@ class Recovery(ReportCollector[EntryReport, m.ReportReply]):
                 self._begin_round(shard, partial(EntryReport, {}), now_us)
 
     def _needed(self, active: Round[EntryReport]) -> int:
-        """Return f+1 if a loss is accepted. The node then does not wait for peers that are gone."""
+        """Return q, or f+1 if a loss is accepted. Beside a recovering peer, wait for reports that can save a key."""
         if active.shard.number in self._loss_accepted:
             return self._asked.f + 1
         reports = active.complete
