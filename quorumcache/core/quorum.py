@@ -31,6 +31,11 @@ def nth_highest(values: Iterable[int], n: int) -> int | None:
     return ordered[n - 1] if len(ordered) >= n else None
 
 
+def reached_by(count: int, times_us: Iterable[int]) -> int:
+    """Return the latest time that `count` of `times_us` reach. Return 0 if there are fewer, or if `count` is 0."""
+    return (nth_highest(times_us, count) or 0) if count else 0
+
+
 def nth_lowest(values: Iterable[int], n: int) -> int | None:
     """Return the n-th lowest value, counted from 1, or None if there are fewer."""
     ordered = sorted(values)

@@ -60,7 +60,11 @@ async def learn_missed(configuration: Configuration, record: SealRecord, timeout
 async def wait_for_missed(
     configuration: Configuration, record: SealRecord, database: Path | None, timeout_s: float
 ) -> None:
-    """Repeat `learn_missed` for as long as the node could not move its `database` to the present epoch."""
+    """Repeat `learn_missed` for as long as the node could not move its `database` to the present epoch.
+
+    Attempts are a second apart, and `timeout_s` applies to each. Their number has no limit, because a start without
+    the missed epochs would give up the stored entries. The wait also ends if an operator moves `database` away.
+    """
     await learn_missed(configuration, record, timeout_s)
     if epoch := _stranded_epoch(configuration, record, database):
         _log.warning(

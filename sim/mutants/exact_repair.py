@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import Any
 
 from quorumcache.core import messages as m
-from quorumcache.core.node.fences import reached_by
 from quorumcache.core.node.store.comparisons import Comparisons
 from quorumcache.core.node.store.held import Shard
 from quorumcache.core.node.store.instances import NONE, Instances
@@ -13,6 +12,7 @@ from quorumcache.core.node.store.promises import Promises
 from quorumcache.core.node.upkeep.disputes import Disputes
 from quorumcache.core.node.upkeep.entries_beside_locks import EntriesBesideLocks
 from quorumcache.core.node.upkeep.exact_repair import ExactRepair
+from quorumcache.core.quorum import reached_by
 from sim.mutants.base import Catalogue, Patches
 
 catalogue = Catalogue()

@@ -5,7 +5,6 @@ upkeep/disputes.py has the side that asks.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from typing import Final
 
 from quorumcache.core import messages as m
@@ -15,6 +14,7 @@ from quorumcache.core.node.state import NodeState
 from quorumcache.core.node.store.held import Shard
 from quorumcache.core.node.store.instances import Instances
 from quorumcache.core.node.store.slots import needs_reaping
+from quorumcache.core.quorum import reached_by
 
 NO_FENCE: Final = m.SlotFence(b"", 0, 0)
 
@@ -25,12 +25,6 @@ def answer(node: NodeState, request: m.Fences, now_us: int) -> m.Reply:
     shards = of_shards(node, instances, request.shards, now_us) if request.shards else []
     slots = [_of_slot(node, instances, slot, now_us) for slot in request.slots]
     return m.FencesReply(request.id, now_us, node.incarnation, shards, slots)
-
-
-def reached_by(count: int, times_us: Iterable[int]) -> int:
-    """Return the latest time that `count` of `times_us` reach, or 0 if there are fewer."""
-    ordered = sorted(times_us, reverse=True)
-    return ordered[count - 1] if 0 < count <= len(ordered) else 0
 
 
 def of_shards(node: NodeState, instances: Instances, numbers: list[int], now_us: int) -> list[int]:

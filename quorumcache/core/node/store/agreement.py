@@ -5,6 +5,8 @@ A node forgets only what is older than its agreement with 2f peers. upkeep/exact
 
 from __future__ import annotations
 
+from quorumcache.core.quorum import reached_by
+
 
 class Agreement:
     """The result of the latest comparison of each shard with each peer, in one epoch. Storage does not keep it."""
@@ -51,8 +53,7 @@ class Agreement:
 
     def reached_us(self, shard: int, count: int) -> int:
         """Return the time up to which `count` peers agree with this node, or 0."""
-        times_us = sorted(self._confirmed_us.get(shard, {}).values())
-        return times_us[-count] if 0 < count <= len(times_us) else 0
+        return reached_by(count, self._confirmed_us.get(shard, {}).values())
 
     def peers_count(self, shard: int, time_us: int) -> int:
         """Return how many peers agree with this node up to `time_us`."""

@@ -109,7 +109,11 @@ class Promises:
         return max(floor_us, shard.namespace_floor_of(slot)) if shard.namespace_floors else floor_us
 
     def limiting_pool(self, slot: bytes) -> Pool | None:
-        """Return the slot's pool if a lack of room there concerns only its quota, and not the whole node."""
+        """Return the slot's pool if a lack of room there concerns only its quota, and not the whole node.
+
+        Entries that the node can evict count as room, unlike in `Memory.is_bound_by_quota`. Otherwise one namespace
+        near its quota would let a full cache forget exact entries of all namespaces before it has caught up.
+        """
         pool = self.memory.pool_of(slot)
         return pool if pool.bytes_max and not (self.frozen or self.is_nearly_full()) else None
 

@@ -9,10 +9,10 @@ from collections.abc import Collection, Iterable
 from typing import Final
 
 from quorumcache.core.model import TIME_US_MAX, Header, header_is_delete, stamp_time
-from quorumcache.core.node.fences import reached_by
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.reports import time_at
 from quorumcache.core.node.store.instances import ended_at_us
+from quorumcache.core.quorum import reached_by
 from quorumcache.core.types.base import base_slot_of, generation_of, is_base_slot, rank_of
 
 #: The most late bases that are noted for one peer. Further ones are found again in a later round.

@@ -15,12 +15,13 @@ from typing import Final, NamedTuple
 from quorumcache.core import messages as m
 from quorumcache.core.model import Entry, Header, Malformed, header_expires_at, header_is_delete
 from quorumcache.core.node import exact
-from quorumcache.core.node.fences import NO_FENCE, reached_by
+from quorumcache.core.node.fences import NO_FENCE
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.store.held import Held
 from quorumcache.core.node.store.instances import Instances
 from quorumcache.core.node.upkeep.entries_beside_locks import EntriesBesideLocks
 from quorumcache.core.node.upkeep.received_entries import ENTRY_COST, check_entry, held_of
+from quorumcache.core.quorum import reached_by
 
 #: The most bytes of slots that wait for a question. Each source has an equal share, so that a lying peer
 #: cannot crowd out the others. Further slots are found again in a later round.

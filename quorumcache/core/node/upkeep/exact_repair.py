@@ -10,12 +10,13 @@ from collections.abc import Callable
 
 from quorumcache.core import messages as m
 from quorumcache.core.model import header_slot
-from quorumcache.core.node.fences import of_shards, reached_by
+from quorumcache.core.node.fences import of_shards
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.store.held import Held
 from quorumcache.core.node.store.instances import Instances
 from quorumcache.core.node.store.slots import needs_reaping
 from quorumcache.core.node.upkeep.disputes import Disputes
+from quorumcache.core.quorum import reached_by
 
 
 class ExactRepair:
