@@ -10,7 +10,10 @@ import time
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final, Protocol
 
-from quorumcache.core.messages import ChangesReply, Reply, Request
+from msgspec.structs import replace
+
+from quorumcache.core.messages import ChangesReply, ExactReportReply, Reply, ReportReply, Request
+from quorumcache.core.messages.floors import FLOORS_PROTOCOL, Floors
 from quorumcache.core.proofs.ballots import PROOF_BYTES_MAX
 from quorumcache.net.fair_turns import SLICE_NS, Turns
 from quorumcache.telemetry.timings import Timings
@@ -67,12 +70,13 @@ class Answers:
     await anything else between `begin` and the next `pause` or `send`, because replies may be incomplete until then.
 
     `may_hold(request, reply)` is called for each `ChangesReply`, the reply to a watch. If it returns True, the reply is
-    not sent, because the node keeps the request and answers it later.
+    not sent, because the node keeps the request and answers it later. `protocol` is the client's highest.
     """
 
     __slots__ = (
         "_began_ns",
         "_channel",
+        "_encode",
         "_handled",
         "_handler",
         "_late",
@@ -96,7 +100,9 @@ class Answers:
         send_bytes: Callable[[bytes], Awaitable[None]],
         wrap: Callable[[bytes], Awaitable[bytes | None]] | None,
         may_hold: Callable[[Request, ChangesReply], bool] = lambda request, reply: False,
+        protocol: int = FLOORS_PROTOCOL,
     ) -> None:
+        self._encode: Callable[[Reply], bytes] = codec.encode if protocol >= FLOORS_PROTOCOL else _encode_with_one_floor
         self._handler = handler
         self._turns = turns
         self._timings = timings
@@ -132,7 +138,7 @@ class Answers:
             parts.append(b"")
             self._size += PROOF_BYTES_MAX
         elif type(reply) is not ChangesReply or not self._may_hold(request, reply):
-            part = codec.encode(reply)
+            part = self._encode(reply)
             parts.append(part)
             self._size += len(part)
 
@@ -161,7 +167,7 @@ class Answers:
         parts, client = self._parts, self._channel.client
         self._handler.sign()
         for place, reply in self._unsigned:
-            parts[place] = codec.encode(reply)
+            parts[place] = self._encode(reply)
         if self._late:
             parts = self._completed(parts, self._late)
         self._turns.used(client, time.perf_counter_ns() - self._began_ns)
@@ -191,7 +197,7 @@ class Answers:
             for place, request in late:
                 reply = self._handler.handle(request, self._channel.client)
                 if reply is not None and not self._handler.lacking(request):
-                    parts[place] = codec.encode(reply)
+                    parts[place] = self._encode(reply)
         # If a value cannot be loaded, the node does not answer the request.
         return [part for part in parts if part]
 
@@ -205,7 +211,7 @@ class Answers:
                     late.append((len(parts), request))
                     parts.append(b"")
                 elif reply is not None:
-                    parts.append(codec.encode(reply))
+                    parts.append(self._encode(reply))
             if late:
                 parts = self._completed(parts, late)
             stored = self._handler.stored()
@@ -226,3 +232,9 @@ class Answers:
             await asyncio.sleep(0)  # A timeout needs a task. The session's task goes on from here (at_once.py).
         async with asyncio.timeout(SEND_S_MAX):
             await self._send_bytes(frame)
+
+
+def _encode_with_one_floor(reply: Reply) -> bytes:
+    if isinstance(reply, ReportReply | ExactReportReply) and isinstance(reply.floor_us, Floors):
+        reply = replace(reply, floor_us=reply.floor_us.highest_us)
+    return codec.encode(reply)

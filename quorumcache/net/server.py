@@ -273,7 +273,7 @@ class NodeServer:
                 else:
                     admission.enter(client)
                 self.outdated_count += PROTOCOL not in protocols
-                await self._serve(websocket, channel, connection)
+                await self._serve(websocket, channel, connection, protocols[-1])
         except Unreadable as fault:
             # The client caused this error, so only its session ends.
             self.sessions_broken_count += 1
@@ -399,7 +399,9 @@ class NodeServer:
         too_many = self._admission.refusal(hello.client)
         return (h.TOO_MANY, too_many) if too_many else None
 
-    async def _serve(self, websocket: web.WebSocketResponse, channel: h.Channel, connection: Connection) -> None:
+    async def _serve(
+        self, websocket: web.WebSocketResponse, channel: h.Channel, connection: Connection, protocol: int
+    ) -> None:
         handler, client = self._handler, channel.client
         sends = handler, self.turns, self._timings, channel, websocket.send_bytes, self._wrap
         late = HeldAnswers(Answers(*sends), lambda request: handler.handle(request, client))
@@ -409,7 +411,7 @@ class NodeServer:
 
         pinger = asyncio.create_task(cut_when_silent(websocket, lambda: connection.received_bytes), name="pings")
         try:
-            await self._answer(websocket, channel, connection, Answers(*sends, may_hold))
+            await self._answer(websocket, channel, connection, Answers(*sends, may_hold, protocol))
             if pinger.done():
                 pinger.result()  # `cancel` would hide its exception.
         finally:

@@ -274,6 +274,7 @@ class Transcript:
             return ", ".join(self._full(answer) for answer in reply.answers)
         if isinstance(reply, m.ReportReply):
             held = ", ".join(self.label(e.header, e.salted) for e in reply.entries)
+            assert isinstance(reply.floor_us, int)
             return f"reports {held or 'nothing'}, floor {seconds(reply.floor_us)}"
         if isinstance(reply, m.Reject):
             return f"rejected: {m.REJECTIONS[reply.code]}, {reply.detail}"

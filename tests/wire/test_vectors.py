@@ -20,6 +20,7 @@ from quorumcache.core import merkle
 from quorumcache.core import messages as m
 from quorumcache.core.config import SignedConfiguration, canonical, to_toml
 from quorumcache.core.messages.epochs import Shown, signed_of
+from quorumcache.core.messages.floors import floors_of
 from quorumcache.core.model import DELETE, digest_of, header_stamp, slot_of, stamp_of, value_hash_of
 from quorumcache.core.proofs.ballots import signed_together
 from quorumcache.core.proofs.certificate import exact_grant_string, grant_string, intent_string, vote_string
@@ -198,7 +199,10 @@ def every_message() -> list[m.Request | m.Reply]:
 
 
 def messages() -> dict[str, Any]:
-    return {type(message).__name__: codec.encode(message).hex() for message in every_message()}
+    named = {type(message).__name__: message for message in every_message()}
+    floors = floors_of(START_US, {b"\x04test": START_US + 1, slot_of(b"test", b"first"): START_US + 2})
+    named["ReportReply with Floors"] = m.ReportReply(5, START_US, floors, [], False)
+    return {name: codec.encode(message).hex() for name, message in named.items()}
 
 
 def frame() -> dict[str, Any]:

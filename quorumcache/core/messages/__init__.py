@@ -42,6 +42,7 @@ from quorumcache.core.messages.exact import SilenceReply as SilenceReply
 from quorumcache.core.messages.exact import SlotFence as SlotFence
 from quorumcache.core.messages.exact import Vote as Vote
 from quorumcache.core.messages.exact import VoteAll as VoteAll
+from quorumcache.core.messages.floors import Floors as Floors
 from quorumcache.core.messages.room import AskRoom as AskRoom
 from quorumcache.core.messages.room import RoomReply as RoomReply
 from quorumcache.core.messages.shapes import REPORT_ENTRIES_MAX as REPORT_ENTRIES_MAX
@@ -301,7 +302,7 @@ class ReportReply(Reply, tag=10):
     above `after`. If `partial` is true, the last key continues on the next page, which begins with its base again.
     """
 
-    floor_us: TimeUs
+    floor_us: TimeUs | Floors
     entries: Annotated[list[Entry], Meta(max_length=REPORT_ENTRIES_MAX)]
     more: bool
     partial: bool = False

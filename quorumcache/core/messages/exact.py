@@ -11,6 +11,7 @@ from typing import Annotated, Final
 import msgspec
 from msgspec import Meta
 
+from quorumcache.core.messages.floors import Floors
 from quorumcache.core.messages.shapes import (
     REPORT_ENTRIES_MAX,
     Ballot,
@@ -168,7 +169,7 @@ class ExactHeld(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
 class ExactReportReply(Reply, tag=41):
     """The shard's floor, and a page of its exact slots in order. `more` says that another page follows."""
 
-    floor_us: TimeUs
+    floor_us: TimeUs | Floors
     items: Annotated[list[ExactHeld], Meta(max_length=REPORT_ENTRIES_MAX)]
     more: bool
 

@@ -16,6 +16,7 @@ from quorumcache.core import merkle
 from quorumcache.core import messages as m
 from quorumcache.core.config.model import EXACT, Group
 from quorumcache.core.config.rights import WRITE
+from quorumcache.core.messages.floors import floors_of
 from quorumcache.core.model import (
     Grant,
     Header,
@@ -388,8 +389,9 @@ def report(node: NodeState, request: m.ExactReport, now_us: int) -> m.Reply:
         if held is not None:
             slots.value_of(held)  # Load the value only if the entry is on this page.
         items.append(m.ExactHeld(entry, locked))
-    floor_us = node.slots.own_floors.reported_us(shard, is_exact=True)
-    return m.ExactReportReply(request.id, now_us, floor_us, items, len(items) < len(names))
+    more = len(items) < len(names)
+    floors = floors_of(shard.exact_floor_us, {} if more else slots.own_floors.reported(shard, is_exact=True))
+    return m.ExactReportReply(request.id, now_us, floors, items, more)
 
 
 def signed_bytes(signed: tuple[Grant, ...]) -> int:

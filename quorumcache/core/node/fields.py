@@ -344,9 +344,7 @@ def fields(node: NodeState, request: m.Fields, now_us: int, client: bytes | None
         return refusal
     # Pages of two checkpoints of a counter must not be mixed, just like those of two generations.
     version = key.generation if key.shown_checkpoint is None else key.shown_checkpoint.stamp
-    if len(request.known) % 8:
-        raise Malformed("each known digest of a field has to have 8 bytes")
-    known = {request.known[at : at + 8] for at in range(0, len(request.known), 8)}
+    known = known_digests(request.known)
     numbers = sorted(set(request.buckets))
     digests: list[bytes] = []
     entries: list[Entry] = []
@@ -378,6 +376,13 @@ def _key_at(node: NodeState, slot: bytes) -> Key | None:
     if node.slots.type_of(slot) is None or not is_base_slot(slot):
         raise Malformed("this is not the base of a key with fields")
     return node.slots.keys.get(slot)
+
+
+def known_digests(known: bytes) -> set[bytes]:
+    """Split the field `known` of a request into the first 8 bytes of each digest. Raises Malformed."""
+    if len(known) % 8:
+        raise Malformed("each known digest of a field has to have 8 bytes")
+    return {known[at : at + 8] for at in range(0, len(known), 8)}
 
 
 def proof_cost(held: Held) -> int:

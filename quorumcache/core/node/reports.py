@@ -13,7 +13,9 @@ from hashlib import blake2b
 from typing import Final
 
 from quorumcache.core import messages as m
+from quorumcache.core.messages.floors import floors_of
 from quorumcache.core.model import slot_parts, stamp_time
+from quorumcache.core.node.fields import known_digests
 from quorumcache.core.node.state import NodeState
 from quorumcache.core.node.store.field_keys import Key
 from quorumcache.core.node.store.held import Held, Shard
@@ -76,12 +78,13 @@ def report(node: NodeState, request: m.Report, now_us: int) -> m.Reply:
     page, more, partial = page_of(
         node.slots, shard, request.after, m.REPORT_ENTRIES_MAX, m.REPLY_VALUES_BYTES_MAX, request.since_us, known
     )
-    floor_us = node.slots.own_floors.reported_us(shard, is_exact=False)
-    if request.since_us and node.slots.instances is not None:
-        floor_us = shard.floor_us  # A node that joins also takes exact entries from its second report.
+    floor_us, own = shard.plain_floor_us, {} if more else node.slots.own_floors.reported(shard, is_exact=False)
+    if request.since_us and not more:  # A node that joins also takes exact entries from its second report.
+        own.update(dict.fromkeys(sorted(node.configuration.exact_prefixes), shard.floor_us))
     if shard.recovering:
         floor_us = max(floor_us, node.configuration.first_floor_us(now_us))
-    return m.ReportReply(request.id, now_us, floor_us, [node.slots.entry_of(held) for held in page], more, partial)
+    entries = [node.slots.entry_of(held) for held in page]
+    return m.ReportReply(request.id, now_us, floors_of(floor_us, own), entries, more, partial)
 
 
 def page_of(
@@ -128,7 +131,7 @@ def page_of(
 def _rest_of(key: Key, after: bytes, known: bytes) -> Iterator[bytes]:
     if not known:
         return (slot for slot in key.entries() if slot > after)
-    digests = {known[at : at + 8] for at in range(0, len(known), 8)}
+    digests = known_digests(known)
     return (slot for slot, held in key.entries().items() if held.digest[:8] not in digests)
 
 

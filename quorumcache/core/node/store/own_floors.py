@@ -47,13 +47,13 @@ class OwnFloors:
         floors_us, is_exact = (shard.plain_floor_us, shard.exact_floor_us), self._slots.configuration.is_exact
         return {slot: time_us for slot, time_us in shard.gone.items() if time_us > floors_us[is_exact(slot)]}
 
-    def reported_us(self, shard: Shard, *, is_exact: bool) -> int:
-        """Return the floor for a report, which has to cover all plain or all exact slots of `shard`."""
-        floor_us = shard.exact_floor_us if is_exact else shard.plain_floor_us
-        for prefix, time_us in shard.namespace_floors.items():
-            if (prefix in self._slots.configuration.exact_prefixes) == is_exact:
-                floor_us = max(floor_us, time_us)
-        return max(floor_us, self._highest_us.get(shard.number, (0, 0))[is_exact])
+    def reported(self, shard: Shard, *, is_exact: bool) -> dict[bytes, int]:
+        """Return the own floors of the plain or of the exact namespaces and slots of `shard`.
+
+        Only the last page of a report needs them, because the floor of a slot never falls.
+        """
+        own, prefixes = {**shard.namespace_floors, **shard.gone}, self._slots.configuration.exact_prefixes
+        return {name: time_us for name, time_us in own.items() if (name[: 1 + name[0]] in prefixes) == is_exact}
 
     def tick(self) -> None:
         """Raise the floors that need wait no longer, and forget the own floors that they cover."""

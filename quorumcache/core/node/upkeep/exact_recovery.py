@@ -208,7 +208,7 @@ class ExactRecovery(ReportCollector[_PeerReport, m.ExactReportReply]):
                 if found.entry and not self._credible(found.entry, (x.found.get(slot, _NOTHING) for x in reports)):
                     return True
         return any(
-            (entry := one.found[slot].entry) is not None and entry[0].time_us <= other.floor_us
+            (entry := one.found[slot].entry) is not None and entry[0].time_us <= other.floor_of(slot)
             for one, other in permutations(reports, 2)
             for slot in one.found.keys() - other.found.keys()
         )
@@ -276,7 +276,7 @@ class ExactRecovery(ReportCollector[_PeerReport, m.ExactReportReply]):
         own = self.node.slots.current.get(slot)
         shard = self.node.slots.shard(slot)
         gone_us, is_accepted = shard.gone.get(slot, 0), self._is_loss_accepted(shard)
-        found = [(report.found.get(slot, _NOTHING), 0 if is_accepted else report.floor_us) for report in reports]
+        found = [(each.found.get(slot, _NOTHING), 0 if is_accepted else each.floor_of(slot)) for each in reports]
         obsolete_us, refused_us = self._instances.ruled_out.get(slot, (0, 0))
         ruled_out_us = refused_us if is_accepted else obsolete_us
         while True:

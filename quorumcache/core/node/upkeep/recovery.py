@@ -13,7 +13,7 @@ from typing import Final
 
 from quorumcache.core import messages as m
 from quorumcache.core.config import Configuration
-from quorumcache.core.model import Entry, Header, Malformed, stamp_time
+from quorumcache.core.model import Entry, Header, Malformed, header_is_delete, stamp_time
 from quorumcache.core.node import commit, primary
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.store.held import Shard
@@ -43,7 +43,7 @@ class EntryReport(PeerReport):
         super().__init__()
         #: A header's bytes -> the first verified entry with this header. All reports of a round share this table.
         self.verified = verified
-        self.partial = self.is_recovering = False
+        self.partial = False
         #: Keys that vanished or began again between two pages. The report may lack some of their fields.
         self.broken: set[bytes] = set()
         #: Keys with too many siblings.
@@ -158,12 +158,15 @@ class Recovery(ReportCollector[EntryReport, m.ReportReply]):
                 self._begin_round(shard, partial(EntryReport, {}), now_us)
 
     def _needed(self, active: Round[EntryReport]) -> int:
-        """Return q, or f+1 if a loss is accepted. Beside a recovering peer, wait for reports that can save a key."""
+        """Return q, or f+1 if a loss is accepted. After a loss of state, wait for reports that can save a key.
+
+        A node that joins does not wait for them, because the absent peer may be the dead node that it replaces.
+        """
         if active.shard.number in self._loss_accepted:
             return self._asked.f + 1
         reports = active.complete
-        is_beside_recovery = 0 < sum(report.is_recovering for report in reports) < self._asked.f
-        if is_beside_recovery and self._q <= len(reports) < len(active.peers) and self._may_save_a_key(active):
+        is_lost = active.shard.number not in self._joined
+        if is_lost and self._q <= len(reports) < len(active.peers) and self._may_save_a_key(active):
             return len(reports) + 1
         return self._q
 
@@ -175,6 +178,7 @@ class Recovery(ReportCollector[EntryReport, m.ReportReply]):
             for report in reports
             for slot, (header, _) in report.entries.items()
             if slot == slots.place_of(slot) and slot not in slots.current and not self._asked.is_exact(slot)
+            if not header_is_delete(header.raw)
             if (time_us := stamp_time(generation_of(header.raw))) <= slots.floor_of(slot)
         )
 
@@ -200,7 +204,6 @@ class Recovery(ReportCollector[EntryReport, m.ReportReply]):
             raise Malformed("a page that only repeats a base")
         unordered = base if report.is_amid_siblings else None
         report.partial = reply.partial
-        report.is_recovering |= reply.floor_us >= self._asked.first_floor_us(reply.clock_us)
         for header, entry in zip(headers, reply.entries, strict=True):
             may_go_back = unordered is not None and base is unordered and header.slot > unordered.slot
             if header.slot <= report.after and (not may_go_back or report.shows(header)):
@@ -291,7 +294,7 @@ class Recovery(ReportCollector[EntryReport, m.ReportReply]):
         if self.node.slots.frozen:
             self._waiting.append(active.shard)
             return
-        if len(reports) >= max(self._q, self._needed(active)):
+        if len(reports) >= self._q:
             slots = dict.fromkeys(slot for report in reports for slot in report.entries)
             self._entries_in_one = len(slots)
             self.node.slots.end_recovery = None
@@ -299,6 +302,7 @@ class Recovery(ReportCollector[EntryReport, m.ReportReply]):
                 slots = {slot: None for slot in slots if not self.node.configuration.is_exact(slot)}
             self._recover_all(slots, reports, now_us)
             self._rely_on_changes()
+        if len(reports) >= max(self._q, self._needed(active)):
             if self._lacks_broken_key(reports) and active.shard.number not in self._repeated:
                 self._repeated.add(active.shard.number)
                 self._waiting.insert(0, active.shard)
@@ -464,7 +468,7 @@ class Recovery(ReportCollector[EntryReport, m.ReportReply]):
 
 
 def _doubts_count(slot: bytes, time_us: int, reports: list[EntryReport]) -> int:
-    return sum(slot not in report.entries and report.floor_us >= time_us for report in reports)
+    return sum(slot not in report.entries and report.floor_of(slot) >= time_us for report in reports)
 
 
 def _without_void(kind: FieldType, fields: list[tuple[Header, Entry]]) -> list[tuple[Header, Entry]]:

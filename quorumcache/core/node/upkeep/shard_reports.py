@@ -11,12 +11,14 @@ from typing import Final, Generic, TypeVar
 
 from quorumcache.core import messages as m
 from quorumcache.core.config.model import Configuration
+from quorumcache.core.messages.floors import short_name
 from quorumcache.core.model import Entry, Malformed
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.store.held import Shard
 from quorumcache.core.node.store.memory import ENTRY_OVERHEAD_BYTES
 from quorumcache.core.node.upkeep.peer_requests import PeerRequests
 from quorumcache.core.node.upkeep.removed_entries import before_removed
+from quorumcache.core.types.base import base_slot_of
 
 #: After storing this many entries, a step leaves further rounds to the next step, so that clients are served between.
 STEP_ENTRIES: Final = 256
@@ -36,8 +38,22 @@ class PeerReport:
         self.unconfirmed_bytes = 0
         #: The highest floor of all pages, so it is no lower than the floor at the time of any page.
         self.floor_us = 0
+        #: `Floors.own` of the latest page.
+        self._own_floors: dict[bytes, int] = {}
         self.complete = False
         self.has_more = False
+
+    def note_floors(self, named: int | m.Floors) -> None:
+        """Take the floors of the next page."""
+        floors = m.Floors(named, {}) if isinstance(named, int) else named
+        self.floor_us, self._own_floors = max(self.floor_us, floors.shard_us), floors.own
+
+    def floor_of(self, slot: bytes) -> int:
+        """Return the time up to which the peer may have forgotten the key of `slot`."""
+        if not self._own_floors:
+            return self.floor_us
+        names = base_slot_of(slot), slot, slot[: 1 + slot[0]]
+        return max(self.floor_us, *(self._own_floors.get(short_name(name), 0) for name in names))
 
     def skip_to(self, slot: bytes) -> None:
         """Let the next page begin after `slot`. Raises Malformed if the report has passed that slot."""
@@ -59,6 +75,8 @@ class Round(Generic[R]):
         self.began_us = began_us
         self.end_us = end_us
         self.extended_count = 0
+        #: How many complete reports are enough. It changes only when a report ends.
+        self.needed = 0
         #: Peer -> the id of its open request.
         self.requests: dict[int, int] = {}
 
@@ -129,7 +147,7 @@ class ReportCollector(ABC, Generic[R, P]):
         del active.requests[peer]
         self._heard_us[peer] = now_us
         report = active.peers[peer]
-        report.floor_us = max(report.floor_us, reply.floor_us)
+        report.note_floors(reply.floor_us)
         report.complete, report.has_more = not reply.more, reply.more
         try:
             page, end = before_removed(reply, self.node.verifier, self._asked)
@@ -141,8 +159,10 @@ class ReportCollector(ABC, Generic[R, P]):
         for other, each in active.peers.items():
             if each.has_more and other not in active.requests and each.unconfirmed_bytes <= self._unconfirmed_bytes_max:
                 self._ask(other, active, now_us)
+        if report.complete or peer not in active.peers:
+            active.needed = self._needed(active)
         complete = len(active.complete)
-        has_quorum = complete >= self._needed(active)
+        has_quorum = complete >= active.needed
         # With fewer than q reports, a peer that was late once may have the only copy. It gets the grace time.
         is_all = has_quorum and (
             not active.requests or (complete >= self._q and self._missing >= active.requests.keys())
@@ -164,7 +184,7 @@ class ReportCollector(ABC, Generic[R, P]):
         since_us = active.end_us - self._round_us
         complete = {peer for peer, report in active.peers.items() if report.complete}
         sending = {peer for peer in active.peers if self._heard_us.get(peer, 0) >= since_us}
-        return len(complete) < self._needed(active) <= len(complete | sending)
+        return len(complete) < active.needed <= len(complete | sending)
 
     def _is_orphan(self, entry: Entry) -> bool:
         """Return whether keys that had left before the asked epoch could have made the certificate of `entry`."""
@@ -203,13 +223,14 @@ class ReportCollector(ABC, Generic[R, P]):
         nodes, members = self._asked.nodes, self._asked.shard_groups[shard.number].members
         peers = {peer: new_report() for peer in members if nodes[peer].key != self.node.key}
         active = self._rounds[shard.number] = Round(shard, peers, now_us, now_us + self._round_us)
+        active.needed = self._needed(active)
         for peer in peers:
             self._ask(peer, active, now_us)
 
     def _end_round(self, active: Round[R], now_us: int) -> None:
         self._missing.update(peer for peer in active.requests if self._heard_us.get(peer, -1) < active.began_us)
         self._requests.drop(active.requests.values())
-        if len(active.complete) < self._needed(active):
+        if len(active.complete) < active.needed:
             self._extensions_max = max(self._extensions_max, 2 * active.extended_count)  # Reports may be that slow.
         del self._rounds[active.shard.number]
         self._conclude(active, active.complete, now_us)

@@ -88,7 +88,7 @@ def test_a_dropped_entry_has_its_own_floor_until_the_shards_floor_is_stored() ->
     assert slots.floor_of(slot("b")) == START_US
     slots.undo(slots.journal)
     assert (slots.floor_of(slot("a")), slots.floor_of(slot("b"))) == (START_US, 0)
-    assert slots.own_floors.reported_us(shard, is_exact=False) == START_US
+    assert slots.own_floors.reported(shard, is_exact=False) == {slot("a"): START_US}
     slots.own_floors.tick()
     assert slots.to_store(shard) == (START_US, 0, {})
     slots.journal.clear()

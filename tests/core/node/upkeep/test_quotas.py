@@ -62,7 +62,7 @@ def test_the_floor_of_a_namespace_is_enforced_reported_stored_and_undone(is_exac
     slots.drop(key)
     assert (shard.plain_floor_us, shard.exact_floor_us, shard.floor_us) == (0, 0, held.time_us)
     assert commit.store(node, parse_header(held.header), held, group.now_us) == m.EVICTED
-    assert slots.own_floors.reported_us(shard, is_exact=is_exact) == held.time_us
+    assert slots.own_floors.reported(shard, is_exact=is_exact) == {key[: 1 + key[0]]: held.time_us}
     restarted.put_back_shard(0, *slots.to_store(shard))
     slots.undo(slots.journal)
     assert (slots.floor_of(key), restarted.floor_of(key), restarted.shards[0].gone) == (0, held.time_us, {})

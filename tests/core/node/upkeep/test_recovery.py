@@ -340,6 +340,16 @@ def test_the_report_of_a_second_empty_node_does_not_stand_in_for_a_paused_peer()
     assert restart.value() == b"v"
 
 
+def test_a_liars_floor_and_a_paused_peer_make_the_node_skip_no_key() -> None:
+    restart = Restart(f=2, fill=both(put(0, 2, 3, 4, 5, 6), put(*range(7), key="sure"), raised(1, START_US)))
+    restart.cluster.down = {6}
+    restart.run()
+    assert (restart.recovery.finished, restart.value("sure")) == (False, b"v")
+    restart.cluster.down = set()
+    restart.run()
+    assert (restart.recovery.finished, restart.value()) == (True, b"v")
+
+
 @pytest.mark.parametrize("empty", [(1,), (1, 2)])
 def test_empty_nodes_do_not_wait_for_a_dead_peer_that_could_save_no_key(empty: tuple[int, ...]) -> None:
     restart = Restart(f=2, fill=put(*range(7)) if len(empty) == 2 else None)
