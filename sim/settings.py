@@ -157,6 +157,8 @@ SCRIPT_NEEDS: Final = {
     "revoked_while_behind": Needs("map", epochs=True, keeps_state=True),
     "revoked_while_behind_exact": Needs("exact", epochs=True, keeps_state=True),
     "quota_while_behind": Needs("map", keeps_state=True, quota_bytes=1 << 24),
+    "late_base_with_liars": Needs("map", keeps_state=True),
+    "base_below_a_floor": Needs("map", keeps_state=True),
 }
 
 

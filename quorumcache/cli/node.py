@@ -243,11 +243,12 @@ async def _watch(running: RunningNode, end: asyncio.Event, log: logging.Logger) 
 
     from quorumcache.errors import DiskFailed
     from quorumcache.node.clock_jump import ClockJump
+    from quorumcache.node.status import stranded_keys
 
     name, server = running.info.name, running.server
     recovering, evidence_count, clipped = bool(running.status()["shards_recovering"]), 0, 0
     denied: dict[str, int] = {}
-    was_ready, blocked = False, 0
+    was_ready, blocked, stranded = False, 0, set[str]()
     jump = ClockJump(running)
     while not (end.is_set() or await jump.may_restart()):
         try:
@@ -272,6 +273,9 @@ async def _watch(running: RunningNode, end: asyncio.Event, log: logging.Logger) 
                 extra={"event": "keys_blocked"},
             )
         blocked = status["keys_blocked"]
+        logged, stranded = stranded, stranded_keys(running.lifecycle)
+        for each in sorted(stranded - logged):
+            log.warning("%s cannot fetch %s: see quorumcache status", name, each, extra={"event": "key_stranded"})
         reasons = status["not_ready"]
         if was_ready and reasons:
             log.warning("%s is not ready: %s", name, "; ".join(reasons), extra={"event": "not_ready"})

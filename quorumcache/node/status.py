@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from quorumcache.core import messages as m
+from quorumcache.core.model import slot_parts
 from quorumcache.core.node.lifecycle import Lifecycle
 from quorumcache.core.node.membership import Moved
 from quorumcache.node.peer_watch import PeerWatch
@@ -71,6 +72,7 @@ def status_of(
         "shards_behind": sum(not s.caught_up_us for s in served) if is_catching_up else 0,
         "shards_silent": sum(s.number in unsure for s in served),
         "keys_blocked": len(blocked),
+        "keys_stranded": 0 if repair is None else len(repair.stranded.confirmed),
         "shards_given_up": sum(recovery.given_up_count for recovery in lifecycle.recoveries),
         "recovered": sum(recovery.recovered_count for recovery in lifecycle.recoveries),
         "repaired": 0 if repair is None else repair.repaired_count,
@@ -130,3 +132,12 @@ def describe_move(name: str, move: Moved) -> str:
     joined = f", and recovers {len(carried.joined)} shards that it joined" if carried.joined else ""
     gone = f"; {carried.gone} were dropped" if carried.gone else ""
     return f"{name} is in epoch {after.epoch} now: {carried.kept} entries came along{gone}{joined}"
+
+
+def stranded_keys(lifecycle: Lifecycle) -> set[str]:
+    """Describe the keys that the status counts as stranded. Only the log names them, because the status is public."""
+    slots = () if lifecycle.anti_entropy is None else lifecycle.anti_entropy.stranded.confirmed
+    return {
+        f"the key {key.decode(errors='backslashreplace')!r} in the namespace {space.decode()}"
+        for space, key, _ in map(slot_parts, slots)
+    }

@@ -44,6 +44,7 @@ Kind = Literal[
     "floor",
     "loss",
     "recovering",
+    "stranded",
     "lagging",
     "incomplete",
     "distrusted",
@@ -78,6 +79,10 @@ REMEDIES: Final[dict[Kind, str]] = {
         "quorumcache admin accept-loss"
     ),
     "recovering": "It takes its entries from the other nodes. Wait for that: quorumcache admin wait --ready",
+    "stranded": (
+        "Start all nodes. If this lasts for minutes, delete the keys that its log names. "
+        "Or keep their values: quorumcache admin accept-loss"
+    ),
     "lagging": f"Check its network and its log. If this lasts for minutes, replace it: {_REPLACE}",
     "incomplete": "When all other nodes are up, stop it and start it without its data directory.",
     "distrusted": (
@@ -98,6 +103,7 @@ _STATES: Final[dict[Kind, str]] = {
     "clock": "wrong clock",
     "floor": "its clock was ahead",
     "loss": "lost exact keys",
+    "stranded": "cannot fetch some keys",
     "distrusted": "set its database aside",
     "files": "too many open files",
     "incomplete": "lacks older entries",
@@ -280,6 +286,8 @@ def _own_problems(configuration: Configuration, report: NodeReport) -> Iterator[
         yield Problem(name, "recovering", f"it recovers {count:g} shards{after}")
     elif count := number_of(status, "shards_silent"):
         yield Problem(name, "recovering", f"it does not vote yet in {count:g} shards")
+    if count := number_of(status, "keys_stranded"):
+        yield Problem(name, "stranded", f"failed writes keep it from fetching {count:g} keys")
 
 
 def _own_notes(report: NodeReport) -> Iterator[Problem]:

@@ -108,7 +108,8 @@ class Liveness(Checker):
         if not holders or len(holders) >= view.configuration.q:
             return ""
         time_us = max(stamp_time(slots.keys[op.base].generation) for slots in holders)
-        witnesses = sum(slots not in holders and not slots.shard(op.base).recovering for slots in correct)
+        others = [slots for slots in correct if slots not in holders]
+        witnesses = sum(not (slots.shard(op.base).recovering or slots.is_stranded(op.base)) for slots in others)
         needed = 1 if all(slots.has_evicted_since(op.base, time_us) for slots in holders) else view.configuration.f + 1
         return view.excuse_for_loss(op.base, time_us) if witnesses < needed or op.kind == "touch" else ""
 

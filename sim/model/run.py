@@ -49,6 +49,13 @@ CHECKS: Final = (
     Check("repair", "NO_FLOOR_AFTER_FORGETTING", "takes_latest"),
     Check("repair", "NO_EVICTED_ONLY_FOR_TOMBSTONES", "no_lost_entry"),
     Check("repair", "NO_DOUBT", "no_stale_read"),
+    Check("creations", "", PASSES),
+    Check("creations", "RIVAL", PASSES),
+    Check("creations", "NO_FLOOR_OVER_FIELDS", "lasts"),
+    Check("creations", "NO_STRANDING", "lasts"),
+    Check("creations", "NO_RETURN_TO_LIFE", "lasts"),
+    Check("creations", "RIVAL NO_PROLONGED_PROMISE", "lasts"),
+    Check("creations", "RIVAL NO_Q_HOLDERS", "lasts"),
     Check("repair", "NO_FENCE_BELOW_LOCK", "no_lost_entry"),
     Check("repair", "NO_ZERO_FENCE_WHILE_SILENT", "no_lost_entry"),
     Check("repair", "NO_INCARNATION", "no_lost_entry"),
@@ -183,7 +190,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         parser.error(f"no model or switch is called {', '.join(sorted(unknown))}. CHECKS in {__file__} lists them")
     chosen = [check for check in CHECKS if not names or names & {check.model, *check.switches.split()}]
     install_tools()
-    print(f"{'model':8} {'switches':32} {'states':>10} {'seconds':>8}  result", flush=True)
+    print(f"{'model':9} {'switches':32} {'states':>10} {'seconds':>8}  result", flush=True)
     wrong, begin = 0, time.monotonic()
     for check in chosen:
         start = time.monotonic()
@@ -194,7 +201,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
             wrong += 1
             result = f"WRONG: expected {check.expected}, found {found}"
         seconds = time.monotonic() - start
-        print(f"{check.model:8} {check.switches or '-':32} {states:10,} {seconds:8.1f}  {result}", flush=True)
+        print(f"{check.model:9} {check.switches or '-':32} {states:10,} {seconds:8.1f}  {result}", flush=True)
         print(steps, end="")
     print(f"{len(chosen) - wrong} of {len(chosen)} searches ended as expected, in {time.monotonic() - begin:.0f} s.")
     return 1 if wrong else 0

@@ -6,11 +6,13 @@ from typing import Any
 
 from quorumcache.core.client.fields import full_read, generations
 from quorumcache.core.node import fields
+from quorumcache.core.node.reports import time_at
 from quorumcache.core.node.store.own_floors import OwnFloors
 from quorumcache.core.node.store.slots import Slots
-from quorumcache.core.node.upkeep import catch_up
+from quorumcache.core.node.upkeep import adoption, catch_up, leftovers
 from quorumcache.core.node.upkeep.leftovers import Leftovers
 from quorumcache.core.node.upkeep.recovery import Recovery
+from quorumcache.core.node.upkeep.stranded_keys import StrandedKeys
 from quorumcache.core.types.base import base_slot_of
 from sim.mutants.base import Catalogue, Patches
 
@@ -89,14 +91,41 @@ def _split_siblings_skipped(patches: Patches) -> None:
     patches.wrap(Recovery, "_continued_base", make)
 
 
-@add("6, commit 7: a late base needs f+1 holders", scenario="base_held_back")
+@add("6, commit 7: a late base needs holders", scenario="base_held_back")
 def _late_base_taken(patches: Patches) -> None:
     patches.set(fields, "is_late_base", lambda node, header, now_us: False)
 
 
-@add("8, rule 11: a node gives up a generation that q peers refuse as late", scenario="base_at_absent_nodes")
+@add("8, rule 12: a node gives up a generation that q peers refuse as late", scenario="base_at_absent_nodes")
 def _late_base_kept(patches: Patches) -> None:
-    patches.set(catch_up.CatchUp, "_outlived", lambda self, slot, peer: None)
+    patches.wrap(StrandedKeys, "_strand", lambda strand: lambda self, slot, us, late=b"": strand(self, slot, us))
+
+
+@add("6, commit 7: a late base needs q holders, not f+1", scenario="late_base_with_liars")
+def _late_base_of_f_plus_one(patches: Patches) -> None:
+    patches.wrap(adoption, "vouched_entry", lambda vouched: lambda header, shown, f: vouched(header, shown, f // 2))
+
+
+@add("8, rule 11: evidence has to cover the key's latest entry", scenario="base_below_a_floor")
+def _floor_below_fields_is_evidence(patches: Patches) -> None:
+    patches.set(leftovers, "latest_at", time_at)
+
+
+@add("8, rule 12: a node gives no evidence against a stranded key", scenario="base_below_a_floor")
+def _stranded_key_denied(patches: Patches) -> None:
+    patches.set(Slots, "is_stranded", lambda self, slot: False)
+
+
+@add("8, rule 12: storage keeps stranded keys", scenario="base_below_a_floor")
+def _stranded_key_forgotten(patches: Patches) -> None:
+    def make(put_back: Any) -> Any:
+        def mutant(self: Slots, number: int, *state: Any) -> None:
+            put_back(self, number, *state)
+            self.shards[number].stranded = {}
+
+        return mutant
+
+    patches.wrap(Slots, "put_back_shard", make)
 
 
 @add("7, floor 6: a node keeps the end of a key until 2f peers have it", scenario="deletion_at_one_node")

@@ -89,5 +89,7 @@ SCRIPTS: Final = {
         unfinished.revoked_while_behind,
         unfinished.revoked_while_behind_exact,
         lasting.quota_while_behind,
+        unfinished.late_base_with_liars,
+        unfinished.base_below_a_floor,
     )
 }

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 
 from quorumcache.core import messages as m
 from quorumcache.core.config import amend
-from quorumcache.core.model import slot_of, slot_parts
+from quorumcache.core.model import Entry, slot_of, slot_parts
 from sim.checkers.base import describe
 from sim.scripts.director import LANE, Director
 from sim.world.nodes import NodeProcess
@@ -42,7 +42,7 @@ def _outlive_a_creation(director: Director, holders: Sequence[NodeProcess]) -> I
     director.release([rival], holders)
     director.release([writer], nodes)
     yield from director.ended(first, second)
-    yield director.op_time_us
+    yield 2 * director.op_time_us
     yield from _succeeds(director, director.start_keyed(writer, "put 2"))
     director.mend()
     director.release([rival], nodes)
@@ -50,7 +50,7 @@ def _outlive_a_creation(director: Director, holders: Sequence[NodeProcess]) -> I
 
 def base_held_back(director: Director) -> Iterator[int]:
     """The network or the liars hold back the base of a failed creation, until its rival has acknowledged fields."""
-    if _has_no_other_faults(director):  # A node that lags would take the base too. §5 names that gap.
+    if _has_no_other_faults(director):
         yield from _outlive_a_creation(director, director.liars if director.cluster.seed % 3 else [])
         for what in ("read", "put 3", "read"):
             yield from _succeeds(director, director.start_keyed(director.reader, what))
@@ -65,6 +65,61 @@ def base_at_absent_nodes(director: Director) -> Iterator[int]:
         yield 16 * director.op_time_us
         director.cut(director.behind, [director.reader])
         yield from _succeeds(director, director.start_keyed(director.reader, "read"))
+
+
+def _deny_the_key(director: Director, shown: Entry | None) -> Iterator[int]:
+    """The liars show `shown` or claim to have dropped the key, while all floors rise and the nodes behind reboot."""
+    role = director.role
+    role.slot, role.shown, role.shown_floor_us = director.key[1], shown, director.cluster.now_us
+    for liar in director.liars:
+        liar.role = role
+    yield director.op_time_us
+    for _ in range(2):
+        yield from director.ended(director.start(director.reader, "delete"))
+        yield 6 * director.op_time_us
+        for node in director.behind:
+            node.crash()
+            node.restart(wipe=False)
+    _end_roles(director)
+    yield 16 * director.op_time_us
+    yield from _succeeds(director, director.start_keyed(director.reader, "read"))
+
+
+def late_base_with_liars(director: Director) -> Iterator[int]:
+    """Correct nodes return with the base of a failed creation, and the liars claim to hold it too."""
+    if _has_no_other_faults(director):
+        for liar in director.liars:
+            liar.lies_to_peers = False
+        yield from _outlive_a_creation(director, director.behind)
+        held = director.behind[0].node.slots.current.get(director.key[1])
+        yield from _deny_the_key(director, None if held is None else held.entry())
+
+
+def base_below_a_floor(director: Director) -> Iterator[int]:
+    """Some floors pass a failed creation. Then its base reaches the other nodes, and a writer uses it."""
+    nodes, writer = director.cluster.nodes, director.writer
+    others = [node for node in nodes if node not in director.behind]
+    if not _has_no_other_faults(director):
+        return
+    _end_roles(director)
+    for liar in director.liars:
+        liar.lies_to_peers = False
+    director.hold(m.ShardSums, others, nodes)
+    director.hold(m.Commit, [writer], nodes)
+    yield from director.ended(director.start_keyed(writer, "put 0"))
+    director.cut(director.liars, [director.reader])  # They would reap at once.
+    yield from director.ended(director.start(director.reader, "delete"))
+    yield 6 * director.op_time_us
+    director.mend()
+    director.release([writer], nodes)
+    yield 20_000
+    yield from _succeeds(director, director.start_keyed(director.reader, "put 1"))
+    director.hold(m.ShardSums, director.behind, nodes)
+    director.release(others, nodes)
+    denial = _deny_the_key(director, None)
+    yield 3 * next(denial)  # The holders ask before the nodes behind have seen the key.
+    director.release(director.behind, nodes)
+    yield from denial
 
 
 def deletion_at_one_node(director: Director) -> Iterator[int]:

@@ -23,6 +23,8 @@ from quorumcache.files.epoch_ends import keep_ended
 from quorumcache.files.founding import NAMESPACES, found_cluster
 from quorumcache.files.proof import make_proof
 from quorumcache.files.signing import write_draft
+from quorumcache.node.status import stranded_keys
+from quorumcache.ops.readiness import wait_until_ready
 from quorumcache.wire.keys import SigningKey, verify
 from sim.adversary.former_keys import FormerKeys, plant
 from tests.support.changing_cluster import Live, live
@@ -141,3 +143,20 @@ async def test_an_orphan_at_two_nodes_is_read_while_one_node_lacks_it_and_one_is
                     plant(node.node, entry, now_us())
             assert await client.get("k") == await client.namespace("exact").get("k") == b"v"
             assert await client.map_("k").get("f") == b"v"
+
+
+@pytest.mark.thorough
+async def test_an_empty_node_is_not_ready_while_an_orphan_at_one_peer_keeps_a_key_from_it(tmp_path: Path) -> None:
+    async with live(tmp_path, namespaces=NAMESPACES, op_time_us=500_000, is_new=True) as cluster:
+        async with Client(cluster.signed, key=cluster.founded.writers["bob"]) as client:
+            await client.set("k", b"acknowledged")
+        keys = await replace_two_nodes(cluster)
+        plant(cluster.members()[2].node, keys.entry(PLAIN, b"failed", now_us()), now_us())
+        await cluster.members()[3].stop()
+        empty = await cluster.start(cluster.founded.nodes[3])
+        blockers = await wait_until_ready(cluster.configuration, timeout_s=15)
+        assert blockers == {"n3": "failed writes keep it from fetching 1 keys"}
+        assert stranded_keys(empty.lifecycle) == {"the key 'k' in the namespace default"}
+        await cluster.change(amend.accept_loss(cluster.configuration))
+        assert await wait_until_ready(cluster.configuration, timeout_s=60) == {}
+        assert empty.node.slots.current[PLAIN].salted.endswith(b"acknowledged")

@@ -250,7 +250,7 @@ def changes(successor: Configuration, after: Configuration) -> tuple[str, ...]:
         lines.append(
             "a loss is accepted: blocked exact keys continue with the latest value that any node still has, or "
             "are dropped if more than f other nodes have forgotten it. Later changes of them may be lost, so a counter "
-            "may fall and a lock may get a second holder"
+            "may fall and a lock may get a second holder. Nodes take stranded keys from f+1 holders, with the same risk"
         )
     if successor.protocol_min > after.protocol_min:
         lines.append(

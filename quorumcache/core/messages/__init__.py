@@ -419,7 +419,7 @@ class ShardList(Request, tag=22):
 class Named(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
     """A key that a node holds, with the digest that a read would report.
 
-    `time_us` is the time of its stamp, or of its generation if the key has fields. Peers compare it with their floors.
+    `time_us` is the time of its latest entry. Nodes below protocol 5 name that of the generation instead.
     """
 
     slot: SlotBytes

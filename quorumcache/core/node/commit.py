@@ -103,7 +103,7 @@ def offer(node: NodeState, header: Header, held: Held, now_us: int, *, is_urgent
     """Do the same as `store` for an entry that only its certificate speaks for.
 
     An orphan is not even confirmed as outdated, because a reader would count that and return it. A late base
-    needs f+1 holders too.
+    needs holders too.
     """
     if node.verifier.is_orphan(held.batch.certificate, held.position) or fields.is_late_base(node, header, now_us):
         before = node.slots.current.get(header.slot)

@@ -165,7 +165,8 @@ def _refusal_to_begin(node: NodeState, wanted: Promise, key: Key | None, now_us:
         other = promise.header
         if other.kind == DELETE or other.metadata or other.stamp[STAMP_CLIENT_AT] == stamp[STAMP_CLIENT_AT]:
             continue
-        if now_us - promise.recorded_us < (grace_us if stamp < other.stamp else 3 * grace_us):
+        young_us = grace_us if stamp < other.stamp else 3 * grace_us
+        if now_us - promise.recorded_us < young_us and not promise.is_prolonged:
             return m.Refusal(wanted.position, m.BUSY, 0, None, "another writer is beginning this key")
     return None
 
@@ -175,9 +176,7 @@ def _later_bases(node: NodeState, header: Header) -> list[Promise]:
     return [
         promise
         for promise in node.slots.open.get(base_slot_of(header.slot), ())
-        if promise.header.kind != DELETE
-        and not promise.header.metadata
-        and promise.header.stamp > generation_of(header.raw)
+        if node.slots.contests(promise) and promise.header.stamp > generation_of(header.raw)
     ]
 
 
@@ -193,24 +192,19 @@ def is_contested(node: NodeState, header: Header) -> bool:
     """Return whether the node must not confirm a field yet, because a base that it has granted may still end it."""
     if node.slots.type_of(header.slot) is None or is_base_slot(header.slot):
         return False
-    return not all(promise.is_withdrawn for promise in _later_bases(node, header))
+    return bool(_later_bases(node, header))
 
 
 def is_late_base(node: NodeState, header: Header, now_us: int) -> bool:
-    """Return whether `header` is the base of a creation that is over, and would end fields that were written since.
+    """Return whether `header` is the base of a creation that has failed, and would end fields written since.
 
-    That creation may have failed, and those fields may be acknowledged (§6, commit 7).
+    Those fields may be acknowledged (§6, commit 7).
     """
     key = node.slots.keys.get(header.slot)
     if key is None or header.kind == DELETE or key.is_given_up or not _is_live(key, now_us):
         return False
     generation = generation_of(header.raw)
-    if generation <= key.generation:
-        return False
-    time_us = stamp_time(generation)
-    promise = next((each for each in node.slots.open.get(header.slot, ()) if each.header.stamp == generation), None)
-    is_over = time_us < now_us - node.configuration.op_time_us if promise is None else promise.is_withdrawn
-    return is_over and any(held.time_us > time_us for held in key.fields.values())
+    return generation > key.generation and node.slots.outlives(key.newest_us, generation)
 
 
 def _is_live(key: Key, now_us: int) -> bool:

@@ -100,7 +100,7 @@ def _refusal_for_room(node: NodeState, wanted: Promise, now_us: int) -> m.Refusa
     shard = slots.shard(header.slot)
     here = slots.open.get(header.slot, ())
     if here:
-        own = [p for p in here if p.header.writer == header.writer]
+        own = [p for p in here if p.header.writer == header.writer and not p.is_prolonged]
         if len(own) >= node.limits.open_max:
             if slots.types and slots.drop_void_promises(header.slot):
                 return refusal_of(node, wanted, now_us)
@@ -115,7 +115,7 @@ def _refusal_for_room(node: NodeState, wanted: Promise, now_us: int) -> m.Refusa
                 return m.Refusal(position, m.BUSY, 0, None, "too many of the writer's promises are open on this slot")
             if slots.frozen:
                 return m.Refusal(position, m.FULL, 0, None, _FROZEN)
-            slots.drop_promise(oldest)
+            slots.retire_promise(oldest, now_us)
             return refusal_of(node, wanted, now_us)
     if slots.allowances is not None:
         code, over = slots.allowances.refusal(header, slots.current.get(header.slot), now_us, here)

@@ -59,7 +59,7 @@ def shard_list(node: NodeState, request: m.ShardList, now_us: int) -> m.Reply:
     shard = node.shard_numbered(request.shard)
     page = heapq.nsmallest(LIST_ITEMS_MAX + 1, (slot for slot in shard.slots if slot > request.after))
     more = len(page) > LIST_ITEMS_MAX
-    items = [m.Named(slot, slots.digest_at(slot), time_at(slots, slot)) for slot in page[:LIST_ITEMS_MAX]]
+    items = [m.Named(slot, slots.digest_at(slot), latest_at(slots, slot)) for slot in page[:LIST_ITEMS_MAX]]
     return m.ShardListReply(request.id, now_us, items, more)
 
 
@@ -67,6 +67,12 @@ def time_at(slots: Slots, slot: bytes) -> int:
     """Return the time that is compared with floors: the entry's, or the generation's if the key has fields."""
     key = slots.keys.get(slot)
     return slots.current[slot].time_us if key is None else stamp_time(key.generation)
+
+
+def latest_at(slots: Slots, slot: bytes) -> int:
+    """Return the time of a key's latest entry."""
+    key = slots.keys.get(slot)
+    return slots.current[slot].time_us if key is None else key.newest_us
 
 
 def report(node: NodeState, request: m.Report, now_us: int) -> m.Reply:

@@ -369,7 +369,9 @@ class FullKeyRead(Operation):
     def _vouchers(self) -> int:
         views = self._tally.answers.values()
         absent = [(view.floor_us, view.is_unknown) for view in views if view.base is None]
-        shown_us = max((stamp_time(view.generation) for view in views if view.base is not None), default=0)
+        if not absent:
+            return 0
+        shown_us = max((stamp_time(entry.stamp) for view in views for entry in view.entries()), default=0)
         return plain_vouchers(absent, shown_us, self._tally.needed)
 
     @property

@@ -66,7 +66,7 @@ class Key:
         self.checkpoint_held: Held | None = None
         self.wear: Wear | None = None
         self.barrier_us = 0
-        #: True if the generation is a leftover (§8, rule 11), so that a new one may begin.
+        #: True if the generation is a leftover (§8, rule 11), so that a new one may begin. A later entry ends that.
         self.is_given_up = False
         #: A new base up to this time causes no further question about that.
         self.suspected_us = 0
@@ -123,16 +123,17 @@ class Key:
             self.size = self.removed_count = 0
             self.checkpoint = self.checkpoint_held = self.wear = None
             self.generation = generation
-            self.is_given_up = False
+            self.newest_us = 0
             self._buckets = None
-        self.base = base
+        self.base, self.is_given_up = base, False
         self.newest_us = max(self.newest_us, base.time_us)
         self._digest = b""
         return gone
 
     def put(self, slot: bytes, held: Held) -> None:
         """Make `held` a field's entry, or the checkpoint."""
-        self.newest_us = max(self.newest_us, held.time_us)
+        if held.time_us > self.newest_us:
+            self.newest_us, self.is_given_up = held.time_us, False
         if is_checkpoint_slot(slot):
             self.checkpoint = Checkpoint(held.salted, metadata_of(held.header)[GENERATION_BYTES:])
             self.checkpoint_held = held

@@ -169,6 +169,8 @@ class Promise(msgspec.Struct, eq=False, gc=False):
     row: int = 0
     #: True for a new base whose client has gone on to write under an earlier generation. Storage does not keep this.
     is_withdrawn: bool = False
+    #: True for a new base that stays for a second `promise_age_us` (§6, commit 6). Storage does not keep this either.
+    is_prolonged: bool = False
 
 
 class Shard:
@@ -184,6 +186,7 @@ class Shard:
         "number",
         "recovering",
         "slots",
+        "stranded",
         "sum",
     )
 
@@ -205,6 +208,9 @@ class Shard:
         #: The first bytes of a slot -> the own floor of that namespace (§7, rule 8), which is never above `floor_us`.
         #: A change replaces the mapping, because the journal keeps the previous one.
         self.namespace_floors = _NO_FLOORS
+        #: The slot of a key that the node cannot take -> the latest time that peers have shown in it (§8, rule 12).
+        #: A change replaces the mapping.
+        self.stranded = _NO_FLOORS
         #: The cached checksum for anti-entropy. Each change of the shard clears it.
         self.sum = b""
 

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from quorumcache.core.config import Configuration
-from quorumcache.core.model import Header
+from quorumcache.core.model import DELETE, Header, stamp_time
 from quorumcache.core.node.store.allowance import Allowances
 from quorumcache.core.node.store.field_keys import Key
 from quorumcache.core.node.store.held import Held, Promise, Shard
@@ -24,6 +24,8 @@ from quorumcache.core.types.checkpoints import (
 
 #: A longer step saves writes to the disk, but a node refuses prepares for that long after a quick restart.
 _HORIZON_STEP_US: Final = 500_000
+#: One call that drops old promises passes over at most this many that have to stay.
+_RENEWALS_MAX: Final = 4096
 
 
 class Promises:
@@ -288,20 +290,43 @@ class Promises:
 
     def drop_old_promises(self, now_us: int, count_max: int) -> int:
         """Drop at most `count_max` promises that are old enough, the oldest first, and return how many."""
-        dropped = 0
+        dropped = looks = 0
         if self.frozen:
             return 0
-        while dropped < count_max and self.promises:
+        while dropped < count_max and looks < count_max + _RENEWALS_MAX and self.promises:
+            looks += 1
             promise = next(iter(self.promises))
             if promise.recorded_us + self.promise_age_us >= now_us:
                 break
             if self.binds(promise):
-                promise.recorded_us = now_us
-                self.promises.move_to_end(promise)
-                continue
-            self.drop_promise(promise)
-            dropped += 1
+                self._renew(promise, now_us)
+            else:
+                dropped += self.retire_promise(promise, now_us)
         return dropped
+
+    def retire_promise(self, promise: Promise, now_us: int) -> bool:
+        """Drop an old promise, and return True. But keep a new base until all fields on their way outlive it."""
+        earliest_us = now_us - self.configuration.op_time_us - self.configuration.max_skew_us
+        if self.contests(promise) and not self.outlives(earliest_us, promise.header.stamp):
+            promise.is_prolonged = True
+            self._renew(promise, now_us)
+            return False
+        self.drop_promise(promise)
+        return True
+
+    def _renew(self, promise: Promise, now_us: int) -> None:
+        promise.recorded_us = now_us
+        self.promises.move_to_end(promise)
+
+    def contests(self, promise: Promise) -> bool:
+        """Return whether `promise` is for a base that may still begin a live generation."""
+        header = promise.header
+        is_new = header.kind != DELETE and not header.metadata and self.type_of(header.slot) is not None
+        return is_new and not promise.is_withdrawn
+
+    def outlives(self, time_us: int, generation: bytes) -> bool:
+        """Return whether an entry of `time_us` was granted after the creation of `generation` had ended."""
+        return time_us > stamp_time(generation) + self.promise_age_us
 
     def binds(self, promise: Promise) -> bool:
         """Return whether `promise` is for a checkpoint that can still come. Only a checkpoint ends such a promise."""

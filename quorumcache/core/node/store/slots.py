@@ -69,6 +69,10 @@ _ROOM_KEYS: Final = 16
 _FLAG_BITS: Final = 3
 #: Storage keeps the floor of a namespace among the `gone` slots, under these bytes and the namespace's prefix.
 _NAMESPACE_NOTE: Final = b"\0:"
+#: The same for a stranded key and its slot.
+_STRANDED_NOTE: Final = b"\0?"
+#: The most stranded keys of one shard.
+STRANDED_MAX: Final = 256
 
 #: A shard's floor, its state with its `lag_us`, and its `gone`.
 StoredShard = tuple[int, int, dict[bytes, int]]
@@ -111,6 +115,8 @@ class Slots(Promises):
         self.departure: Departure | None = None
         #: The shards that were recovering when an epoch accepted a loss. Their recovery may end without q reports.
         self.loss_accepted = frozenset[int]()
+        #: The slots of the keys that were stranded then, and still are.
+        self.accepted_keys: set[bytes] = set()
         #: Set while a recovery gets too few reports. It ends the recovery of a shard, and returns whether it could.
         self.end_recovery: Callable[[Shard], bool] | None = None
         self.evicted_count = 0
@@ -406,6 +412,31 @@ class Slots(Promises):
             key.is_given_up = True
         self.schedule_reap(slot, self.current[slot].stamp, self.newest_us(slot))
 
+    def strand(self, slot: bytes, time_us: int) -> bool:
+        """Note that peers hold the key up to `time_us`, and that the node cannot take it. Return False without room."""
+        shard = self.shard(slot)
+        if slot not in shard.stranded and len(shard.stranded) >= STRANDED_MAX:
+            return False
+        if time_us > shard.stranded.get(slot, 0):
+            # Storage writes this together with the shard's next floor or state. Only then does it matter.
+            shard.stranded = {**shard.stranded, slot: time_us}
+        return True
+
+    def unstrand(self, slot: bytes) -> None:
+        """Undo `strand`."""
+        shard = self.shard(slot)
+        shard.stranded = {each: time_us for each, time_us in shard.stranded.items() if each != slot}
+        self.accepted_keys.discard(slot)
+
+    def is_stranded(self, slot: bytes) -> bool:
+        """Return whether the node lacks the key of `slot` without having dropped it, whatever its floor says."""
+        stranded = self.shard(slot).stranded
+        return bool(stranded) and (place := self.place_of(slot)) in stranded and place not in self.current
+
+    def holders_needed(self, slot: bytes) -> int:
+        """Return how many peers have to show a key before the node takes it against its own floor or base."""
+        return self.configuration.f + 1 if slot in self.accepted_keys else self.configuration.q
+
     def has_evicted_since(self, slot: bytes, time_us: int) -> bool:
         """Return whether the node has evicted any key of the pool of `slot` after `time_us`."""
         return self.memory.pool_of(slot).evicted_us > time_us
@@ -563,6 +594,8 @@ class Slots(Promises):
             gone.update(self.instances.notes_of(shard))
         for prefix, time_us in shard.namespace_floors.items():
             gone[_NAMESPACE_NOTE + prefix] = time_us
+        for slot, time_us in shard.stranded.items():
+            gone[_STRANDED_NOTE + slot] = time_us
         return shard.floor_us, state | shard.lag_us << _FLAG_BITS, gone
 
     def is_behind(self, number: int) -> bool:
@@ -638,6 +671,8 @@ class Slots(Promises):
         shard.gone.update(gone or {})
         if notes := [note for note in shard.gone if note.startswith(_NAMESPACE_NOTE)]:
             shard.namespace_floors = {note.removeprefix(_NAMESPACE_NOTE): shard.gone.pop(note) for note in notes}
+        if notes := [note for note in shard.gone if note.startswith(_STRANDED_NOTE)]:
+            shard.stranded = {note.removeprefix(_STRANDED_NOTE): shard.gone.pop(note) for note in notes}
         plain_us = max(shard.plain_floor_us, floor_us - (state >> _FLAG_BITS))
         shard.exact_floor_us = max(shard.exact_floor_us, shard.gone.pop(EXACT_FLOOR_NOTE, floor_us))
         if shard.gone.pop(LOST_NOTE, 0) and self.instances is not None:
@@ -765,7 +800,7 @@ class Slots(Promises):
         """Reap one key although the node has not caught up, because a live key would have to go otherwise."""
         while pool.overdue:
             slot, (due_us, stamp) = pool.overdue.popitem(last=False)
-            if not self._is_current(slot, stamp):
+            if not self._is_current(slot, stamp) or self._lives_on(slot, due_us):
                 continue
             if slot != keep and self._may_evict(slot, now_us):
                 self.drop(slot)
@@ -809,6 +844,23 @@ class Slots(Promises):
         """Return whether the node has caught up to the end of a key. It may have missed a longer time to live."""
         return due_us - self.age_us <= self.shard(slot).caught_up_us
 
+    def _last_us(self, slot: bytes) -> int:
+        """Return the key's latest time. For a deleted key with fields, cover the fields that raced with the deletion.
+
+        A peer that missed the deletion may hold these, and needs evidence against them (§8, rule 11).
+        """
+        key = self.keys.get(slot)
+        if key is None or not key.is_deleted or self.shard(slot).caught_up_us == TIME_US_MAX:
+            return self.newest_us(slot)
+        return max(self.newest_us(slot), key.base.time_us + self.promise_age_us)
+
+    def _lives_on(self, slot: bytes, due_us: int) -> bool:
+        """Return whether the plan to reap a key at `due_us` is void, because the key is no longer given up."""
+        key = self.keys.get(slot)
+        if key is None or key.is_deleted or key.is_given_up:
+            return False
+        return not 0 < header_expires_at(key.base.header) <= due_us - self.age_us
+
     def _review_overdue(self, count_max: int) -> None:
         """Look at `count_max` overdue keys of each pool, and plan to reap those that need wait no longer."""
         for pool in self.memory.pools:
@@ -832,7 +884,7 @@ class Slots(Promises):
         while reaped < count_max and looks < 4 * count_max and self._reap and self._reap[0][0] < now_us:
             due_us, slot, stamp = heapq.heappop(self._reap)
             looks += 1
-            if not self._is_current(slot, stamp):
+            if not self._is_current(slot, stamp) or self._lives_on(slot, due_us):
                 continue
             if self.shard(slot).recovering:
                 waiting.append((now_us + self.age_us, slot, stamp))
@@ -847,9 +899,11 @@ class Slots(Promises):
                     waiting.append((self.instances.retry_us(slot, now_us), slot, stamp))
                     continue
                 self.instances.forget(slot, now_us)
-            elif not self._has_caught_up(slot, due_us := max(due_us, self.newest_us(slot) + self.age_us)):
+            elif not self._has_caught_up(slot, due_us := max(due_us, self._last_us(slot) + self.age_us)):
                 self.memory.pool_of(slot).overdue[slot] = due_us, stamp
                 continue
+            elif slot in self.keys:
+                self.raise_floor_of(slot, self._last_us(slot))
             self.drop(slot)
             self.reaped_count += 1
             reaped += 1

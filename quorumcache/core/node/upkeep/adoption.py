@@ -1,4 +1,4 @@
-"""Takes orphaned entries and locks (§9, former keys), and late bases (§6), if more than f peers hold them."""
+"""Takes orphaned entries and locks (§9, former keys) that f+1 peers hold, and late bases (§6) that q hold."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from quorumcache.core import messages as m
 from quorumcache.core.model import Entry, Malformed
-from quorumcache.core.node import commit
+from quorumcache.core.node import commit, fields
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.upkeep.questions import Questions
 from quorumcache.core.node.upkeep.received_entries import check_entry, held_of
@@ -40,6 +40,8 @@ class Adoption(Questions[Entry]):
         except Malformed:
             return  # A lie vouches for nothing.
         notes.append(replace(entry, salted=b""))
-        vouched = vouched_entry(entry.header, notes, node.configuration.f)
+        # f correct nodes may have a late base although the fields that it ends are acknowledged.
+        too_few = node.configuration.q - 1 if fields.is_late_base(node, header, now_us) else node.configuration.f
+        vouched = vouched_entry(entry.header, notes, too_few)
         if vouched is not None and header.slot == slot:
             commit.store(node, header, held_of(node, header, replace(vouched, salted=entry.salted)), now_us)

@@ -12,7 +12,7 @@ from collections import deque
 from typing import Final
 
 from quorumcache.core import messages as m
-from quorumcache.core.model import Entry, Malformed, header_slot, parse_header, slot_parts
+from quorumcache.core.model import Entry, Malformed, header_slot, parse_header, slot_parts, stamp_time
 from quorumcache.core.node import commit
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.reports import RECOVERING_SUM, SUM_BYTES, SUM_WORK_MAX, sum_of
@@ -22,7 +22,7 @@ from quorumcache.core.node.upkeep.exact_repair import ExactRepair
 from quorumcache.core.node.upkeep.missed_keys import MissedKeys
 from quorumcache.core.node.upkeep.overdue_promises import OverduePromises
 from quorumcache.core.node.upkeep.received_entries import ENTRY_COST, check_entry, held_of
-from quorumcache.core.types.base import checkpoint_slot, is_base_slot
+from quorumcache.core.types.base import checkpoint_slot, generation_of, is_base_slot
 
 IN_FLIGHT_MAX: Final = 8
 #: A round ends if the peer is silent for this time.
@@ -95,6 +95,7 @@ class AntiEntropy:
         self._overdue = OverduePromises(node, self._new_id, self._send)
         self.missed = MissedKeys(node, first_id=first_id + (1 << 56), sources=max(1, len(self._shards)))
         self._catch_up = CatchUp(node, (number for numbers in self._shards.values() for number in numbers))
+        self.stranded = self._catch_up.stranded
         instances = node.slots.instances
         #: None if no namespace is exact.
         self.exact = None
@@ -171,7 +172,7 @@ class AntiEntropy:
             self._taken = self._useless = self._wasted_bytes = 0
             self._leaves_out = False
             self._wanted_in.clear()
-            self._catch_up.begin_round(peer)
+            self._catch_up.begin_round()
             if self.exact is not None:
                 self.exact.begin_round(peer, now_us)
             return
@@ -307,11 +308,7 @@ class AntiEntropy:
                     self._store(answer.entry, slot, now_us)
         elif isinstance(request, m.Outline) and isinstance(reply, m.OutlineReply):
             if reply.base is not None:
-                self._store_of_key(reply.base, request.slot, now_us)
-                for entry in reply.entries:
-                    self._store_of_key(entry, None, now_us)
-                self._want_buckets(request.slot, reply.buckets)
-                self._want_checkpoint(request.slot, reply, now_us)
+                self._take_outline(request.slot, reply.base, reply, now_us)
         elif isinstance(request, m.Fields) and isinstance(reply, m.FieldsReply):
             for entry in reply.entries:
                 self._store_of_key(entry, None, now_us)
@@ -396,14 +393,46 @@ class AntiEntropy:
         # The commit of a young entry may still arrive. But that entry may hide an older one, which the floor must not
         # pass unless the node keeps something in the slot.
         is_young = item.time_us > now_us - configuration.op_time_us
-        if is_young and (is_exact or (here is not None and not needs_reaping(here.header))):
+        if is_young and (is_exact or (here is not None and slot not in slots.keys and not needs_reaping(here.header))):
             return
+        if here is None:
+            self.stranded.listed(item, now_us)
         if here is None and item.time_us <= slots.floor_of(slot) and not configuration.is_primary(slot):
             # The node may have forgotten a newer entry, so the commit rules would refuse this one.
-            if not is_exact and not slots.has_evicted_since(slot, item.time_us):
-                self.missed.note(slot, self._peer, now_us)
+            if not is_exact:
+                self._note_missed(slot, item.time_us, now_us)
         elif here is None or slot in slots.keys or here.time_us <= item.time_us:
             self._to_read.append(slot)
+
+    def _take_outline(self, slot: bytes, base: Entry, outline: m.OutlineReply, now_us: int) -> None:
+        slots = self.node.slots
+        self._store_of_key(base, slot, now_us)
+        if slot not in slots.keys and not self._may_strand(slot, stamp_time(generation_of(base.header)), now_us):
+            self._budget -= sum(len(entry.header) + len(entry.salted) + ENTRY_COST for entry in outline.entries)
+            return
+        for entry in outline.entries:
+            self._store_of_key(entry, None, now_us)
+        self._want_buckets(slot, outline.buckets)
+        self._want_checkpoint(slot, outline, now_us)
+
+    def _may_strand(self, slot: bytes, generation_us: int, now_us: int) -> bool:
+        """Deal with a key whose base the node has refused. Return whether its fields have to be looked at."""
+        slots, shard = self.node.slots, self.node.slots.shard(slot)
+        if generation_us > slots.floor_of(slot):
+            return False
+        if not slots.frozen:  # The holders of a leftover need a floor above its fields.
+            slots.raise_floor(shard, shard.caught_up_us)
+        return self._note_missed(slot, generation_us, now_us) and not slots.is_stranded(slot)
+
+    def _note_missed(self, slot: bytes, time_us: int, now_us: int) -> bool:
+        """Plan to take a key that the floor keeps out. Return False instead if the node may have evicted it."""
+        slots = self.node.slots
+        if slots.has_evicted_since(slot, time_us) and not slots.is_stranded(slot):
+            return False
+        self.missed.note(slot, self._peer, now_us)
+        if slot in self.node.missed:
+            self._listed.get(slots.shard(slot).number, set()).add(slot)
+        return True
 
     def _want_checkpoint(self, slot: bytes, outline: m.OutlineReply, now_us: int) -> None:
         """Ask for the peer's checkpoint if the peer may lack old fields that this node has."""
@@ -417,14 +446,14 @@ class AntiEntropy:
     def _want_buckets(self, slot: bytes, buckets: bytes) -> None:
         """Ask for the buckets of a large key that differ from the local ones."""
         key = self.node.slots.keys.get(slot)
-        if key is None or not buckets or len(buckets) % 33:
+        if not buckets or len(buckets) % 33:
             return
-        here = key.buckets()
+        here = {} if key is None else key.buckets()
         digest = self.node.configuration.digest
         for at in range(0, len(buckets), 33):
             number = buckets[at]
             if here.get(number) != buckets[at + 1 : at + 33]:
-                known = b"".join([field[:8] for field in key.in_bucket(number).values()])
+                known = b"" if key is None else b"".join([field[:8] for field in key.in_bucket(number).values()])
                 request = m.Fields(self._new_id(), digest, slot, bytes((number,)), b"", known)
                 self._requests[request.id] = request
                 self._send(self._peer, request)
@@ -432,7 +461,11 @@ class AntiEntropy:
     def _store_of_key(self, entry: Entry, slot: bytes | None, now_us: int) -> None:
         """Do the same as `_store` for a base or field of this round's peer."""
         self._store(entry, slot, now_us)
-        self._catch_up.shown(self._peer, parse_header(entry.header), self._began_us)
+        header, slots = parse_header(entry.header), self.node.slots
+        number = slots.shard(header.slot).number
+        # After an orphan, which may be forged, the comparison no longer counts.
+        if slots.type_of(header.slot) is not None and (number in self._listed or number in self._fetching):
+            self._catch_up.shown(header)
 
     def _store(self, entry: Entry, slot: bytes | None, now_us: int) -> None:
         """Verify an entry, and store it by the rules of commit. Raises Malformed."""

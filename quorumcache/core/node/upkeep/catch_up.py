@@ -6,17 +6,14 @@ They show up to which time a node has caught up on a shard, and which of its key
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
-from typing import Final
 
-from quorumcache.core.model import TIME_US_MAX, Header, header_is_delete, stamp_time
+from quorumcache.core.model import TIME_US_MAX, Header, header_is_delete
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.reports import time_at
 from quorumcache.core.node.store.instances import ended_at_us
+from quorumcache.core.node.upkeep.stranded_keys import StrandedKeys
 from quorumcache.core.quorum import reached_by
-from quorumcache.core.types.base import base_slot_of, generation_of, is_base_slot, rank_of
-
-#: The most late bases that are noted for one peer. Further ones are found again in a later round.
-_OUTLIVED_MAX: Final = 1024
+from quorumcache.core.types.base import generation_of, rank_of
 
 
 class CatchUp:
@@ -30,49 +27,35 @@ class CatchUp:
         self._lacked: dict[int, dict[int, set[bytes]]] = {}
         #: Shard -> the earliest deletion or expiry of a key that the present round's peer has yet to fetch.
         self._unspread_us: dict[int, int] = {}
-        #: Peer -> the slots and generations of the node's keys that the peer refuses as late bases.
-        self._outlived_at: dict[int, set[tuple[bytes, bytes]]] = {}
+        self.stranded = StrandedKeys(node)
         for number in self._compared_us:
             shard = node.slots.shards[number]
             if shard.caught_up_us == TIME_US_MAX:
                 shard.caught_up_us = 0
 
-    def begin_round(self, peer: int) -> None:
-        """Make room for the notes of a round with `peer`."""
-        if len(self._outlived_at.get(peer, ())) == _OUTLIVED_MAX:
-            del self._outlived_at[peer]
+    def begin_round(self) -> None:
+        """Forget what the previous peer has shown."""
         self._unspread_us.clear()
+        self.stranded.begin_round()
 
-    def shown(self, peer: int, header: Header, began_us: int) -> None:
-        """Note that `peer` held the verified `header` after `began_us`. That matters if the node's key ranks higher."""
-        slots, base_slot = self._node.slots, base_slot_of(header.slot)
-        key = slots.keys.get(base_slot)
-        if key is None:
-            return
-        generation = generation_of(header.raw)
-        if is_base_slot(header.slot):
-            if rank_of(header.raw) < rank_of(key.base.header) and (key.is_deleted or generation == key.generation):
-                self._keep_for_peer(base_slot)
-            return
-        is_late = stamp_time(key.generation) < min(header.time_us, began_us - slots.promise_age_us)
-        if is_late and generation < key.generation and not key.is_deleted:
-            self._outlived(base_slot, peer)
+    def shown(self, header: Header) -> None:
+        """Note that the peer holds a verified base or field, which was offered to the node."""
+        slots = self._node.slots
+        key = slots.keys.get(header.slot)
+        if (
+            key is not None
+            and rank_of(header.raw) < rank_of(key.base.header)
+            and (key.is_deleted or generation_of(header.raw) == key.generation)
+        ):
+            self._keep_for_peer(header.slot)
+        if not self.stranded.shown(header):
+            self._unspread_us[slots.shard(header.slot).number] = 1  # No floor may pass this entry unnoted.
 
     def _keep_for_peer(self, slot: bytes) -> None:
         """End the comparison before the key's deletion or expiry, unless the peer cannot take that base anyway."""
         base, number = self._node.slots.current[slot], self._node.configuration.shard_of(slot)
         if not self._node.verifier.is_orphan(base.batch.certificate, base.position):
             self._unspread_us[number] = min(ended_at_us(base), self._unspread_us.get(number, TIME_US_MAX))
-
-    def _outlived(self, slot: bytes, peer: int) -> None:
-        """Give up a generation that q peers refuse as a late base. It was never complete."""
-        key = self._node.slots.keys[slot]
-        shown = self._outlived_at.setdefault(peer, set())
-        if len(shown) < _OUTLIVED_MAX:
-            shown.add((slot, key.generation))
-        count = sum((slot, key.generation) in each for each in self._outlived_at.values())
-        if count >= self._node.configuration.q and not key.is_given_up:
-            self._node.slots.give_up(slot)
 
     def compared(self, number: int, peer: int, began_us: int) -> None:
         """Note that the node has fetched all that `peer` held in a shard at `began_us`."""
@@ -82,6 +65,7 @@ class CatchUp:
         times_us[peer] = min(began_us - slots.promise_age_us, self._unspread_us.get(number, TIME_US_MAX) - 1)
         time_us = reached_by(self._node.configuration.q - 1, times_us.values())
         slots.catch_up(slots.shards[number], time_us)
+        self.stranded.compared(number, peer, began_us - slots.promise_age_us)
 
     def lacks(self, number: int, peer: int, lacked: Collection[bytes], now_us: int) -> None:
         """Note which of the node's keys in a shard `peer` lacks. Suspect those that f+1 peers lack."""

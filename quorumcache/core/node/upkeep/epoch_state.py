@@ -209,6 +209,7 @@ def carry(old: Slots, new: Slots, key: bytes, now_us: int, counting: Container[b
         new.own_floors.follow(new.shards[number])
     if after.loss_accepted_epoch == after.epoch:
         new.loss_accepted = frozenset(new.recovering)
+        new.accepted_keys = {slot for shard in new.shards for slot in shard.stranded}
     for number in joined:
         new.put_back_shard(number, after.first_floor_us(now_us), int(after.n > 1))
     if new.instances is not None:

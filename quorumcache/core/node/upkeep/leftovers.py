@@ -10,7 +10,7 @@ from typing import Final
 
 from quorumcache.core import messages as m
 from quorumcache.core.node.node import Node
-from quorumcache.core.node.reports import time_at
+from quorumcache.core.node.reports import latest_at, time_at
 from quorumcache.core.node.upkeep.questions import Questions
 
 #: A question ends after this many grace times, because writers of its keys wait for the result.
@@ -33,5 +33,7 @@ class Leftovers(Questions[int]):
         """Return whether f+1 peers have dropped the key. A full node may evict anyway, so it needs only one."""
         slots = self.node.slots
         time_us = time_at(slots, slot)
-        needed = 1 if slots.has_evicted_since(slot, time_us) else self.node.configuration.f + 1
-        return sum(floor_us >= time_us for floor_us in floors_us) >= needed
+        if slots.has_evicted_since(slot, time_us):
+            return max(floors_us) >= time_us
+        # A floor may pass the generation of a failed creation before writers begin to use it.
+        return sum(floor_us >= latest_at(slots, slot) for floor_us in floors_us) > self.node.configuration.f

@@ -15,7 +15,7 @@ from quorumcache.core.node import misbehaviour
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.upkeep.recovery import EntryReport, Recovery, settling_us
 from quorumcache.core.node.upkeep.shard_reports import Round
-from quorumcache.core.types.base import rank_of
+from quorumcache.core.types.base import generation_of, rank_of
 
 #: The most bytes of noted slots. Each peer has an equal share, so that a liar cannot crowd out the others. Further
 #: slots are found again in a later round.
@@ -65,7 +65,7 @@ class MissedKeys(Recovery):
                 self.node.missed[slot] = b""
         elif now_us >= note.settled_us:
             note.holders.add(peer)
-            if len(note.holders) >= self._q and number not in self._rounds:
+            if len(note.holders) >= self.node.slots.holders_needed(slot) and number not in self._rounds:
                 self._due[number] = None
 
     def keep_only(self, number: int, peer: int, listed: set[bytes]) -> None:
@@ -88,16 +88,32 @@ class MissedKeys(Recovery):
         self._certificates.clear()
         number, count, place_of = active.shard.number, self.recovered_count, self.node.slots.place_of
         settled = {slot: None for slot, note in self._notes[number].items() if note.settled_us <= active.began_us}
-        if len(reports) >= self._q:
+        if len(reports) < self._q:
+            settled = {slot: None for slot in settled if slot in self.node.slots.accepted_keys}
+        if settled:
             reported = (slot for report in reports for slot in report.entries if place_of(slot) in settled)
             self._recover_all(dict.fromkeys(reported), reports, now_us)
             self._forget(number, list(settled))
         if self.recovered_count > count:
             misbehaviour.renew_incarnation(self.node)
 
+    def _recover_key(self, base_slot: bytes, fields: list[bytes], reports: list[EntryReport], now_us: int) -> None:
+        """After an accepted loss, leave out the generations of a stranded key that only liars may show."""
+        if base_slot in self.node.slots.accepted_keys:
+            shown = [generation_of(x.entries[base_slot][0].raw) if base_slot in x.entries else b"" for x in reports]
+            reports = [x for x, its in zip(reports, shown, strict=True) if shown.count(its) > self._asked.f]
+        super()._recover_key(base_slot, fields, reports, now_us)
+
+    def _is_doubtful(self, slot: bytes, time_us: int, reports: list[EntryReport]) -> bool:
+        """After an accepted loss, f+1 reports with a stranded key are enough."""
+        if slot in self.node.slots.accepted_keys:
+            return sum(slot in report.entries for report in reports) <= self.node.configuration.f
+        return super()._is_doubtful(slot, time_us, reports)
+
     def _may_take(self, header: Header, now_us: int) -> bool:
         """Take only a live key that is not older than any commit which the node has confirmed during the wait."""
         confirmed = self.node.missed.get(header.slot)
         if confirmed is None or header_is_delete(header.raw) or 0 < header.expires_at_us <= now_us:
             return False
-        return rank_of(header.raw) >= confirmed and super()._may_take(header, now_us)
+        is_recent = rank_of(header.raw) >= confirmed or header.slot in self.node.slots.accepted_keys
+        return is_recent and super()._may_take(header, now_us)

@@ -375,12 +375,19 @@ class Recovery(ReportCollector[EntryReport, m.ReportReply]):
         if not self._may_take(header, now_us):
             return  # The next-highest entry is no substitute: it may be older than a completed write.
         if self._is_doubtful(slot, header.time_us, reports):
+            self._skip(slot, reports)
             return
         if node.slots.store_reported(slot, held_of(node, header, entry), now_us):
             node.slots.settle_promises(slot, header.stamp)
             if node.slots.instances is not None and node.slots.instances.of(slot):
                 node.slots.instances.stored(slot, header.stamp, entry.certificate.ballot)
             self.recovered_count += 1
+
+    def _skip(self, slot: bytes, reports: list[EntryReport]) -> None:
+        """Strand a key that f+1 `reports` show, if the other reports did not count for it (§8, rule 12)."""
+        slots, count = self.node.slots, sum(slot in report.entries for report in reports)
+        if self._asked.f < count <= len(reports) < self._q and not self._asked.is_exact(slot):
+            slots.strand(slot, slots.floor_of(slot))
 
     def _recover_primary(self, found: list[tuple[Header, Entry]], now_us: int) -> None:
         """Store the highest of the entries that the rules of mode primary accept (§10).
@@ -449,7 +456,10 @@ class Recovery(ReportCollector[EntryReport, m.ReportReply]):
         if (others := self._without_hearsay(chosen, reports)) is not reports:
             self._recover_key(base_slot, fields, others, now_us)
             return
-        if not self._may_take(header, now_us) or self._is_doubtful(base_slot, stamp_time(generation), reports):
+        if not self._may_take(header, now_us):
+            return
+        if self._is_doubtful(base_slot, stamp_time(generation), reports):
+            self._skip(base_slot, reports)
             return
         writers = [writer for _, entry in chosen for writer in writers_of(entry.header, entry.salted)]
         if any(map(is_revoked, [*writers, *(each.writer for each in gone)])):

@@ -2,57 +2,19 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import pytest
 
 from quorumcache.core import messages as m
 from quorumcache.core.client.outcome import Failed, Written
 from quorumcache.core.node.state import NodeLimits
 from quorumcache.core.node.store.journal import Journal
-from quorumcache.core.node.upkeep.anti_entropy import AntiEntropy
-from tests.support.cluster import Cluster, slot
-from tests.support.fields import base_slot, configuration, delete_key, evict_at, put, value_of
+from tests.support.cluster import slot
+from tests.support.fields import base_slot, delete_key, evict_at, put, value_of
+from tests.support.group import Group
 from tests.support.recovery import Restart
 from tests.support.steps import finish
 
 S = 1_000_000
-
-
-class Group(Cluster):
-    """Four nodes with one shard, which do their upkeep in `live`. Nodes in `lonely` do not reach their peers."""
-
-    def __init__(self, limits: NodeLimits | None = None, **changes: Any) -> None:
-        super().__init__(1, configuration(shards=1, **changes))
-        self.writer = self.client()
-        self.lonely: set[int] = set()
-        nodes = [self.start(index, floor_us=0, limits=limits) for index in range(4)]
-        self.machines = [AntiEntropy(node, first_id=0, now_us=self.now_us) for node in nodes]
-
-    def live(self, seconds: int) -> None:
-        for _ in range(2 * seconds):
-            self.advance(S // 2)
-            for index in self.nodes.keys() - self.down:
-                self.nodes[index].tick(self.now_us)
-                if index not in self.lonely:
-                    self._compare(self.machines[index])
-                    self.ask_about_leftovers(index)
-
-    def _compare(self, machine: AntiEntropy) -> None:
-        machine.wake(self.now_us)
-        while machine.outbox:
-            (peer,), request = machine.outbox.pop(0)
-            if (reply := self.answer(peer, request)) is not None:
-                machine.receive(peer, reply, self.now_us)
-
-    def miss_a_set(self, members: int = 1) -> None:
-        """Write a set while node 3 is down. Then give that node the tombstone of another key."""
-        self.down = {3}
-        for token in [put(self.writer, "set", b"%d" % number) for number in range(members)]:
-            finish(self.writer, token)
-        self.down = set()
-        self.now_us += S
-        finish(self.writer, self.writer.delete("other"))
 
 
 def test_a_node_reaps_only_after_it_has_fetched_what_it_missed() -> None:

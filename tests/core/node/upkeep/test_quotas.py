@@ -9,12 +9,12 @@ from quorumcache.core.config import NamespaceInfo
 from quorumcache.core.model import parse_header, slot_of
 from quorumcache.core.node import commit
 from quorumcache.core.node.store.journal import Journal
-from tests.core.node.upkeep.test_catch_up import Group
 from tests.core.node.upkeep.test_obsolete_entries import C
 from tests.core.node.upkeep.test_obsolete_entries import Group as ExactGroup
 from tests.support.cluster import configuration_of, slot
 from tests.support.exact import delete, lock_slot, put
 from tests.support.fields import base_slot
+from tests.support.group import Group
 
 SMALL = slot_of(b"small", b"k")
 
