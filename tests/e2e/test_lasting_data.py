@@ -136,3 +136,13 @@ async def test_a_rebooted_node_is_ready_only_after_catching_up_although_a_quota_
         status = await cluster.status(3)
         assert (status["evicted"], status["shards_behind"]) == (1, 1)
         assert await wait_until_ready(cluster.configuration, timeout_s=90) == {}
+
+
+async def test_an_add_outlasts_a_late_node_although_a_liar_makes_it_try_often(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with LocalCluster(tls=False, op_time=5.0, max_skew=1.0, byzantine={3: "lying-floor"}) as cluster:
+        counter = (await cluster.client()).counter("visits")
+        await counter.add()
+        late = asyncio.ensure_future(asyncio.sleep(3))
+        monkeypatch.setattr(cluster.node(2), "stored", lambda *_: late.done() or asyncio.shield(late))
+        await counter.add()
+        assert await counter.value() == 2

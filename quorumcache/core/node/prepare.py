@@ -105,11 +105,14 @@ def _refusal_for_room(node: NodeState, wanted: Promise, now_us: int) -> m.Refusa
             if slots.types and slots.drop_void_promises(header.slot):
                 return refusal_of(node, wanted, now_us)
             earlier = [p for p in own if p.header.stamp[STAMP_CLIENT_AT] == header.stamp[STAMP_CLIENT_AT]]
-            if earlier and not slots.frozen and slots.type_of(header.slot) is None:
+            key = None if header.slot in slots.keys else slots.keys.get(slots.place_of(header.slot))
+            if earlier and not slots.frozen and (key is not None or slots.type_of(header.slot) is None):
                 # A client has only one write in flight for each slot, so it has given up its earlier promises here.
                 # Drop the oldest, or the client's own late requests would block it.
-                slots.supersede_promise(min(earlier, key=lambda p: p.header.stamp))
-                return _refusal_for_room(node, wanted, now_us)
+                slots.supersede_promise(first := min(earlier, key=lambda p: p.header.stamp))
+                if key is not None:
+                    key.raise_barrier(first.header.time_us)
+                return refusal_of(node, wanted, now_us)
             oldest = min(own, key=lambda p: p.recorded_us)
             if oldest.recorded_us + slots.promise_age_us >= now_us:
                 return m.Refusal(position, m.BUSY, 0, None, "too many of the writer's promises are open on this slot")
