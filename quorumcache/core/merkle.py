@@ -6,7 +6,7 @@ hashes 0x03, the number of leaves (u32) and the top node. A level's odd last nod
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from functools import lru_cache
 from hashlib import blake2b
 from typing import Final
@@ -16,6 +16,8 @@ _new_root_hash: Final = blake2b(b"\x03", digest_size=32).copy
 #: `upper_of` keeps the tree from this height up, which takes about a quarter of the leaves' bytes.
 _UPPER_HEIGHT: Final = 3
 _BLOCK: Final = 32 << _UPPER_HEIGHT
+#: An empty place in a partial tree.
+NO_HASH: Final = bytes(32)
 
 
 def root_of(leaves: bytes) -> bytes:
@@ -157,6 +159,47 @@ def path_in(leaves: bytes, upper: bytes, position: int) -> bytes:
         start += width << 5
         width, block = (width + 1) // 2, block >> 1
     return b"".join(path)
+
+
+def tree_bytes(count: int) -> int:
+    """Return the size of a partial tree over `count` leaves, which begins as zeros.
+
+    It has the places of the leaves, then those of `upper_of`. If only the hash of a lower subtree is known, that hash
+    takes the place of the subtree's first leaf.
+    """
+    return 32 * count + upper_bytes(count)
+
+
+def add_path(tree: bytearray, count: int, position: int, leaf: bytes, path: bytes) -> None:
+    """Add a leaf and its verified path to a partial tree. The path must not contain `NO_HASH`."""
+    for step, (height, at) in reversed(list(enumerate(_siblings(count, position)))):
+        right = (position >> height | 1) << height << 5
+        if height >= _UPPER_HEIGHT or tree[right : right + 32] == NO_HASH:  # Otherwise both halves are known.
+            tree[at : at + 32] = path[32 * step : 32 * step + 32]
+    tree[32 * position : 32 * position + 32] = leaf
+
+
+def added_path(tree: bytearray, count: int, position: int) -> bytes:
+    """Return the path that `add_path` has got for `position`."""
+    return b"".join([_hash_at(tree, count, height, at) for height, at in _siblings(count, position)])
+
+
+def _siblings(count: int, position: int) -> Iterator[tuple[int, int]]:
+    """Yield the height of each hash in a path, and its first byte in a partial tree."""
+    start, height = count, 0
+    while count > 1:
+        if position ^ 1 < count:
+            yield height, 32 * ((position ^ 1) << height if height < _UPPER_HEIGHT else start + (position ^ 1))
+        start += count if height >= _UPPER_HEIGHT else 0
+        position, count, height = position >> 1, (count + 1) >> 1, height + 1
+
+
+def _hash_at(tree: bytearray, count: int, height: int, at: int) -> bytes:
+    if not 0 < height < _UPPER_HEIGHT:
+        return bytes(tree[at : at + 32])
+    left, middle = _hash_at(tree, count, height - 1, at), at + (16 << height)
+    right = _hash_at(tree, count, height - 1, middle) if middle < 32 * count else NO_HASH
+    return left if right == NO_HASH else _parent_of(left + right)
 
 
 def root_from_path(leaf: bytes, position: int, count: int, path: bytes) -> bytes | None:

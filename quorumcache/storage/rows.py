@@ -243,6 +243,8 @@ class Change:
             held.row = row = self._row() if before is None else before.row
             self._fresh.append(held)
             header, salted, path, position = held.header, held.salted, held.path, held.position
+            if path is None and batch.tree is not None:
+                path = batch.path_of(position)
             assert salted, "a value stays in memory until it is written"
             crc = _entry_crc(row, batch_row, position, header, salted, path)
             self._entries.append((row, header, salted, batch_row, position, path, crc))

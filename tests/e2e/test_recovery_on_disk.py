@@ -60,3 +60,18 @@ async def test_a_node_stops_if_it_cannot_store_what_it_has_recovered(
         await cluster.restart(3)
         assert await wait_until_ready(cluster.configuration, timeout_s=90) == {}
         assert (await cluster.status(3))["entries"] == 1
+
+
+@pytest.mark.parametrize("kind", ["register", "map"])
+async def test_shared_paths_outlast_a_restart(kind: str) -> None:
+    async with cluster_with(kind) as cluster:
+        client = await cluster.client()
+        space = client.map_("k") if kind == "map" else client.namespace("small")
+        await asyncio.gather(*(space.set(f"k{number}", b"v") for number in range(40)))
+        await replace_disk(cluster)
+        assert await wait_until_ready(cluster.configuration, timeout_s=90) == {}
+        await cluster.restart(3)
+        loaded, written = cluster.node(3).node.slots, cluster.node(0).node.slots
+        assert {key: held.entry() for key, held in loaded} == {key: held.entry() for key, held in written}
+        assert any(held.batch.tree for _, held in loaded)
+        assert loaded.memory.bytes_used <= written.memory.bytes_used

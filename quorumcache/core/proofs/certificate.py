@@ -70,7 +70,7 @@ class Batch(msgspec.Struct, eq=False):
     """A verified certificate, shared by the entries of its batch."""
 
     certificate: Certificate
-    #: The digests of the batch's headers, joined. Empty if the node does not know them: then it can make no paths.
+    #: The digests of the batch's headers, joined. Empty if the node does not know them.
     leaves: bytes
     #: `counts[i]` is how many grants promise header i. Empty if every grant promises every header.
     counts: bytes
@@ -80,9 +80,13 @@ class Batch(msgspec.Struct, eq=False):
     row: int = 0
     #: The inner hashes of the tree over `leaves`. Empty until somebody asks for a path.
     upper: bytes = b""
+    #: Without `leaves`: the partial tree of the paths that entries share (`merkle.tree_bytes`).
+    tree: bytearray | None = None
 
     def path_of(self, position: int) -> bytes:
-        """Return the path of the header at `position`. Needs `leaves`."""
+        """Return the path of the header at `position`. Needs `leaves`, or that path in `tree`."""
+        if self.tree is not None:
+            return merkle.added_path(self.tree, self.certificate.count, position)
         if not self.upper:
             self.upper = merkle.upper_of(self.leaves)
         return merkle.path_in(self.leaves, self.upper, position)

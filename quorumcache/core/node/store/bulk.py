@@ -80,7 +80,7 @@ def store_all(slots: Slots, entries: Mapping[bytes, tuple[Held, Promise]]) -> bo
                 place.uses += 1
             if place.cost != cost:
                 memory.charge(slot, cost - place.cost)
-            if before.batch.held_count > 1:
+            if before.batch.held_count > 1 and not before.path:
                 before.batch.held_count -= 1
             elif memory.release(before.batch, slot) and journal is not None:
                 journal.released.append(before.batch)

@@ -74,7 +74,7 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 class Held(msgspec.Struct, eq=False, gc=False):
     """A stored entry.
 
-    `path` is None if it can be computed from the batch's leaves. `row` is the entry's number in storage, or 0. `salted`
+    `path` is None if it can be computed from the batch. `row` is the entry's number in storage, or 0. `salted`
     is empty if the value is only on disk.
 
     For two kinds of exact entries, `path` has two parts of the certificate, and the second begins at byte `position`.

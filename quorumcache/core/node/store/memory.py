@@ -15,7 +15,7 @@ bench/memory.py.
 
 from __future__ import annotations
 
-from collections import OrderedDict
+from collections import Counter, OrderedDict
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final
 
@@ -114,6 +114,7 @@ class Memory:
         "pools",
         "promises_bytes",
         "promises_bytes_max",
+        "with_paths",
     )
 
     def __init__(self, configuration: Configuration, bytes_max: int, promises_bytes_max: int) -> None:
@@ -123,6 +124,8 @@ class Memory:
         self.promises_bytes_max = promises_bytes_max
         #: Certificate -> its batch, for batches that entries may share.
         self._batches: dict[Certificate, Batch] = {}
+        #: Batch -> the slots of its entries whose paths are not shared yet (paths.py).
+        self.with_paths: dict[Batch, list[bytes]] = {}
         #: Leaves of a batch -> [the one copy that all of its promises share, how many promises are open].
         self._promised: dict[bytes, list[Any]] = {}
         #: Writer -> its part of `promises_bytes`.
@@ -208,6 +211,20 @@ class Memory:
                 pool.bytes_used += batch_cost(batch)
             self._shares[batch, pool.number] = before + count
 
+    def grow_batch(self, batch: Batch, size: int, saved: Counter[Pool]) -> bool:
+        """Add `size` bytes to the cost of a held batch, whose entries will cost `saved` less.
+
+        Return False, and change nothing, if the node would gain nothing or a quota would be exceeded.
+        """
+        pools = [pool for pool in self.pools if (batch, pool.number) in self._shares]
+        growing = (pool for pool in pools if saved[pool] < size)
+        if saved.total() < size or any(0 < pool.bytes_max < pool.bytes_used + size - saved[pool] for pool in growing):
+            return False
+        self.bytes_used += size
+        for pool in pools:
+            pool.bytes_used += size
+        return True
+
     @property
     def has_quotas(self) -> bool:
         """Return whether any namespace has a quota."""
@@ -216,6 +233,10 @@ class Memory:
     def release(self, batch: Batch, key: bytes) -> bool:
         """Count one entry less of the batch, under this key, and return whether it was the batch's last."""
         batch.held_count -= 1
+        if self.with_paths and key in (slots := self.with_paths.get(batch, [])):
+            slots.remove(key)
+            if not slots:
+                del self.with_paths[batch]
         if batch.held_count == 0:
             self.bytes_used -= batch_cost(batch)
             if self.batch_with(batch.certificate) is batch:
@@ -287,7 +308,7 @@ class Memory:
         caller has to `hold` and charge them again.
         """
         self._promised, self._promised_by = before._promised, before._promised_by
-        self.promises_bytes = before.promises_bytes
+        self.promises_bytes, self.with_paths = before.promises_bytes, before.with_paths
         if [pool.namespace for pool in self.pools] == [pool.namespace for pool in before.pools]:
             for pool, old in zip(self.pools, before.pools, strict=True):
                 pool.policy, pool.bytes_used, pool.exact_bytes = old.policy, old.bytes_used, old.exact_bytes
@@ -402,9 +423,9 @@ def batch_cost(batch: Batch) -> int:
     each = GRANT_OVERHEAD_BYTES + (len(grants[0].bitmap) if grants else 0)
     cost = BATCH_OVERHEAD_BYTES + len(batch.counts) + len(grants) * each
     if leaves:
-        # Count the inner hashes even if they are not computed yet. A batch's cost must not change while it is held.
+        # Count the inner hashes even if they are not computed yet. Only `grow_batch` changes a held batch's cost.
         cost += len(leaves) + (merkle.upper_bytes(len(leaves) >> 5) if certificate.count > 1 else 0)
-    return cost
+    return cost if batch.tree is None else cost + len(batch.tree)
 
 
 def unpacked_cost(certificate: Certificate) -> int:

@@ -43,6 +43,7 @@ from quorumcache.core.node.store.memory import (
     unpacked_cost,
 )
 from quorumcache.core.node.store.own_floors import OwnFloors
+from quorumcache.core.node.store.paths import share_path
 from quorumcache.core.node.store.promises import Promises
 from quorumcache.core.node.store.tombstones import BURIED_BYTES, Buried, graves_of
 from quorumcache.core.node.store.values import HOT_OVERHEAD_BYTES, USES_OVERHEAD_BYTES, Values
@@ -211,6 +212,8 @@ class Slots(Promises):
             memory.written_again(slot, cost)
             self._release(before, slot)
         self.current[slot] = held
+        if held.path:
+            share_path(self.memory, self.current, slot, self.place_of)
         self.feed.note_slot(slot)
         if self.allowances is not None:
             self.allowances.entered(slot, held.header, 1)
@@ -709,6 +712,8 @@ class Slots(Promises):
             self.values.entered(slot, held)
         if held.batch.certificate.ballot:
             self._count_exact(slot, held, 1)
+        elif held.path:
+            share_path(self.memory, self.current, slot, self.place_of)
 
     def _count_exact(self, slot: bytes, held: Held | Buried, sign: int) -> None:
         """Count the memory of an exact entry that became current (`sign` 1) or is no longer current (-1)."""

@@ -45,15 +45,15 @@ def test_a_node_that_recovered_has_each_certificate_once() -> None:
 
 
 def test_an_entrys_own_path_is_counted_and_released() -> None:
-    """An entry that arrives without the leaves of its batch has its own Merkle path.
-
-    The path counts as the entry's memory.
-    """
+    """A few entries of a batch keep their own Merkle paths, which count as their memory."""
     restart = Restart(f=1, fill=fill)
-    restart.run()
     slots, other = restart.node.slots, restart.cluster.nodes[1].slots
+    for slot in list(other.current)[3:]:
+        for node in (1, 2, 3):
+            restart.cluster.nodes[node].slots.drop(slot)
+    restart.run()
     paths = sum(len(held.path or b"") for held in slots.current.values())
-    assert paths >= COUNT * 32 * 4
+    assert paths >= 3 * 32 * 4
     own = sum(map(slots.cost_of, slots.current.values()))
     assert own >= sum(map(other.cost_of, other.current.values())) + paths
     for slot in list(slots.current):
