@@ -28,6 +28,7 @@ from sim.mutants import (
     proofs,
     recovery,
     transactions,
+    whole_recovery,
 )
 from sim.mutants.base import Mutant, Patches
 from sim.settings import BadSetting
@@ -57,6 +58,8 @@ MUTANTS: Final[dict[str, Mutant]] = {
 }
 #: Mutants that the search of transactions catches, each in the world that its aim names.
 SEARCHED: Final = transactions.searched.mutants
+#: Mutants that a test catches, because they need real storage or a rare state.
+TESTED: Final = whole_recovery.catalogue.mutants
 
 
 @contextmanager
@@ -65,7 +68,7 @@ def applied(name: str | None) -> Iterator[None]:
     if name is None:
         yield
         return
-    mutant = MUTANTS.get(name) or SEARCHED.get(name)
+    mutant = MUTANTS.get(name) or SEARCHED.get(name) or TESTED.get(name)
     if mutant is None:
         raise BadSetting(f"there is no mutant {name[:80]!r}; choose from {', '.join(MUTANTS | SEARCHED)}")
     patches = Patches()
@@ -76,4 +79,4 @@ def applied(name: str | None) -> Iterator[None]:
         patches.undo()
 
 
-__all__ = ["MUTANTS", "SEARCHED", "Mutant", "applied"]
+__all__ = ["MUTANTS", "SEARCHED", "TESTED", "Mutant", "applied"]

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections import Counter
 from typing import Final, NamedTuple
 
-from sim.mutants import MUTANTS, SEARCHED
+from sim.mutants import MUTANTS, SEARCHED, TESTED
 from sim.product.mutants import PRODUCT_MUTANTS
 from tests.soak.lines import ROOT
 
 _MARK: Final = "(R)"
 _LEGEND: Final = "**(R)** marks a rule"
-ALL_MUTANTS: Final = MUTANTS | SEARCHED | PRODUCT_MUTANTS
+ALL_MUTANTS: Final = MUTANTS | SEARCHED | TESTED | PRODUCT_MUTANTS
 #: Some words from the line of each marked rule, and the rule's mutants.
 MUTANTS_BY_WORDS: Final = {
     "*Time of an operation*": ("op-time-ignored",),

@@ -1,0 +1,52 @@
+"""Each mutant in `TESTED` makes the test of its rule fail."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from sim.mutants import TESTED, applied
+from tests.core.node.store import test_paths as paths
+from tests.core.node.upkeep import test_late_reports as late
+from tests.core.node.upkeep import test_obsolete_entries as exact
+from tests.core.node.upkeep import test_recovery as plain
+from tests.core.node.upkeep import test_reported_floors as floors
+from tests.e2e import test_recovery_on_disk as disk
+
+#: A mutant, the test that catches it, and that test's parameters.
+CATCHERS: list[tuple[str, Callable[..., Any], list[Any]]] = [
+    ("recovered-values-need-memory", disk.test_a_shard_that_is_larger_than_the_memory_is_recovered_whole, ["map"]),
+    ("recovered-paths-not-shared", paths.test_recovered_entries_cost_as_much_as_written_ones, [{}]),
+    ("failed-recovery-write-ignored", disk.test_a_node_stops_if_it_cannot_store_what_it_has_recovered, ["register"]),
+    ("quota-ends-recovery", plain.test_a_namespace_at_its_quota_does_not_end_the_recovery_of_the_others, []),
+    ("slow-reports-cut-off", exact.test_an_exact_recovery_gives_slow_reports_more_time, []),
+    ("doubt-ends-recovery", plain.test_the_report_of_a_second_empty_node_does_not_stand_in_for_a_paused_peer, []),
+    ("doubt-ends-recovery", plain.test_a_liars_floor_and_a_paused_peer_make_the_node_skip_no_key, []),
+    ("siblings-only-in-order", late.test_a_sibling_that_goes_between_two_pages_is_not_forgotten, [70]),
+    ("own-floors-not-reported", floors.test_an_own_floor_casts_doubt_only_on_its_plain_keys, [True, False]),
+    ("own-floors-not-reported", floors.test_an_own_floor_casts_doubt_only_on_its_exact_keys, [True]),
+    ("own-floor-doubts-whole-shard", floors.test_an_own_floor_casts_doubt_only_on_its_plain_keys, [False, False]),
+    ("own-floor-doubts-whole-shard", floors.test_an_own_floor_casts_doubt_only_on_its_exact_keys, [False]),
+]
+
+
+def test_each_mutant_has_a_catcher() -> None:
+    assert {name for name, _, _ in CATCHERS} == TESTED.keys()
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize(("name", "test", "parameters"), CATCHERS)
+async def test_a_test_catches_its_mutant(
+    monkeypatch: pytest.MonkeyPatch, name: str, test: Callable[..., Any], parameters: list[Any]
+) -> None:
+    fixtures = [monkeypatch] if "monkeypatch" in inspect.signature(test).parameters else []
+
+    async def run() -> None:
+        if (running := test(*fixtures, *parameters)) is not None:
+            await running
+
+    with applied(name), pytest.raises((AssertionError, TimeoutError)):
+        await run()
