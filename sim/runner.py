@@ -11,6 +11,7 @@ A run has these phases:
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from typing import Any
 
 from quorumcache.core.node.upkeep.exact_recovery import ExactRecovery
@@ -68,7 +69,8 @@ class Engine(Cluster):
 
     def run(self) -> None:
         """Play the whole run."""
-        with small_limits(self.plan.features, self.world.random("limits")):
+        watched = self.room.watched() if self.plan.entries_max else nullcontext()
+        with watched, small_limits(self.plan.features, self.world.random("limits")):
             self._run()
 
     def _run(self) -> None:

@@ -11,11 +11,13 @@ from typing import Protocol
 from quorumcache.core import messages as m
 from quorumcache.core.config import Configuration
 from quorumcache.core.model import header_slot, header_writer
+from quorumcache.core.types.base import base_slot_of
 from sim.world.exact_history import ExactHistory
 from sim.world.exact_losses import ExactLosses
 from sim.world.field_client import named
 from sim.world.nodes import NodeProcess
 from sim.world.record import Access, Op
+from sim.world.room import Room
 
 Report = Callable[[str, str], None]
 #: Joins the excuses of one checker in one run.
@@ -44,10 +46,7 @@ class View(Protocol):
     barred: set[bytes]
     #: True if all correct nodes are reachable during the whole run, and answer at once.
     reachable: bool
-    #: True if nodes run anti-entropy and have room for everything that it brings.
-    compares: bool
-    #: True if no node ever restarts without its stored state.
-    keeps_state: bool
+    room: Room
     exact_losses: ExactLosses
     exact_history: ExactHistory
     #: True if correct nodes always answer within the grace time, and lose nothing.
@@ -72,8 +71,8 @@ class View(Protocol):
         """Return what the run did that allows the loss of a plain entry or generation of `time_us`, or ""."""
 
     @property
-    def hampered(self) -> bool:
-        """Return whether a correct node cannot finish joining a group.
+    def hampered(self) -> set[int]:
+        """Return the shards that a correct node cannot finish joining.
 
         That happens if too many members of the old group lost their state, or left before they sent their reports.
         """
@@ -145,7 +144,7 @@ class Checker:
         view = self.view
         if not view.revoked:
             return False
-        writers = {op.writer for op in view.ops if op.slot == slot}
+        writers = {op.writer for op in view.ops if op.slot == slot and op.kind != "read"}
         writers.update(header_writer(header) for header in view.evil_headers if header_slot(header) == slot)
         if writers.isdisjoint(view.revoked):
             return False
@@ -161,12 +160,11 @@ class Checker:
     def is_hampered(self, slot: bytes) -> bool:
         """Return whether `slot` is left out, because a node cannot finish joining (`View.hampered`)."""
         view = self.view
-        if not view.hampered:
+        if not (shards := view.hampered):
             return False
-        shard = view.configuration.shard_of(slot)
-        joined = (shards for node in view.nodes if not node.is_byzantine for _, shards in node.joining)
         # Such a node evicts nothing of these shards, so a small one may have no room for the others either.
-        if "evict" not in view.features and all(shard not in shards for shards in joined):
+        is_crowded_out = view.room.was_refused(base_slot_of(slot), view.now_us - 2 * view.op_time_us)
+        if view.configuration.shard_of(slot) not in shards and not is_crowded_out:
             return False
         self.leave_out("shards that a node cannot finish joining")
         return True

@@ -16,14 +16,16 @@ def excuse_for_damage(view: View, slot: bytes) -> str:
     """Return why the nodes need not agree on `slot`, or an empty string."""
     members = _members(view, slot)
     liars_count = sum(node.is_byzantine for node in members)
-    has_lost = any(node.lost_count and not node.is_byzantine for node in members)
-    if view.exact_losses.affects(slot) or liars_count + has_lost > view.configuration.f:
+    entries = [held for node in members if is_honest(node) and (held := node.node.slots.current.get(slot))]
+    # Whatever happened before the oldest of these entries was written cannot have damaged them.
+    since_us = min((held.time_us for held in entries), default=view.now_us) - 2 * view.max_skew_us
+    has_lost = view.exact_losses.was_lacked(slot, view.configuration.shard_of(slot), since_us)
+    if view.exact_losses.affects(slot, 0 if has_lost else since_us) or liars_count + has_lost > view.configuration.f:
         return "exact keys that more than f faulty nodes have blocked"
     if "repair" not in view.features:
         return "blocked exact keys of nodes without anti-entropy"
-    if not view.compares or slot in view.exact_history.crowded:
+    if view.room.affects_exact(slot, since_us) or slot in view.exact_history.crowded:
         return "blocked exact keys of nodes without room"
-    entries = [held for node in members if is_honest(node) and (held := node.node.slots.current.get(slot))]
     if liars_count and not any(view.exact_history.is_settled(slot, held) for held in entries):
         return "deleted or unfinished exact entries whose repair a liar prevents"
     return ""

@@ -107,7 +107,8 @@ def leftovers(view: View) -> Iterator[tuple[str, str]]:
         elif len(held) == len(live) <= configuration.f:
             yield f"{len(live)} nodes keep an entry of {slot[-8:]!r} that all others have forgotten", ""
         elif len(live) >= configuration.q:
-            excuse = "" if view.compares else "missed exact entries of nodes without room"
+            is_refused = view.room.was_refused(slot, max(each.time_us for each in live) - 2 * view.max_skew_us)
+            excuse = "missed exact entries of nodes without room" if is_refused else ""
             yield f"a node lacks the entry of {slot[-8:]!r}, although q others have it", excuse
 
 

@@ -21,8 +21,6 @@ _SLACK_US = 2_000
 HALVINGS = 8
 #: An operation on a key that is deleted meanwhile may need more round trips than these (§6).
 _ROUND_TRIPS_FEW = 10
-#: A failure whose text has one of these is not a violation, because the node may refuse for longer than op_time.
-_EXCUSES = ("denied", "has no room", "is busy")
 
 
 class Liveness(Checker):
@@ -34,8 +32,8 @@ class Liveness(Checker):
 
     def __init__(self, view: View) -> None:
         super().__init__(view)
-        #: The last time that a correct node had no room for an entry.
-        self.full_us = 0
+        #: By base slot: the last time that a correct node answered a correct writer with BUSY.
+        self._busy_us: dict[bytes, int] = {}
         #: By base slot: the last time that a Byzantine writer's open promises made a correct node answer BUSY.
         self._held_us: dict[bytes, int] = {}
         #: By base slot: the last time that an abandoned base kept a correct node from confirming a field.
@@ -49,6 +47,7 @@ class Liveness(Checker):
         for refusal in reply.refusals:
             if refusal.code == m.BUSY and request.writer not in evil:
                 slot = header_slot(request.headers[refusal.position])
+                self._busy_us[base_slot_of(slot)] = self.view.now_us
                 rivals = (promise.header for promise in node.node.slots.open.get(slot, ()))
                 if any(each.writer in evil and each.kind != DELETE and not each.metadata for each in rivals):
                     self._held_us[slot] = self.view.now_us
@@ -58,14 +57,12 @@ class Liveness(Checker):
                         self._held_us[base] = self.view.now_us
 
     def committed(self, node: NodeProcess, request: m.Commit, reply: m.CommitReply) -> None:
-        """Record deletions, and when a node was full. It may stay full until its entries are old enough to go."""
+        """Record deletions, and keys that an abandoned base contests."""
         for bundle in request.bundles if "far" in self.view.features else ():
             for item in bundle.items:
                 if header_is_delete(item.header):
                     times_us = self._deleted_us.setdefault(header_slot(item.header), {})
                     times_us[header_writer(item.header)] = self.view.now_us
-        if m.COMMIT_FULL in reply.codes:
-            self.full_us = self.view.now_us
         if m.RECOVERING in reply.codes:
             for base in {base_slot_of(header_slot(item.header)) for each in request.bundles for item in each.items}:
                 dead = {op.writer for op in self.view.ops if op.base == base and op.outcome == PENDING and op.detail}
@@ -114,12 +111,10 @@ class Liveness(Checker):
         return view.excuse_for_loss(op.base, time_us) if witnesses < needed or op.kind == "touch" else ""
 
     def _is_inexcusable(self, op: Op) -> bool:
-        """Return whether the operation failed because answers were missing, and not for lack of rights or room."""
-        if self.full_us >= op.start_us:
-            return False
+        """Return whether the operation failed, and nothing happened to its key that excuses this."""
         if op.type == "exact":
             return False  # Compare-and-set may fail, because other writers can always be faster.
-        if op.outcome != UNKNOWN and (op.outcome != FAILED or any(s in op.detail for s in _EXCUSES)):
+        if op.outcome not in (FAILED, UNKNOWN):
             return False
         if op.kind != "read" and op.slot != op.base and self._held_us.get(op.base, 0) >= op.start_us:
             # §6, "What a generation does not promise".
@@ -135,7 +130,13 @@ class Liveness(Checker):
             # The same section: this can take more than the ten round trips that the distant client has.
             self.leave_out("a distant client's keys that were deleted meanwhile")
             return False
+        if op.outcome == FAILED and "is busy" in op.detail and self._was_busy(op):
+            self.leave_out("keys that a correct node was busy with")
+            return False
         return True
+
+    def _was_busy(self, op: Op) -> bool:
+        return self._busy_us.get(op.base or op.slot, -1) >= op.start_us
 
     def _was_deleted_during(self, op: Op) -> bool:
         """Return whether the key got a tombstone while `op` ran. The own tombstone of a delete does not count."""
@@ -150,13 +151,11 @@ class Liveness(Checker):
         """
         if not op.type:
             return False
+        is_full = self.view.room.was_refused(op.base, op.start_us)
         if op.type == "exact":
-            # Nodes never evict exact keys, and their votes share the table of promises.
-            is_small = "evict" in self.view.features or "few_promises" in self.view.features
-            return is_small and (self.full_us >= op.start_us or "is full" in op.detail)
-        if "table of promises is full" in op.detail:
+            return is_full  # Nodes never evict exact keys.
+        if "table of promises is full" in op.detail and self._was_busy(op):
             return True
-        is_full = self.full_us >= op.start_us or "the node is full" in op.detail  # At a commit or a prepare.
         return is_full and any(self._is_filled(node, op.slot) for node in self.view.nodes)
 
     @staticmethod

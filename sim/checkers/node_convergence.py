@@ -4,7 +4,7 @@ For each slot, every node must have the highest entry that any correct node has,
 The floor is no excuse for a register that q correct nodes hold.
 For a key with fields, all nodes that have its generation must have the same fields.
 
-Runs in which nodes lack room are not checked. Neither are slots whose entry a Byzantine writer signed, because a
+Keys that a node has no room for are not checked. Neither are slots whose entry a Byzantine writer signed, because a
 Byzantine node may commit that entry at the last moment.
 """
 
@@ -18,6 +18,7 @@ from quorumcache.core.node.store.held import Held
 from sim.checkers.base import BEYOND_F, Checker
 
 _OF_ADVERSARY = "keys that a Byzantine writer wrote last"
+_WITHOUT_ROOM = "keys that a node has no room for"
 
 
 class NodeConvergence(Checker):
@@ -30,14 +31,9 @@ class NodeConvergence(Checker):
         """See `Checker.applies`."""
         return "repair" in self.view.features
 
-    @property
-    def excuse(self) -> str:
-        """See `Checker.excuse`."""
-        return super().excuse if self.view.compares else "nodes have no room for all keys"
-
     def healed(self) -> None:
         """Compare all slots. Nodes had time for some rounds with each peer."""
-        if not self.view.compares:
+        if not self.applies:
             return
         configuration = self.view.configuration
         nodes = [node.node for node in self.view.nodes if not node.is_byzantine]
@@ -55,7 +51,10 @@ class NodeConvergence(Checker):
                 self.leave_out(BEYOND_F)  # Such a recovery waits for `accept-loss`, and anti-entropy skips its shard.
                 continue
             fault = self._register(slot, here) if here[0].slots.type_of(slot) is None else self._key(slot, here)
-            if fault:
+            newest_us = max(node.slots.newest_us(slot) for node in here if slot in node.slots.current)
+            if fault and self.view.room.was_refused(slot, newest_us - 2 * self.view.max_skew_us):
+                self.leave_out(_WITHOUT_ROOM)
+            elif fault:
                 self.fail(f"{fault} {slot[-8:]!r}, although it could have copied the missing data from a peer")
                 return
 
@@ -69,11 +68,21 @@ class NodeConvergence(Checker):
             entry = held[node.index]
             if entry is None and node.slots.floor_of(slot) < stamp_time(highest.stamp):
                 return f"node {node.index} has nothing in"
-            if entry is None and not node.slots.evicted_count and self._is_at_quorum(highest, held.values()):
+            if (
+                entry is None
+                and self._is_at_quorum(highest, held.values())
+                and self._has_room(node, slot, highest.stamp)
+            ):
                 return f"node {node.index} has missed, below its floor, the entry of"
             if entry is not None and entry.stamp < highest.stamp:
                 return f"node {node.index} has something older in"
         return ""
+
+    def _has_room(self, node: Node, slot: bytes, stamp: bytes) -> bool:
+        """Return False if the node has evicted since `stamp`, and so takes no such key below its floor."""
+        if is_full := node.slots.memory.pool_of(slot).evicted_us > stamp_time(stamp):
+            self.leave_out(_WITHOUT_ROOM)
+        return not is_full
 
     def _is_at_quorum(self, highest: Held, held: Iterable[Held | None]) -> bool:
         """Return whether q correct nodes hold an entry that never ends (§8, rule 10)."""
@@ -94,7 +103,11 @@ class NodeConvergence(Checker):
             if key is None and node.slots.floor_of(slot) < stamp_time(highest.generation):
                 return f"node {node.index} has nothing of the key"
             bases = (each.base for each in known)
-            if key is None and not node.slots.evicted_count and self._is_at_quorum(highest.base, bases):
+            if (
+                key is None
+                and self._is_at_quorum(highest.base, bases)
+                and self._has_room(node, slot, highest.generation)
+            ):
                 return f"node {node.index} has missed, below its floor, the key"
             if key is not None and (key.generation, key.digest()) != (highest.generation, highest.digest()):
                 return f"node {node.index} has an incomplete or older copy of the key"

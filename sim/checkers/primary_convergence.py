@@ -4,7 +4,7 @@ Forwarding and anti-entropy bring each node the highest entry, by stamp and dige
 each correct node must have every entry that any correct node had when `quieted` was called, or a higher one.
 
 The checker skips keys that were deleted or may expire, because each node drops them by its own clock. It also skips
-keys of revoked writers, entries of retired ones, and runs in which nodes lack room.
+keys of revoked writers, entries of retired ones, and keys that a node had no room for.
 """
 
 from __future__ import annotations
@@ -36,14 +36,9 @@ class PrimaryConvergence(Checker):
         """See `Checker.applies`."""
         return "repair" in self.view.features
 
-    @property
-    def excuse(self) -> str:
-        """See `Checker.excuse`."""
-        return super().excuse if self.view.compares else "nodes have no room for all keys"
-
     def quieted(self) -> None:
         """Record the highest entry of each slot."""
-        if not self.view.compares:
+        if not self.applies:
             return
         for node in self.view.nodes:
             if not (node.is_byzantine or node.down):  # A node that was replaced may never start again.
@@ -59,6 +54,9 @@ class PrimaryConvergence(Checker):
                 continue
             if header_writer(highest.header) in self.view.retired:
                 self.leave_out("entries of a retired writer")
+                continue
+            if self.view.room.was_refused(slot, 0) or self.view.room.lost_until_us(slot) > 0:
+                self.leave_out("keys that a node has no room for")
                 continue
             for index in self.view.configuration.group_of(slot).members:
                 node = self.view.node_at(index)

@@ -83,21 +83,18 @@ class Serializability(Checker):
         return "transactions" in self.view.features
 
     @property
-    def excuse(self) -> str:
-        """See `Checker.excuse`."""
-        return super().excuse if self._end_us == TIME_US_MAX else "judged only until entries could be lost"
-
-    @property
     def _end_us(self) -> int:
         view = self.view
-        correct = view.revoked.keys() - view.evil_writers
-        revoked_us = [began_us for writer, began_us in view.retired.items() if writer in correct]
         slots = {slot for each in view.accesses for slot in (*each.reads, *each.writes)}
+        writers = {writer for slot in slots for writer in view.exact_history.dropped.get(slot, ())}
+        revoked_us = [began_us for writer, began_us in view.retired.items() if writer in writers]
         return min([TIME_US_MAX, *map(view.exact_losses.first_us, slots), *revoked_us])
 
     def finished(self) -> None:
         """Check the history. An access that is open when entries may get lost counts as one with an unknown outcome."""
         view, end_us = self.view, self._end_us
+        if end_us < TIME_US_MAX:
+            self.leave_out("the time after one of their entries could be lost")
         history = [
             each if (each.end_us or 0) < end_us else Access(each.reads, each.writes, each.start_us)
             for each in view.accesses

@@ -53,7 +53,6 @@ class Administrators:
             if not self._epochs.is_settled and draw.random() < 0.8:
                 cluster.world.at(cluster.now_us + AGAIN_US, self._order_later, choice)
                 return "" if again else "waits"
-            self._epochs.is_hasty |= not self._epochs.is_settled
             successor, what = self._draft(draw, last)
             self.propose(successor, [])
         nodes = [cluster.directory.addresses[info.key] for info in last.nodes]

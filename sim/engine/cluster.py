@@ -21,17 +21,11 @@ from sim.adversary.writers import ByzantineWriter
 from sim.checkers import Checker
 from sim.checkers.liveness import HALVINGS
 from sim.engine.epochs import NOT_YET_US, Epochs
+from sim.engine.joins import Joins
 from sim.engine.layout import configuration_of, graph_for
 from sim.engine.losses import ANY_TIME_US, Losses
 from sim.engine.own_parts import as_judged, calls_for
-from sim.engine.plan import (
-    Plan,
-    calm,
-    compares,
-    keeps_state,
-    liars_in,
-    reachable,
-)
+from sim.engine.plan import Plan, calm, liars_in, reachable
 from sim.settings import SimConfig, name_of
 from sim.world.addresses import Directory, Port
 from sim.world.clients import ClientProcess
@@ -44,6 +38,7 @@ from sim.world.network import Network
 from sim.world.nodes import NodeProcess
 from sim.world.primary import NAMESPACE
 from sim.world.record import MISS, PENDING, Access, Op, Record, Violation
+from sim.world.room import Room
 
 # The largest size of an entry that is alone in its batch, with its header and value. Each grant of its certificate adds
 # `_GRANT_BYTES`.
@@ -74,9 +69,8 @@ class Cluster:
         judged = as_judged(plan, config, self.calls)
         self.calm = calm(judged)
         self.reachable = reachable(judged)
-        self.compares = compares(judged)
-        self._losses = Losses(self)
-        self.keeps_state = keeps_state(judged)
+        self._losses = Losses(self, self.world)
+        self._joins = Joins(self)
         self.exact_losses = ExactLosses()
         self.exact_history = ExactHistory()
         self.features = judged.features
@@ -108,6 +102,7 @@ class Cluster:
         self.network = Network(self.world, self.graph, self.record, wire=config.wire)
         self.directory = Directory([suite.key(f"node {i}").public for i in range(total)])
         self.nodes: list[NodeProcess] = []
+        self.room = Room(self.world, self.nodes)
         self.epochs = Epochs(self.configuration, self.nodes) if changes else None
         self.evil_writers = {suite.key(name).public for name in evil}
         self.revoked: dict[bytes, int] = {}
@@ -262,16 +257,9 @@ class Cluster:
         return self._losses.excuse(slot, time_us)
 
     @property
-    def hampered(self) -> bool:
-        """True if a correct node cannot finish the recovery of a shard that it joined.
-
-        This happens if too many members of the previous group lost their memory, or left and moved to a later epoch
-        before the node asked them. The node then evicts nothing, and cannot help a read if another node lags.
-        """
-        is_hasty = self.epochs is not None and self.epochs.is_hasty
-        if self.phase == "faults" or (self.keeps_state and not is_hasty):
-            return False
-        return any(node.joining and not node.is_byzantine for node in self.nodes)
+    def hampered(self) -> set[int]:
+        """See `View.hampered`."""
+        return set() if self.phase == "faults" else self._joins.stuck_shards()
 
     def moves_since(self, client: int, time_us: int) -> int:
         """Return how often a client has moved to another epoch since `time_us`."""
@@ -381,9 +369,11 @@ class Cluster:
 
     def begun(self, node: NodeProcess, before: Configuration, step: Step) -> None:
         """Called when `node` has stored that the epoch after `before` has begun."""
+        self.exact_history.note_revoked(self.nodes, step.successor.configuration)
         if self.epochs is None or node.is_byzantine or before.digest != self.chain[-1].digest:
             return
         successor = step.successor.configuration
+        self._joins.note_end(before)
         self.chain.append(successor)
         self.epochs.ordered, self.epochs.is_coming = None, False
         self.configuration = successor
@@ -413,13 +403,11 @@ class Cluster:
             self.world.at(self.now_us + self.op_time_us // 50, self._watch_recovery)
 
     def restarted(self) -> None:
-        """Called when a correct node has restarted. It can no longer report the shards that it left."""
+        """Called when a correct node has restarted."""
         self._losses.count_faults()
         self.exact_losses.count(self.nodes, self.chain, self.now_us, is_accepted=False)
         if self.exact_slots and sum(node.is_byzantine for node in self.nodes) >= self.configuration.f:
             self._watch_recovery(None, None)
-        if self.epochs is not None:
-            self.epochs.is_hasty |= any(node.joining and not node.is_byzantine for node in self.nodes)
 
     def stuck(self, node: NodeProcess, problem: Exception) -> None:
         """Called when `node` cannot move to the epoch of the other nodes. Fail the run if the node is correct.

@@ -22,10 +22,6 @@ class Epochs:
         self.ordered: SignedConfiguration | None = None
         #: True if a correct node sealed for `ordered`. This epoch then has to begin.
         self.is_coming = False
-        #: True if the next epoch was ordered, or a node restarted, before all nodes had recovered the shards that they
-        #: joined. Some may then never recover them. A node reports the shards that it left only in its next epoch, and
-        #: only until it restarts.
-        self.is_hasty = False
 
     @property
     def is_settled(self) -> bool:

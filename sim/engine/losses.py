@@ -7,10 +7,12 @@ from typing import Final
 from quorumcache.core.model import header_slot, header_writer
 from quorumcache.core.types.base import base_slot_of
 from sim.checkers.base import BEYOND_F, View
+from sim.world.clock import World
 from sim.world.nodes import NodeProcess
 
 #: Stands for all entries or generations of a key.
 ANY_TIME_US: Final = 1
+_LOOK_US: Final = 50_000
 
 
 def is_faulty(node: NodeProcess, shard: int) -> bool:
@@ -21,18 +23,36 @@ def is_faulty(node: NodeProcess, shard: int) -> bool:
 
 
 class Losses:
-    """The shards of a run in which more than f nodes were faulty at once."""
+    """The shards of a run in which more than f nodes were faulty at once, and until when."""
 
-    def __init__(self, view: View) -> None:
+    def __init__(self, view: View, world: World) -> None:
         self._view = view
+        self._world = world
         self._beyond_f: set[int] = set()
+        #: Shard -> the highest time that a stamp could have when the shard was last within the promise again.
+        self._mended_us: dict[int, int] = {}
+        self._is_looking = False
 
     def count_faults(self) -> None:
         """Call this before a node restarts, and when an epoch begins."""
+        self._beyond_f.update(filter(self._is_beyond_f, range(len(self._view.configuration.shard_groups))))
+        if not self._is_looking:
+            self._is_looking = True
+            self._look(None, None)
+
+    def _is_beyond_f(self, shard: int) -> bool:
         view = self._view
-        for shard, group in enumerate(view.configuration.shard_groups):
-            if sum(is_faulty(view.node_at(index), shard) for index in group.members) > view.configuration.f:
-                self._beyond_f.add(shard)
+        members = view.configuration.shard_groups[shard].members
+        return sum(is_faulty(view.node_at(index), shard) for index in members) > view.configuration.f
+
+    def _look(self, _first: object, _second: object) -> None:
+        """Note how long nodes take to recover."""
+        view = self._view
+        for shard in [shard for shard in self._beyond_f if not self._is_beyond_f(shard)]:
+            self._beyond_f.remove(shard)
+            self._mended_us[shard] = view.now_us + 2 * view.max_skew_us
+        view.exact_losses.note_lacks(view.nodes, view.configuration, view.now_us + _LOOK_US)
+        self._world.at(view.now_us + _LOOK_US, self._look)
 
     def excuse(self, slot: bytes, time_us: int) -> str:
         """See `View.excuse_for_loss`. A floor excuses nothing. It only shows which keys a cause can have affected."""
@@ -40,11 +60,12 @@ class Losses:
         correct = [node for node in view.nodes if node.serves(slot) and not node.is_byzantine]
         if all(node.node.slots.floor_of(slot) < time_us for node in correct):
             return ""
-        if view.configuration.shard_of(slot) in self._beyond_f:
+        shard = view.configuration.shard_of(slot)
+        if shard in self._beyond_f or time_us <= self._mended_us.get(shard, -1):
             return BEYOND_F
-        if "evict" in view.features:
-            return "keys that a full node may have evicted"
         slot = correct[0].node.slots.place_of(slot)
+        if time_us <= view.room.lost_until_us(slot):
+            return "keys that a full node has evicted or shut out"
         if view.revoked and not self._writers_of(slot).isdisjoint(view.revoked):
             return "keys of a revoked writer"
         if self._was_passed_early(slot, time_us):

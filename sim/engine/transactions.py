@@ -37,7 +37,7 @@ class TransactionLoad:
 
     def audit(self) -> None:
         """Read and write all keys after the faults. That has to succeed if nodes have room, and no key is blocked."""
-        cluster, plan = self._cluster, self._cluster.plan
+        cluster = self._cluster
         cluster.wait_for(lambda: not any(client.core.transactions for client in cluster.clients))
         began_us = cluster.now_us
         for _ in range(_AUDIT_TRIES):
@@ -48,7 +48,7 @@ class TransactionLoad:
         writer = cluster.clients[-1].key
         if excuse := max(excuse_if_blocked(cluster, slot) for slot in self._slots):
             cluster.leave_out("transactions", excuse)
-        elif plan.entries_max or plan.promises_max:
+        elif any(cluster.room.was_refused(slot, began_us) for slot in self._slots):
             cluster.leave_out("transactions", "the last transaction at nodes without room")
         elif writer is not None and writer.public in cluster.barred:
             cluster.leave_out("transactions", "the last transaction of a writer that lost its right")

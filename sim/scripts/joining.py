@@ -88,7 +88,6 @@ def gone_with_its_writer(director: Director) -> Iterator[int]:
     yield from director.ended(director.start(director.reader, "read"))
     director.mend()
     director.role.shown = old
-    director.cluster.epochs.is_hasty = True
     director.order(director.revocation(), here)
     yield director.between(150_000, 250_000)
     director.cut([here], [joining])

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from quorumcache.core import messages as m
-from quorumcache.core.model import header_slot, header_stamp
+from quorumcache.core.config import Configuration
+from quorumcache.core.model import header_slot, header_stamp, header_writer
 from quorumcache.core.node.store.held import Held
 from sim.world.nodes import NodeProcess
 from sim.world.record import OK, Op
@@ -17,6 +18,8 @@ class ExactHistory:
         self.crowded: set[bytes] = set()
         #: Slots whose entry a node has given up after a loss of state, beside f liars and a node that refuses it.
         self.forfeited: set[bytes] = set()
+        #: Slot -> the revoked writers whose entry or lock a correct node had to drop there.
+        self.dropped: dict[bytes, set[bytes]] = {}
         self._granted: dict[bytes, bytes] = {}
         self._reported: dict[bytes, bytes] = {}
 
@@ -38,6 +41,15 @@ class ExactHistory:
     def is_settled(self, slot: bytes, held: Held) -> bool:
         """Return whether the entry is the latest one, and a client has written or read it."""
         return self._reported.get(slot) == held.stamp and self.is_latest(slot, held)
+
+    def note_revoked(self, nodes: list[NodeProcess], successor: Configuration) -> None:
+        """Call this before a node moves to `successor`."""
+        for slots in (node.node.slots for node in nodes if not node.is_byzantine):
+            if slots.instances is not None:
+                locked = [each.locked.header for _, each in slots.instances.items() if each.locked is not None]
+                for header in (*locked, *(held.header for held in slots.current.values() if held.ballot)):
+                    if successor.is_revoked(header_writer(header)):
+                        self.dropped.setdefault(header_slot(header), set()).add(header_writer(header))
 
     def note_forfeited(self, lost: NodeProcess, correct_peers: list[NodeProcess]) -> None:
         """Add the slots whose latest entry `lost` is about to ignore, while a correct peer refuses that entry."""

@@ -32,6 +32,19 @@ class ExactLosses:
     def __init__(self) -> None:
         self._moments: list[_Moment] = []
         self._forfeited_us: dict[bytes, int] = {}
+        #: By shard or single slot: until when a correct node has lacked its state.
+        self._lacked_us: dict[int | bytes, int] = {}
+
+    def note_lacks(self, nodes: list[NodeProcess], configuration: Configuration, until_us: int) -> None:
+        """Note what correct nodes lack at present. The next call has to come by `until_us`."""
+        for node in nodes:
+            if node.lacks_exact_state and not node.is_byzantine:
+                lack = _lack_of(node, [configuration])
+                self._lacked_us.update(dict.fromkeys(lack.shards | lack.slots, until_us))
+
+    def was_lacked(self, slot: bytes, shard: int, since_us: int) -> bool:
+        """Return whether a correct member lacked its state in `slot` at `since_us` or later."""
+        return max(self._lacked_us.get(slot, -1), self._lacked_us.get(shard, -1)) >= since_us
 
     def count(self, nodes: list[NodeProcess], chain: list[Configuration], now_us: int, *, is_accepted: bool) -> None:
         """Call this when a node restarts, and when a loss is accepted."""

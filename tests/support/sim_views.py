@@ -29,7 +29,7 @@ class View:
         self.retired: dict[bytes, int] = {}
         self.op_time_us = 500_000
         self.reachable = False
-        self.hampered = False
+        self.hampered: set[int] = set()
         self.max_skew_us = 50_000
         self.now_us = 10**9
         self.violations: list[str] = []

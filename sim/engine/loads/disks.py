@@ -20,7 +20,6 @@ class DiskLoad(Load):
             self.repeat(_DISK_FAULTS, self._refuse)
         if self._correct and cluster.epochs is not None:
             self.draw.choice(self._correct).state.refuses_move = True
-            cluster.epochs.is_hasty = True  # The node restarts, and then cannot report the shards that it left.
 
     def _refuse(self) -> Program[None]:
         cluster, node = self.cluster, self.draw.choice(self._correct)

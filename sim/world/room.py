@@ -1,0 +1,102 @@
+"""Notes which keys a lack of room at correct nodes has affected, so that checkers excuse only those."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager
+from unittest.mock import patch
+
+from quorumcache.core.node.reports import time_at
+from quorumcache.core.node.store.instances import Instances
+from quorumcache.core.node.store.slots import Slots
+from sim.world.clock import World
+from sim.world.nodes import NodeProcess
+
+
+class Room:
+    """What `nodes` have evicted, reaped early or refused. A key with fields is named by its base."""
+
+    def __init__(self, world: World, nodes: list[NodeProcess]) -> None:
+        self._world = world
+        self._nodes = nodes
+        self._refused_us: dict[bytes, int] = {}
+        #: Shard -> the highest floor that a node has set to make room, and the keys for which another time holds.
+        self._floors_us: dict[int, int] = {}
+        self._own_us: dict[int, dict[bytes, int]] = {}
+        #: Shard -> when a node last skipped the wait before it forgets an exact entry or lock.
+        self._hurried_us: dict[int, int] = {}
+
+    def was_refused(self, slot: bytes, since_us: int) -> bool:
+        """Return whether a node found no room for `slot` at `since_us` or later."""
+        return slot in self._refused_us and self._refused_us[slot] >= since_us
+
+    def lost_until_us(self, slot: bytes) -> int:
+        """Return the time up to which a full node has dropped or shut out plain entries of `slot`, or -1."""
+        shard = self._shard_of(slot)
+        return self._own_us.get(shard, {}).get(slot, self._floors_us.get(shard, -1))
+
+    def affects_exact(self, slot: bytes, since_us: int) -> bool:
+        """Return whether, since `since_us`, a full node has refused `slot`, or may have raised its floor over it."""
+        shard = self._shard_of(slot)
+        return self.was_refused(slot, since_us) or (shard in self._hurried_us and self._hurried_us[shard] >= since_us)
+
+    @contextmanager
+    def watched(self) -> Iterator[None]:
+        """Watch the core until the block ends. No message shows these events."""
+        make_room, give_up, has_caught_up = Slots.make_room, Slots.give_up, Instances.has_caught_up
+
+        def making_room(slots: Slots, slot: bytes, cost: int, now_us: int) -> bool:
+            if all(each is not slots for each in self._of_liars()):
+                with self._noting_drops(slots):
+                    if not (has_room := make_room(slots, slot, cost, now_us)):
+                        self._refuse(slots, slot)
+                return has_room
+            return make_room(slots, slot, cost, now_us)
+
+        def giving_up(slots: Slots, slot: bytes) -> None:
+            time_us = time_at(slots, slot)
+            if slots.memory.pool_of(slot).evicted_us > time_us and all(x is not slots for x in self._of_liars()):
+                self._lose(slot, time_us)  # §8, rule 11: this is an eviction too.
+            give_up(slots, slot)
+
+        def catching_up(instances: Instances, slot: bytes, now_us: int) -> bool:
+            result = has_caught_up(instances, slot, now_us)
+            if instances.is_short_of_room(now_us) and all(x.instances is not instances for x in self._of_liars()):
+                self._hurried_us[self._shard_of(slot)] = self._world.now_us
+            return result
+
+        with (
+            patch.multiple(Slots, make_room=making_room, give_up=giving_up),
+            patch.object(Instances, "has_caught_up", catching_up),
+        ):
+            yield
+
+    @contextmanager
+    def _noting_drops(self, slots: Slots) -> Iterator[None]:
+        before = [(shard, len(shard.slots), shard.recovering) for shard in slots.shards]
+        yield
+        for shard, count, was_recovering in before:
+            if len(shard.slots) < count or shard.recovering != was_recovering:
+                floor_us = max([shard.plain_floor_us, *(shard.namespace_floors or {}).values()])
+                self.note_floor(shard.number, floor_us, shard.slots)
+
+    def note_floor(self, shard: int, floor_us: int, kept: Collection[bytes]) -> None:
+        """Note a floor that a node has set to make room. It does no harm to the keys that the node has `kept`."""
+        unharmed_us = {slot: self.lost_until_us(slot) for slot in kept}
+        raised_us = {slot: max(time_us, floor_us) for slot, time_us in self._own_us.get(shard, {}).items()}
+        self._own_us[shard] = raised_us | unharmed_us
+        self._floors_us[shard] = max(floor_us, self._floors_us.get(shard, -1))
+
+    def _refuse(self, slots: Slots, slot: bytes) -> None:
+        self._refused_us[slot] = self._world.now_us
+        if slot not in slots.current or slots.shard(slot).recovering:
+            self._lose(slot, slots.floor_of(slot))
+
+    def _lose(self, slot: bytes, time_us: int) -> None:
+        self._own_us.setdefault(self._shard_of(slot), {})[slot] = max(time_us, self.lost_until_us(slot))
+
+    def _of_liars(self) -> Iterator[Slots]:
+        return (node.node.slots for node in self._nodes if node.is_byzantine)
+
+    def _shard_of(self, slot: bytes) -> int:
+        return self._nodes[0].configuration.shard_of(slot)
