@@ -17,7 +17,7 @@ def excuse_for_damage(view: View, slot: bytes) -> str:
     members = _members(view, slot)
     liars_count = sum(node.is_byzantine for node in members)
     entries = [held for node in members if is_honest(node) and (held := node.node.slots.current.get(slot))]
-    # Whatever happened before the oldest of these entries was written cannot have damaged them.
+    # Events before the oldest of these entries was written cannot have damaged them.
     since_us = min((held.time_us for held in entries), default=view.now_us) - 2 * view.max_skew_us
     has_lost = view.exact_losses.was_lacked(slot, view.configuration.shard_of(slot), since_us)
     if view.exact_losses.affects(slot, 0 if has_lost else since_us) or liars_count + has_lost > view.configuration.f:

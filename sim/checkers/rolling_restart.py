@@ -29,10 +29,11 @@ class _End(NamedTuple):
     expires_at_us: int
 
 
-def _denies(view: View, op: Op, write: Op) -> bool:
+def _denies(checker: Checker, op: Op, write: Op) -> bool:
     """Return whether `op` is a miss after `write` that would pass a strict read, or that comes after the faults."""
-    is_certain = op.phase == "final" or op.vouchers > view.configuration.f
-    return op.outcome == MISS and is_certain and op.start_us > (write.end_us or 0)
+    if op.outcome != MISS or op.start_us <= (write.end_us or 0):
+        return False
+    return (op.phase == "final" and not checker.is_hampered(op.slot)) or op.vouchers > checker.view.configuration.f
 
 
 class Lasting(Checker):
@@ -59,7 +60,7 @@ class Lasting(Checker):
         write = self._written.get(op.slot)
         if op.kind == "write" and op.outcome == OK and (write is None or op.stamp > write.stamp):
             self._written[op.slot] = op
-        if write is None or not _denies(self.view, op, write) or self._is_ended(write):
+        if write is None or not _denies(self, op, write) or self._is_ended(write):
             return
         if not (self.may_be_lost(op.slot, stamp_time(write.stamp)) or self.is_of_revoked_writer(op.slot)):
             self.fail(f"{describe(op)} finds nothing, though it was written: {describe(write)}")
@@ -113,7 +114,7 @@ class LastingKeys(Checker):
 
     def _check_miss(self, op: Op) -> None:
         generation, first = self._begun[op.base]
-        if not _denies(self.view, op, first) or self._is_ended(first):
+        if not _denies(self, op, first) or self._is_ended(first):
             return
         if not self.may_be_lost(op.base, stamp_time(generation)):
             self.fail(f"{describe(op)} finds nothing, although nobody ended the generation of {describe(first)}")

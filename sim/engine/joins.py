@@ -8,8 +8,14 @@ from sim.engine.losses import is_faulty
 from sim.world.nodes import NodeProcess
 
 
+def _is_silent(node: NodeProcess, shard: int) -> bool:
+    """Return whether `node` lies, or has yet to recover plain or exact keys of `shard`."""
+    instances = node.node.slots.instances
+    return is_faulty(node, shard) or (instances is not None and instances.is_unsure(shard))
+
+
 class Joins:
-    """What has happened to the members of each ended epoch."""
+    """The restarts and losses of the members of each ended epoch."""
 
     def __init__(self, view: View) -> None:
         self._view = view
@@ -19,7 +25,7 @@ class Joins:
     def note_end(self, ended: Configuration) -> None:
         """Call this when the epoch after `ended` begins."""
         for node in self._view.nodes:
-            lacked = {shard for shard in range(len(ended.shard_groups)) if is_faulty(node, shard)}
+            lacked = {shard for shard in range(len(ended.shard_groups)) if _is_silent(node, shard)}
             self._at_end[ended.epoch, node.number] = node.restart_count, lacked
 
     def stuck_shards(self) -> set[int]:
@@ -40,6 +46,6 @@ class Joins:
         """A node reports a shard that it has left only in the next epoch, and only until it restarts."""
         present = self._view.configuration
         if node in self._group(present, shard):
-            return not is_faulty(node, shard)
+            return not _is_silent(node, shard)
         restart_count, lacked = self._at_end[before.epoch, node.number]
         return shard not in lacked and node.restart_count == restart_count and present.epoch == before.epoch + 1

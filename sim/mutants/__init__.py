@@ -19,6 +19,7 @@ from sim.mutants import (
     exact_batches,
     exact_repair,
     fields,
+    forgetting,
     joining,
     lasting,
     listings,
@@ -59,7 +60,7 @@ MUTANTS: Final[dict[str, Mutant]] = {
 #: Mutants that the search of transactions catches, each in the world that its aim names.
 SEARCHED: Final = transactions.searched.mutants
 #: Mutants that a test catches, because they need real storage or a rare state.
-TESTED: Final = whole_recovery.catalogue.mutants
+TESTED: Final = whole_recovery.catalogue.mutants | forgetting.catalogue.mutants
 
 
 @contextmanager

@@ -206,6 +206,7 @@ def _register_from_f_plus_one(patches: Patches) -> None:
         return mutant
 
     patches.wrap(MissedKeys, "__init__", make)
+    patches.set(Slots, "holders_needed", lambda self, slot: self.configuration.f + 1)
 
 
 @add("8, rule 10: a write may still count the answer that the node gave before it forgot", scenario="reaped_too_soon")

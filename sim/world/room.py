@@ -14,7 +14,7 @@ from sim.world.nodes import NodeProcess
 
 
 class Room:
-    """What `nodes` have evicted, reaped early or refused. A key with fields is named by its base."""
+    """The keys that `nodes` have evicted, reaped early or refused. A key with fields is named by its base."""
 
     def __init__(self, world: World, nodes: list[NodeProcess]) -> None:
         self._world = world
@@ -78,9 +78,9 @@ class Room:
         for shard, count, was_recovering in before:
             if len(shard.slots) < count or shard.recovering != was_recovering:
                 floor_us = max([shard.plain_floor_us, *(shard.namespace_floors or {}).values()])
-                self.note_floor(shard.number, floor_us, shard.slots)
+                self._note_floor(shard.number, floor_us, shard.slots)
 
-    def note_floor(self, shard: int, floor_us: int, kept: Collection[bytes]) -> None:
+    def _note_floor(self, shard: int, floor_us: int, kept: Collection[bytes]) -> None:
         """Note a floor that a node has set to make room. It does no harm to the keys that the node has `kept`."""
         unharmed_us = {slot: self.lost_until_us(slot) for slot in kept}
         raised_us = {slot: max(time_us, floor_us) for slot, time_us in self._own_us.get(shard, {}).items()}

@@ -10,8 +10,11 @@ import pytest
 
 from sim.mutants import TESTED, applied
 from tests.core.node.store import test_paths as paths
+from tests.core.node.upkeep import test_catch_up as catch_up
+from tests.core.node.upkeep import test_forgetting as forgetting
 from tests.core.node.upkeep import test_late_reports as late
 from tests.core.node.upkeep import test_obsolete_entries as exact
+from tests.core.node.upkeep import test_quotas as quotas
 from tests.core.node.upkeep import test_recovery as plain
 from tests.core.node.upkeep import test_reported_floors as floors
 from tests.e2e import test_recovery_on_disk as disk
@@ -30,6 +33,18 @@ CATCHERS: list[tuple[str, Callable[..., Any], list[Any]]] = [
     ("own-floors-not-reported", floors.test_an_own_floor_casts_doubt_only_on_its_exact_keys, [True]),
     ("own-floor-doubts-whole-shard", floors.test_an_own_floor_casts_doubt_only_on_its_plain_keys, [False, False]),
     ("own-floor-doubts-whole-shard", floors.test_an_own_floor_casts_doubt_only_on_its_exact_keys, [False]),
+    ("compares-without-waiting", forgetting.test_a_node_has_never_caught_up_on_writes_that_may_be_on_their_way, []),
+    ("catches-up-with-recovering-peer", catch_up.test_a_comparison_with_a_recovering_peer_does_not_count, []),
+    ("evicts-before-reaping", catch_up.test_a_full_node_reaps_early_instead_of_evicting, []),
+    ("young-entries-fetched", forgetting.test_a_young_entry_is_left_to_its_writer_if_the_node_keeps_an_older_one, []),
+    ("young-entries-skipped", forgetting.test_young_entries_do_not_hide_a_missed_write, []),
+    ("recovering-peer-is-evidence", forgetting.test_a_recovering_peer_gives_no_evidence_against_a_key, []),
+    ("full-node-needs-f-plus-one", catch_up.test_only_full_nodes_give_up_a_key_that_one_peer_has_dropped, [True]),
+    ("isolated-node-forgets", forgetting.test_a_nearly_full_node_forgets_nothing_while_it_is_isolated, []),
+    ("full-node-keeps-all", exact.test_an_isolated_node_forgets_all_the_same_when_it_needs_room, []),
+    ("nearly-full-node-waits", forgetting.test_a_nearly_full_node_forgets_without_agreement, []),
+    ("quota-hurries-all-namespaces", quotas.test_a_full_exact_namespace_forgets_alone_while_the_node_is_behind, [True]),
+    ("end-without-room-ignored", exact.test_nodes_that_had_no_room_for_a_deletion_vouch_for_it, []),
 ]
 
 

@@ -1,0 +1,100 @@
+"""Mutants of the rules about when a node may forget. tests/sim/test_recovery_mutants.py catches them."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from quorumcache.core import messages as m
+from quorumcache.core.model import TIME_US_MAX
+from quorumcache.core.node.reports import time_at
+from quorumcache.core.node.store.instances import Instances
+from quorumcache.core.node.store.isolation import Isolation
+from quorumcache.core.node.store.memory import Memory
+from quorumcache.core.node.store.slots import Slots
+from quorumcache.core.node.upkeep import anti_entropy
+from quorumcache.core.node.upkeep.anti_entropy import AntiEntropy
+from quorumcache.core.node.upkeep.catch_up import CatchUp
+from quorumcache.core.node.upkeep.leftovers import Leftovers
+from sim.mutants.base import Catalogue, Patches
+
+catalogue = Catalogue()
+add = catalogue.add
+
+
+@add("7, floor 6: a comparison covers only writes that had ended when it began")
+def _compares_without_waiting(patches: Patches) -> None:
+    compared = CatchUp.compared
+
+    def mutant(self: CatchUp, number: int, peer: int, began_us: int) -> None:
+        compared(self, number, peer, began_us + self._node.slots.promise_age_us)
+
+    patches.set(CatchUp, "compared", mutant)
+
+
+@add("7, floor 6: a comparison with a recovering peer does not count")
+def _catches_up_with_recovering_peer(patches: Patches) -> None:
+    patches.set(anti_entropy, "RECOVERING_SUM", None)
+
+
+@add("7, floor 6: a node that needs room reaps before it evicts a live key")
+def _evicts_before_reaping(patches: Patches) -> None:
+    patches.set(Slots, "_reap_early", lambda self, pool, now_us, keep: False)
+
+
+@add("8, rule 5: a node leaves a young entry to its writer if it keeps an older one")
+def _young_entries_fetched(patches: Patches) -> None:
+    patches.wrap(AntiEntropy, "_want", lambda want: lambda self, item, now_us: want(self, item, TIME_US_MAX))
+
+
+@add("8, rule 5: a node fetches a young entry that may hide a missed write")
+def _young_entries_skipped(patches: Patches) -> None:
+    want = AntiEntropy._want
+
+    def mutant(self: AntiEntropy, item: m.Named, now_us: int) -> None:
+        if item.time_us <= now_us - self.node.configuration.op_time_us:
+            want(self, item, now_us)
+
+    patches.set(AntiEntropy, "_want", mutant)
+
+
+@add("8, rule 11: a recovering peer gives no evidence")
+def _recovering_peer_is_evidence(patches: Patches) -> None:
+    take = Leftovers._take
+
+    def mutant(self: Leftovers, slot: bytes, answer: m.FullAnswer, notes: Any, _clock_us: int, now_us: int) -> None:
+        take(self, slot, answer, notes, answer.floor_us, now_us)  # By this clock, no floor means "unknown".
+
+    patches.set(Leftovers, "_take", mutant)
+
+
+@add("8, rule 11: a full node needs the evidence of only one peer")
+def _full_node_needs_f_plus_one(patches: Patches) -> None:
+    def mutant(self: Leftovers, slot: bytes, floors_us: list[int]) -> bool:
+        return sum(each_us >= time_at(self.node.slots, slot) for each_us in floors_us) > self.node.configuration.f
+
+    patches.set(Leftovers, "_is_dropped", mutant)
+
+
+@add("17, obsolete entries, rule 7: an isolated node forgets nothing")
+def _isolated_node_forgets(patches: Patches) -> None:
+    patches.set(Isolation, "keeps_all", lambda self, now_us, pools: False)
+
+
+@add("17, obsolete entries, rule 7: a node that has refused a write for lack of room ignores its isolation")
+def _full_node_keeps_all(patches: Patches) -> None:
+    patches.set(Isolation, "is_full", lambda self, now_us: False)
+
+
+@add("17, obsolete entries, rule 7: a node needs no agreement if exact entries fill three quarters of their room")
+def _nearly_full_node_waits(patches: Patches) -> None:
+    patches.set(Memory, "exact_bytes_max", lambda self, pool: 1 << 60)
+
+
+@add("17, obsolete entries, rule 7: a quota that is short lets only its own namespace forget early")
+def _quota_hurries_all_namespaces(patches: Patches) -> None:
+    patches.set(Slots, "limiting_pool", lambda self, slot: None)
+
+
+@add("17, obsolete entries, rule 9: a node drops an entry whose end found no room")
+def _end_without_room_ignored(patches: Patches) -> None:
+    patches.set(Instances, "ended_us", lambda self, slot, now_us: 0)

@@ -1,0 +1,94 @@
+"""A checker excuses a loss only by events of the run, and only for the keys that they affected."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from quorumcache.core.model import stamp_of
+from sim.checkers.base import BEYOND_F
+from sim.checkers.liveness import Liveness
+from sim.checkers.rolling_restart import Lasting, LastingKeys
+from sim.engine.plan import plan_of
+from sim.runner import Engine
+from sim.settings import SimConfig
+from sim.world.record import FAILED, MISS, UNKNOWN
+from tests.support.sim_views import ALICE, EVE, SLOT, View, judge
+
+S = 1_000_000
+
+
+class Lossless(View):
+    def excuse_for_loss(self, slot: bytes, time_us: int) -> str:
+        return ""
+
+
+@pytest.mark.parametrize(
+    ("kind", "at_s", "more", "is_excused"),
+    [
+        ("delete", 1, {"time": S}, False),
+        ("delete", 1, {"outcome": UNKNOWN}, False),
+        ("delete", 3, {"outcome": FAILED}, False),
+        ("delete", 3, {"outcome": UNKNOWN}, True),
+        ("write", 1, {"time": S, "expires_at_us": 4 * S}, False),
+        ("write", 3, {"time": 3 * S, "expires_at_us": 4 * S}, True),
+        ("write", 3, {"time": 3 * S, "expires_at_us": 9 * S}, False),
+        ("read", 3, {"writer": EVE}, False),
+    ],
+)
+def test_only_an_end_that_outranks_a_write_excuses_a_miss(
+    kind: str, at_s: int, more: dict[str, Any], is_excused: bool
+) -> None:
+    view = Lossless()
+    view.now_us, view.revoked = 5 * S, {EVE: 1}
+    view.op("write", 2 * S, 2 * S + 1, time=2 * S)
+    view.op(kind, at_s * S, at_s * S + 1, **more)
+    view.op("read", 5 * S - 1, 5 * S, outcome=MISS, phase="final")
+    assert bool(judge(Lasting, view)) != is_excused
+
+
+@pytest.mark.parametrize("left_us", [-S, S])
+def test_a_time_to_live_excuses_a_lost_generation_only_when_it_is_over(left_us: int) -> None:
+    view = Lossless()
+    view.op("write", 0, 1, base=SLOT, generation=stamp_of(1, ALICE, 1), expires_at_us=view.now_us + left_us)
+    view.op("read", 2, 3, base=SLOT, outcome=MISS, phase="final")
+    assert bool(judge(LastingKeys, view)) == (left_us > 0)
+
+
+@pytest.mark.parametrize("detail", ["denied", "has no room", "is busy"])
+def test_the_text_of_a_failure_excuses_nothing(detail: str) -> None:
+    view = View()
+    view.reachable = True
+    view.op("write", 1, 2, outcome=FAILED, detail=detail)
+    assert judge(Liveness, view)
+
+
+def idle_engine(*features: str) -> Engine:
+    config = SimConfig(features=features, byzantine_nodes=0, byzantine_writers=0, keys=2, shards=1)
+    return Engine(config, 0, plan_of(config, 0))
+
+
+def test_small_nodes_excuse_only_the_keys_that_they_have_evicted() -> None:
+    engine = idle_engine("evict")
+    engine.wait_for_all(writes := [engine.clients[0].start("write", slot, phase="final") for slot in engine.slots])
+    (evicted, kept), time_us, slots = engine.slots, writes[0].start_us - S, engine.nodes[0].node.slots
+    engine.world.run_until(engine.now_us + S)
+    slots.raise_floor(slots.shards[0], time_us)
+    assert not engine.excuse_for_loss(evicted, time_us)
+    with engine.room.watched():
+        assert slots.make_room(kept, slots.memory.bytes_max - slots.memory.bytes_used + 1, engine.now_us)
+    assert "evicted" in engine.excuse_for_loss(evicted, time_us)
+    assert not engine.excuse_for_loss(kept, time_us)
+
+
+def test_lost_state_excuses_no_key_that_is_written_after_the_recovery() -> None:
+    engine = idle_engine()
+    lost_us = engine.now_us
+    for node in engine.nodes[:2]:
+        node.forget()
+        node.restart(wipe=True)
+    engine.world.run_until(lost_us + 5 * S)
+    slots = engine.nodes[0].node.slots
+    slots.raise_floor(slots.shards[0], engine.now_us)
+    assert [engine.excuse_for_loss(SLOT, time_us) for time_us in (lost_us, engine.now_us)] == [BEYOND_F, ""]
