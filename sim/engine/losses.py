@@ -12,7 +12,7 @@ from sim.world.nodes import NodeProcess
 
 #: Stands for all entries or generations of a key.
 ANY_TIME_US: Final = 1
-_LOOK_US: Final = 50_000
+_RECOUNT_US: Final = 50_000
 
 
 def is_faulty(node: NodeProcess, shard: int) -> bool:
@@ -51,8 +51,8 @@ class Losses:
         for shard in [shard for shard in self._beyond_f if not self._is_beyond_f(shard)]:
             self._beyond_f.remove(shard)
             self._mended_us[shard] = view.now_us + 2 * view.max_skew_us
-        view.exact_losses.note_lacks(view.nodes, view.configuration, view.now_us + _LOOK_US)
-        self._world.at(view.now_us + _LOOK_US, self._look)
+        view.exact_losses.note_lacks(view.nodes, view.configuration, view.now_us + _RECOUNT_US)
+        self._world.at(view.now_us + _RECOUNT_US, self._look)
 
     def excuse(self, slot: bytes, time_us: int) -> str:
         """See `View.excuse_for_loss`. A floor excuses nothing. It only shows which keys a cause can have affected."""
