@@ -35,9 +35,6 @@ groups:
         labels: {problem: down}
         expr: group by (cluster, node) (up{job="quorumcache-node"} == 0)
       - record: node:quorumcache_problem:info
-        labels: {problem: stranded}
-        expr: group by (cluster, node) (quorumcache_node_stranded_keys > 0)
-      - record: node:quorumcache_problem:info
         labels: {problem: not_ready}
         # A node without a quorum is left out, because its peers have failed. If the node itself is cut off, its peers
         # report it as unreachable.

@@ -44,8 +44,8 @@ Kind = Literal[
     "floor",
     "loss",
     "recovering",
-    "stranded",
     "lagging",
+    "stranded",
     "incomplete",
     "distrusted",
     "files",
@@ -79,11 +79,11 @@ REMEDIES: Final[dict[Kind, str]] = {
         "quorumcache admin accept-loss"
     ),
     "recovering": "It takes its entries from the other nodes. Wait for that: quorumcache admin wait --ready",
+    "lagging": f"Check its network and its log. If this lasts for minutes, replace it: {_REPLACE}",
     "stranded": (
         "Start all nodes. If this lasts for minutes, delete the keys that its log names. "
         "Or keep their values: quorumcache admin accept-loss"
     ),
-    "lagging": f"Check its network and its log. If this lasts for minutes, replace it: {_REPLACE}",
     "incomplete": "When all other nodes are up, stop it and start it without its data directory.",
     "distrusted": (
         "Its log says why. Check its disk. When it has recovered and no data was lost, delete the files "
@@ -286,12 +286,17 @@ def _own_problems(configuration: Configuration, report: NodeReport) -> Iterator[
         yield Problem(name, "recovering", f"it recovers {count:g} shards{after}")
     elif count := number_of(status, "shards_silent"):
         yield Problem(name, "recovering", f"it does not vote yet in {count:g} shards")
-    if count := number_of(status, "keys_stranded"):
-        yield Problem(name, "stranded", f"failed writes keep it from fetching {count:g} keys")
+
+
+def stranded_at(report: NodeReport) -> Iterator[Problem]:
+    """Yield a node's stranded keys. They do not fail the node, because one writer could otherwise fail all nodes."""
+    if count := number_of(report.status or {}, "keys_stranded"):
+        yield Problem(report.node.name, "stranded", f"failed writes keep it from fetching {count:g} of its keys")
 
 
 def _own_notes(report: NodeReport) -> Iterator[Problem]:
     name, status = report.node.name, report.status or {}
+    yield from stranded_at(report)
     if status.get("storage_distrusted") is True:
         yield Problem(name, "distrusted", "it set aside a database that was damaged or lacked writes, and began empty")
     if status.get("open_files_short") is True:

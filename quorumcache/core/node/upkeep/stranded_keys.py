@@ -35,7 +35,7 @@ class StrandedKeys:
 
     @property
     def confirmed(self) -> list[bytes]:
-        """The slots of the stranded keys that make the node count among the f.
+        """The slots of the stranded keys that the node reports.
 
         A key that the last start, epoch or recovery left behind counts until 2f peers agree with the node. One that a
         comparison found counts while more than f peers hold it, so that liars alone cannot add any.
@@ -74,7 +74,8 @@ class StrandedKeys:
         if key is None:
             begun_us = stamp_time(generation)
             is_beyond_floor = begun_us <= slots.floor_of(slot) < header.time_us
-            if slots.is_stranded(slot) or (is_beyond_floor and not slots.has_evicted_since(slot, begun_us)):
+            may_count = is_beyond_floor and header.time_us > slots.shard(slot).caught_up_us
+            if slots.is_stranded(slot) or (may_count and not slots.has_evicted_since(slot, begun_us)):
                 return self._strand(slot, header.time_us)
         elif generation < key.generation and not key.is_deleted and slots.outlives(header.time_us, key.generation):
             return self._strand(slot, header.time_us, key.digest())
