@@ -157,6 +157,14 @@ class Checker:
             self.leave_out(excuse)
         return bool(excuse)
 
+    def cannot_recover(self, slot: bytes) -> bool:
+        """Return whether more than f faults keep the slot's shard recovering, so that anti-entropy skips it."""
+        members = map(self.view.node_at, self.view.configuration.group_of(slot).members)
+        is_recovering = any(not node.is_byzantine and node.node.slots.shard(slot).recovering for node in members)
+        if is_stuck := is_recovering and self.view.excuse_for_loss(slot, 0) == BEYOND_F:
+            self.leave_out(BEYOND_F)
+        return is_stuck
+
     def is_hampered(self, slot: bytes) -> bool:
         """Return whether `slot` is left out, because a node cannot finish joining (`View.hampered`)."""
         view = self.view

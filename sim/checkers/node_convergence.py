@@ -15,7 +15,7 @@ from collections.abc import Iterable
 from quorumcache.core.model import header_expires_at, header_is_delete, stamp_time
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.store.held import Held
-from sim.checkers.base import BEYOND_F, Checker
+from sim.checkers.base import Checker
 
 _OF_ADVERSARY = "keys that a Byzantine writer wrote last"
 _WITHOUT_ROOM = "keys that a node has no room for"
@@ -44,11 +44,7 @@ class NodeConvergence(Checker):
             here = [node.node for node in members if not node.is_byzantine]
             if all(slot not in node.slots.current for node in here) or self.is_hampered(slot):
                 continue  # Only a node that has left the group has the slot, or one cannot finish joining.
-            if (
-                any(node.slots.shard(slot).recovering for node in here)
-                and self.view.excuse_for_loss(slot, 0) == BEYOND_F
-            ):
-                self.leave_out(BEYOND_F)  # Such a recovery waits for `accept-loss`, and anti-entropy skips its shard.
+            if self.cannot_recover(slot):
                 continue
             fault = self._register(slot, here) if here[0].slots.type_of(slot) is None else self._key(slot, here)
             newest_us = max(node.slots.newest_us(slot) for node in here if slot in node.slots.current)

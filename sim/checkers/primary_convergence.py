@@ -52,6 +52,8 @@ class PrimaryConvergence(Checker):
         for slot, highest in self._highest.items():
             if slot in self._mortal or self.is_of_revoked_writer(slot) or self.is_hampered(slot):
                 continue
+            if self.cannot_recover(slot):
+                continue
             if header_writer(highest.header) in self.view.retired:
                 self.leave_out("entries of a retired writer")
                 continue
