@@ -15,6 +15,8 @@ from quorumcache.core.node.upkeep import anti_entropy
 from quorumcache.core.node.upkeep.anti_entropy import AntiEntropy
 from quorumcache.core.node.upkeep.catch_up import CatchUp
 from quorumcache.core.node.upkeep.leftovers import Leftovers
+from quorumcache.core.node.upkeep.recovery import Recovery
+from quorumcache.core.node.upkeep.stranded_keys import StrandedKeys
 from sim.mutants.base import Catalogue, Patches
 
 catalogue = Catalogue()
@@ -98,3 +100,32 @@ def _quota_hurries_all_namespaces(patches: Patches) -> None:
 @add("17, obsolete entries, rule 9: a node drops an entry whose end found no room")
 def _end_without_room_ignored(patches: Patches) -> None:
     patches.set(Instances, "ended_us", lambda self, slot, now_us: 0)
+
+
+@add("6, commit 6: the promise of a new base stays until fields on their way outlive it")
+def _rival_promise_dropped_early(patches: Patches) -> None:
+    def mutant(self: Slots, promise: Any, now_us: int) -> bool:
+        self.drop_promise(promise)
+        return True
+
+    patches.set(Slots, "retire_promise", mutant)
+
+
+@add("8, rule 11: a later entry keeps a key that was given up")
+def _written_leftover_reaped(patches: Patches) -> None:
+    patches.set(Slots, "_lives_on", lambda self, slot, due_us: False)
+
+
+@add("7, floor 6: the floor of a deleted key covers the fields that raced with the deletion")
+def _racing_field_above_floor(patches: Patches) -> None:
+    patches.set(Slots, "_last_us", Slots.newest_us)
+
+
+@add("8, rule 12: a comparison does not count if a stranded key finds no room")
+def _unnoted_key_passed(patches: Patches) -> None:
+    patches.wrap(StrandedKeys, "shown", lambda shown: lambda self, header: shown(self, header) or True)
+
+
+@add("8, rule 12: recovery strands a key that an orphan makes it skip")
+def _skipped_key_unnoted(patches: Patches) -> None:
+    patches.set(Recovery, "_skip", lambda self, slot, reports: None)

@@ -146,7 +146,7 @@ async def test_an_orphan_at_two_nodes_is_read_while_one_node_lacks_it_and_one_is
 
 
 @pytest.mark.thorough
-async def test_an_empty_node_is_not_ready_while_an_orphan_at_one_peer_keeps_a_key_from_it(tmp_path: Path) -> None:
+async def test_an_empty_node_is_not_ready_while_an_orphan_keeps_a_key_from_it(tmp_path: Path) -> None:
     async with live(tmp_path, namespaces=NAMESPACES, op_time_us=500_000, is_new=True) as cluster:
         async with Client(cluster.signed, key=cluster.founded.writers["bob"]) as client:
             await client.set("k", b"acknowledged")

@@ -17,8 +17,11 @@ from tests.core.node.upkeep import test_obsolete_entries as exact
 from tests.core.node.upkeep import test_quotas as quotas
 from tests.core.node.upkeep import test_recovery as plain
 from tests.core.node.upkeep import test_reported_floors as floors
+from tests.core.node.upkeep import test_stranded_keys as stranded
+from tests.e2e import test_former_keys as former
 from tests.e2e import test_recovery_on_disk as disk
 
+_FIXTURES = ("monkeypatch", "tmp_path")
 #: A mutant, the test that catches it, and that test's parameters.
 CATCHERS: list[tuple[str, Callable[..., Any], list[Any]]] = [
     ("recovered-values-need-memory", disk.test_a_shard_that_is_larger_than_the_memory_is_recovered_whole, ["map"]),
@@ -45,6 +48,11 @@ CATCHERS: list[tuple[str, Callable[..., Any], list[Any]]] = [
     ("nearly-full-node-waits", forgetting.test_a_nearly_full_node_forgets_without_agreement, []),
     ("quota-hurries-all-namespaces", quotas.test_a_full_exact_namespace_forgets_alone_while_the_node_is_behind, [True]),
     ("end-without-room-ignored", exact.test_nodes_that_had_no_room_for_a_deletion_vouch_for_it, []),
+    ("rival-promise-dropped-early", stranded.test_a_write_that_outwaits_a_rival_base_is_not_acknowledged, []),
+    ("written-leftover-reaped", stranded.test_a_key_that_was_given_up_stays_if_it_is_written_again, []),
+    ("racing-field-above-floor", stranded.test_a_field_that_raced_with_a_deletion_keeps_no_leftover, []),
+    ("unnoted-key-passed", stranded.test_a_floor_stays_below_a_key_that_cannot_be_noted, []),
+    ("skipped-key-unnoted", former.test_an_empty_node_is_not_ready_while_an_orphan_keeps_a_key_from_it, []),
 ]
 
 
@@ -55,9 +63,9 @@ def test_each_mutant_has_a_catcher() -> None:
 @pytest.mark.thorough
 @pytest.mark.parametrize(("name", "test", "parameters"), CATCHERS)
 async def test_a_test_catches_its_mutant(
-    monkeypatch: pytest.MonkeyPatch, name: str, test: Callable[..., Any], parameters: list[Any]
+    request: pytest.FixtureRequest, name: str, test: Callable[..., Any], parameters: list[Any]
 ) -> None:
-    fixtures = [monkeypatch] if "monkeypatch" in inspect.signature(test).parameters else []
+    fixtures = [request.getfixturevalue(x) for x in inspect.signature(test).parameters if x in _FIXTURES]
 
     async def run() -> None:
         if (running := test(*fixtures, *parameters)) is not None:

@@ -9,6 +9,7 @@ import pytest
 
 from quorumcache.core import messages as m
 from quorumcache.core.client.outcome import Failed, Missed, Written
+from quorumcache.core.model import PUT
 from quorumcache.core.node.store import slots as store
 from quorumcache.core.node.store.held import Shard
 from quorumcache.core.node.upkeep.anti_entropy import AntiEntropy
@@ -23,12 +24,18 @@ KEY, ACKNOWLEDGED = base_slot("set"), slot_at("set", b"acknowledged")
 
 
 def _abandoned(group: Group, member: bytes) -> m.Commit:
-    """Return the commit of a client that dies before it can send it."""
     client = group.client(f"w{len(group.clients) + 1}")
     put(client, "set", member)
+    return _last_commit(group, client)
+
+
+def _last_commit(group: Group, client: Client) -> m.Commit:
+    """Return the commit of a client that dies before it can send it."""
+    has_prepared = False  # An earlier commit is the write-back of a read.
     for _ in range(200):
         for node, request in client.take():
-            if isinstance(request, m.Commit):
+            has_prepared |= isinstance(request, m.Prepare)
+            if has_prepared and isinstance(request, m.Commit):
                 group.clients[group.clients.index(client)] = Client(group, None, 99)
                 return request
             client.deliver(node, request)
@@ -192,7 +199,7 @@ def test_a_floor_stays_below_a_key_that_cannot_be_noted(monkeypatch: pytest.Monk
     assert _holders(group) >= {A, B}
 
 
-def test_a_write_that_outwaits_the_promise_of_a_rival_base_is_not_acknowledged() -> None:
+def test_a_write_that_outwaits_a_rival_base_is_not_acknowledged() -> None:
     """Its field is too early to make that base late."""
     group, later = _race()
     group.live(4)
@@ -215,20 +222,40 @@ def test_a_key_that_was_given_up_stays_if_it_is_written_again() -> None:
     assert _holders(group) == {A, B, C, Z}
 
 
-def test_a_field_that_raced_with_a_deletion_does_not_keep_the_key_at_a_node_that_missed_it() -> None:
+def test_a_field_that_raced_with_a_deletion_keeps_no_leftover() -> None:
     group = Group()
     _acknowledge(group)
-    deleter = group.client("w2")
+    deleter = group.writer
     token = delete_key(deleter, "set")
     group.now_us += S
     prepares = deleter.take()
-    group.now_us += S // 10
+    group.now_us += 4 * S
     group.answer(A, _abandoned(group, b"racing"))
     group.down = {A}
     for node, request in prepares:
         deleter.deliver(node, request)
     assert isinstance(finish(deleter, token), Written)
-    group.live(60)
-    group.down = {Z}
+    group.lonely = {B, C, Z}
+    for _ in range(30):  # B and C catch up only as far as they need to reap the tombstone.
+        group.live(1)
+        for slots in (group.nodes[B].slots, group.nodes[C].slots):
+            if slots.current:
+                slots.catch_up(slots.shards[0], group.now_us - slots.promise_age_us)
+    group.down, group.lonely = {Z}, set()
     group.live(60)
     assert not group.nodes[A].slots.current
+
+
+def test_a_failed_touch_at_one_node_does_not_block_a_key_that_has_expired() -> None:
+    group = Group()
+    _acknowledge(group)
+    group.writer.core.write(KEY, PUT, b"", group.now_us + 20 * S, "touch")
+    group.live(2)
+    failing = group.client("w2")
+    failing.core.write(KEY, PUT, b"", group.now_us + 3600 * S, "touch")
+    group.answer(A, _last_commit(group, failing))
+    group.down = {A}
+    group.live(70)
+    group.down = {Z}
+    group.live(30)
+    assert isinstance(finish(group.writer, put(group.writer, "set", b"new")), Written)
