@@ -273,7 +273,7 @@ async def _watch(running: RunningNode, end: asyncio.Event, log: logging.Logger) 
                 extra={"event": "keys_blocked"},
             )
         blocked = status["keys_blocked"]
-        logged, stranded = stranded, stranded_keys(running.lifecycle)
+        logged, stranded = stranded, stranded_keys(running.lifecycle) if status["keys_stranded"] else set()
         for each in sorted(stranded - logged):
             log.warning("%s cannot fetch %s: see quorumcache status", name, each, extra={"event": "key_stranded"})
         reasons = status["not_ready"]

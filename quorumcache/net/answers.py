@@ -229,7 +229,8 @@ class Answers:
             await self._send_bytes(frame)
             return
         if asyncio.current_task() is None:
-            await asyncio.sleep(0)  # A timeout needs a task. The session's task goes on from here (at_once.py).
+            # A timeout needs a task. This wait moves the coroutine into the session's task (at_once.py).
+            await asyncio.sleep(0)
         async with asyncio.timeout(SEND_S_MAX):
             await self._send_bytes(frame)
 

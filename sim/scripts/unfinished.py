@@ -67,13 +67,16 @@ def base_at_absent_nodes(director: Director) -> Iterator[int]:
         yield from _succeeds(director, director.start_keyed(director.reader, "read"))
 
 
-def _deny_the_key(director: Director, shown: Entry | None) -> Iterator[int]:
-    """The liars show `shown` or claim to have dropped the key, while all floors rise and the nodes behind reboot."""
+def _deny_the_key(director: Director, shown: Entry | None) -> None:
+    """Let the liars show `shown`, or claim to have dropped the key."""
     role = director.role
     role.slot, role.shown, role.shown_floor_us = director.key[1], shown, director.cluster.now_us
     for liar in director.liars:
         liar.role = role
-    yield director.op_time_us
+
+
+def _read_after_reboots(director: Director) -> Iterator[int]:
+    """All floors rise, and the nodes behind reboot. The key has to be there once the liars stop."""
     for _ in range(2):
         yield from director.ended(director.start(director.reader, "delete"))
         yield 6 * director.op_time_us
@@ -92,7 +95,9 @@ def late_base_with_liars(director: Director) -> Iterator[int]:
             liar.lies_to_peers = False
         yield from _outlive_a_creation(director, director.behind)
         held = director.behind[0].node.slots.current.get(director.key[1])
-        yield from _deny_the_key(director, None if held is None else held.entry())
+        _deny_the_key(director, None if held is None else held.entry())
+        yield director.op_time_us
+        yield from _read_after_reboots(director)
 
 
 def base_below_a_floor(director: Director) -> Iterator[int]:
@@ -116,10 +121,10 @@ def base_below_a_floor(director: Director) -> Iterator[int]:
     yield from _succeeds(director, director.start_keyed(director.reader, "put 1"))
     director.hold(m.ShardSums, director.behind, nodes)
     director.release(others, nodes)
-    denial = _deny_the_key(director, None)
-    yield 3 * next(denial)  # The holders ask before the nodes behind have seen the key.
+    _deny_the_key(director, None)
+    yield 3 * director.op_time_us  # The holders ask before the nodes behind have seen the key.
     director.release(director.behind, nodes)
-    yield from denial
+    yield from _read_after_reboots(director)
 
 
 def deletion_at_one_node(director: Director) -> Iterator[int]:

@@ -9,9 +9,7 @@ from quorumcache.core.node.upkeep.adoption import Adoption
 from quorumcache.core.node.upkeep.anti_entropy import AntiEntropy
 from tests.support.cluster import Cluster
 from tests.support.fields import configuration, put
-from tests.support.steps import finish
-
-S = 1_000_000
+from tests.support.steps import S, finish
 
 
 class Group(Cluster):

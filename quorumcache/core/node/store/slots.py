@@ -672,10 +672,8 @@ class Slots(Promises):
         """Raise a shard's floor to `floor_us`, and set its state and `gone`, in the form that `to_store` returns."""
         shard = self.shards[number]
         shard.gone.update(gone or {})
-        if notes := [note for note in shard.gone if note.startswith(_NAMESPACE_NOTE)]:
-            shard.namespace_floors = {note.removeprefix(_NAMESPACE_NOTE): shard.gone.pop(note) for note in notes}
-        if notes := [note for note in shard.gone if note.startswith(_STRANDED_NOTE)]:
-            shard.stranded = {note.removeprefix(_STRANDED_NOTE): shard.gone.pop(note) for note in notes}
+        shard.namespace_floors = _take_notes(shard.gone, _NAMESPACE_NOTE) or shard.namespace_floors
+        shard.stranded = _take_notes(shard.gone, _STRANDED_NOTE) or shard.stranded
         plain_us = max(shard.plain_floor_us, floor_us - (state >> _FLAG_BITS))
         shard.exact_floor_us = max(shard.exact_floor_us, shard.gone.pop(EXACT_FLOOR_NOTE, floor_us))
         if shard.gone.pop(LOST_NOTE, 0) and self.instances is not None:
@@ -956,6 +954,11 @@ class Slots(Promises):
         if values is not None and values.is_large(held):
             cost += USES_OVERHEAD_BYTES + (HOT_OVERHEAD_BYTES if held.salted else 0)
         return cost
+
+
+def _take_notes(gone: dict[bytes, int], prefix: bytes) -> dict[bytes, int]:
+    """Remove the notes that begin with `prefix` from `gone`, and return them without that prefix."""
+    return {note.removeprefix(prefix): gone.pop(note) for note in list(gone) if note.startswith(prefix)}
 
 
 def _packed_bytes(held: Held) -> int:

@@ -21,7 +21,7 @@ from quorumcache.core.node.upkeep.catch_up import CatchUp
 from quorumcache.core.node.upkeep.exact_repair import ExactRepair
 from quorumcache.core.node.upkeep.missed_keys import MissedKeys
 from quorumcache.core.node.upkeep.overdue_promises import OverduePromises
-from quorumcache.core.node.upkeep.received_entries import ENTRY_COST, check_entry, held_of
+from quorumcache.core.node.upkeep.received_entries import check_entry, held_of, work_of
 from quorumcache.core.types.base import checkpoint_slot, generation_of, is_base_slot
 
 IN_FLIGHT_MAX: Final = 8
@@ -408,7 +408,7 @@ class AntiEntropy:
         slots = self.node.slots
         self._store_of_key(base, slot, now_us)
         if slot not in slots.keys and not self._may_strand(slot, stamp_time(generation_of(base.header)), now_us):
-            self._budget -= sum(len(entry.header) + len(entry.salted) + ENTRY_COST for entry in outline.entries)
+            self._budget -= sum(map(work_of, outline.entries))
             return
         for entry in outline.entries:
             self._store_of_key(entry, None, now_us)
@@ -470,7 +470,7 @@ class AntiEntropy:
     def _store(self, entry: Entry, slot: bytes | None, now_us: int) -> None:
         """Verify an entry, and store it by the rules of commit. Raises Malformed."""
         node = self.node
-        self._budget -= len(entry.header) + len(entry.salted) + ENTRY_COST
+        self._budget -= work_of(entry)
         header = check_entry(node, entry)
         if (slot is not None and header.slot != slot) or (
             node.index not in node.configuration.group_of(header.slot).members

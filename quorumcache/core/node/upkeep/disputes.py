@@ -20,7 +20,7 @@ from quorumcache.core.node.node import Node
 from quorumcache.core.node.store.held import Held
 from quorumcache.core.node.store.instances import Instances
 from quorumcache.core.node.upkeep.entries_beside_locks import EntriesBesideLocks
-from quorumcache.core.node.upkeep.received_entries import ENTRY_COST, check_entry, held_of
+from quorumcache.core.node.upkeep.received_entries import check_entry, held_of, work_of
 from quorumcache.core.quorum import reached_by
 
 #: The most bytes of slots that wait for a question. Each source has an equal share, so that a lying peer
@@ -181,7 +181,7 @@ class Disputes:
             entries = [answer.entry for answer in reply.answers[: len(fetch.digests)] if answer.entry is not None]
             for entry in entries:
                 self._take(entry, fetch.digests, now_us)
-            return sum(len(entry.header) + len(entry.salted) + ENTRY_COST for entry in entries)
+            return sum(work_of(entry) for entry in entries)
         finally:
             for slot in fetch.digests:
                 self._end(slot)

@@ -16,6 +16,11 @@ from quorumcache.core.node.store.held import Held
 ENTRY_COST: Final = 1024
 
 
+def work_of(entry: Entry) -> int:
+    """Return how many bytes of anti-entropy's budget a received entry takes."""
+    return len(entry.header) + len(entry.salted) + ENTRY_COST
+
+
 def check_entry(node: Node, entry: Entry) -> Header:
     """Do the same as `Verifier.check_entry`, but skip a certificate that a stored entry has. Raises Malformed."""
     return node.verifier.check_entry(entry, known=node.slots.memory.batch_with(entry.certificate))

@@ -1,6 +1,6 @@
 """Follows the keys that a node cannot take from its peers, although they may be acknowledged (§8, rule 12).
 
-Only a failed write strands a key. `Shard.stranded` has these keys, and the node gives no evidence against them.
+`Shard.stranded` has these keys, and the node gives no evidence against them.
 `MissedKeys` fetches them once q peers show them.
 """
 
