@@ -25,7 +25,7 @@ from sim.engine.joins import Joins
 from sim.engine.layout import configuration_of, graph_for
 from sim.engine.losses import ANY_TIME_US, Losses
 from sim.engine.own_parts import as_judged, calls_for
-from sim.engine.plan import Plan, calm, liars_in, reachable
+from sim.engine.plan import Plan, calm, compares, keeps_state, liars_in, reachable
 from sim.settings import SimConfig, name_of
 from sim.world.addresses import Directory, Port
 from sim.world.clients import ClientProcess
@@ -69,6 +69,8 @@ class Cluster:
         judged = as_judged(plan, config, self.calls)
         self.calm = calm(judged)
         self.reachable = reachable(judged)
+        self.compares = compares(judged)
+        self.keeps_state = keeps_state(judged)
         self._losses = Losses(self, self.world)
         self._joins = Joins(self)
         self.exact_losses = ExactLosses()

@@ -163,6 +163,17 @@ def reachable(plan: Plan) -> bool:
     return plan.topology != "regions" and not hindered
 
 
+def compares(plan: Plan) -> bool:
+    """Return whether nodes compare their shards with peers and end up equal. They must have room for everything."""
+    return "repair" in plan.features and "evict" not in plan.features
+
+
+def keeps_state(plan: Plan) -> bool:
+    """Return whether every restarted node still has its stored data."""
+    is_kept_by_script = not plan.drama or SCRIPT_NEEDS[plan.drama].keeps_state
+    return is_kept_by_script and not any(name in plan.features for name in ("wipe", "ambush", "rolling"))
+
+
 def _with_implied(features: tuple[str, ...]) -> tuple[str, ...]:
     named = {*features, *(implied for name in features for implied in _IMPLIED.get(name, ()))}
     return tuple(name for name in FEATURES if name in named)

@@ -92,3 +92,8 @@ def test_lost_state_excuses_no_key_that_is_written_after_the_recovery() -> None:
     slots = engine.nodes[0].node.slots
     slots.raise_floor(slots.shards[0], engine.now_us)
     assert [engine.excuse_for_loss(SLOT, time_us) for time_us in (lost_us, engine.now_us)] == [BEYOND_F, ""]
+
+
+def test_the_view_has_the_flags_that_released_checkers_can_read() -> None:
+    views = idle_engine("repair"), idle_engine("repair", "evict", "wipe")
+    assert [(view.compares, view.keeps_state) for view in views] == [(True, True), (False, False)]
