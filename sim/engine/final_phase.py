@@ -7,6 +7,7 @@ once more.
 from __future__ import annotations
 
 from quorumcache.core.node.upkeep.exact_recovery import ExactRecovery
+from quorumcache.core.types.siblings import SIBLINGS_OF_WRITER_MAX
 from sim.checkers.blocked import excuse_if_blocked
 from sim.checkers.exact_repair import leftovers
 from sim.checkers.liveness import Liveness
@@ -156,7 +157,9 @@ def _key(cluster: Cluster, number: int, able: list[ClientProcess]) -> None:
     cluster.wait_for_all([clients[number % count].start_keyed("read", kind, base, phase="final")])
     first = _FIRST_WRITES.get(kind, "put 1")
     second = {"counter": "add -1", "siblings": "resolve"}.get(kind, "remove 1")
-    for turn, what in enumerate((first, second, "touch", "drop", first) if able else ()):
+    held = (node.node.slots.keys.get(base) for node in cluster.nodes)
+    is_full = kind == "siblings" and any(key and len(key.fields) >= SIBLINGS_OF_WRITER_MAX for key in held)
+    for turn, what in enumerate(("resolve" if is_full else first, second, "touch", "drop", first) if able else ()):
         _wait_for_room(cluster)
         writer = able[(number + turn) % len(able)]
         if what == "resolve":
