@@ -171,6 +171,14 @@ groups:
           summary: "{{ $labels.node }} is near its limit of open files, and refuses clients. Raise the limit."
           runbook: docs/operate/operations.md#quorumcacheopenfilesshort
 
+      - alert: QuorumcacheKeysStranded
+        expr: quorumcache_node_stranded_keys > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.node }} cannot fetch some keys from its peers. Run quorumcache status."
+          runbook: docs/operate/operations.md#quorumcachekeysstranded
+
       - alert: QuorumcacheNoRoom
         expr: sum by (cluster, node) (rate(quorumcache_node_refusals_total{reason="FULL"}[2m])) > 0
         for: 5m

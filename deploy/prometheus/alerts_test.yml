@@ -178,6 +178,19 @@ tests:
           - {labels: '{alertname="QuorumcacheDiskDistrusted", node="n3"}', value: 1}
           - {labels: '{alertname="QuorumcacheOpenFilesShort", node="n2"}', value: 1}
 
+  - name: only keys that stay stranded raise an alert
+    interval: 1m
+    input_series:
+      - *f
+      - *up
+      - {series: 'quorumcache_node_stranded_keys{cluster="c", node="n2"}', values: 0+0x12 1+0x7}
+      - {series: 'quorumcache_node_stranded_keys{cluster="c", node="n3"}', values: 1+0x20}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{alertname="QuorumcacheKeysStranded", node="n3"}', value: 1}
+
   - name: a misused key
     interval: 1m
     input_series:

@@ -291,7 +291,9 @@ def _own_problems(configuration: Configuration, report: NodeReport) -> Iterator[
 def stranded_at(report: NodeReport) -> Iterator[Problem]:
     """Yield a node's stranded keys. They do not fail the node, because one writer could otherwise fail all nodes."""
     if count := number_of(report.status or {}, "keys_stranded"):
-        yield Problem(report.node.name, "stranded", f"failed writes keep it from fetching {count:g} of its keys")
+        yield Problem(
+            report.node.name, "stranded", f"it cannot fetch {count:g} of its keys, so these may be unavailable"
+        )
 
 
 def _own_notes(report: NodeReport) -> Iterator[Problem]:

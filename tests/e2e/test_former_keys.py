@@ -155,7 +155,7 @@ async def test_an_empty_node_is_not_ready_while_an_orphan_keeps_a_key_from_it(tm
         await cluster.members()[3].stop()
         empty = await cluster.start(cluster.founded.nodes[3])
         blockers = await wait_until_ready(cluster.configuration, timeout_s=15)
-        assert blockers == {"n3": "failed writes keep it from fetching 1 of its keys"}
+        assert blockers == {"n3": "it cannot fetch 1 of its keys, so these may be unavailable"}
         assert stranded_keys(empty.lifecycle) == {"the key 'k' in the namespace default"}
         await cluster.change(amend.accept_loss(cluster.configuration))
         assert await wait_until_ready(cluster.configuration, timeout_s=60) == {}
