@@ -127,10 +127,15 @@ class Gateways:
                 gateway.stage.kill(gateway.process)
 
     def _successor(self, gateway: Gateway) -> Gateway:
-        """Start another gateway. A paused one wakes up later, works for a while, and is then shut down."""
+        """Start another gateway. A paused one wakes up later, works for a while, and is then killed."""
         process, stage = gateway.process, gateway.stage
+
+        def end() -> None:
+            stage.report.event(f"{process.name} is killed, because it was replaced")
+            process.kill()
+
         if not process.is_dead:
-            stage.director.call_later((process.paused_until_us - stage.world.now_us) / 1e6 + _LAST_S, process.kill)
+            stage.director.call_later((process.paused_until_us - stage.world.now_us) / 1e6 + _LAST_S, end)
         return self._start(gateway.writer)
 
     def _start(self, writer: str) -> Gateway:

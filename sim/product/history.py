@@ -72,11 +72,18 @@ class History:
         return call
 
     async def insist(self, gateways: Gateways, *commands: Words) -> tuple[Any, ...]:
-        """Repeat a call until it succeeds, and return its replies. Raises TimeoutError."""
+        """Repeat a call until it succeeds, and return its replies. Raises TimeoutError.
+
+        A call that is only slow is not repeated. One with an unknown outcome is, so a write may take effect twice.
+        """
         async with asyncio.timeout(HEALING_S_MAX):
-            while (replies := (await self.send(await gateways.pick(), *commands)).replies) is None:  # noqa: ASYNC110
+            while True:
+                gateway = await gateways.pick()
+                self.calls.append(call := Call(commands, self._stage.world.now_us))
+                await asyncio.wait([self._stage.spawn(self._run(gateway, call, as_script=False))])
+                if call.replies is not None:
+                    return call.replies
                 await asyncio.sleep(0.5)
-        return replies
 
     async def _run(self, gateway: Gateway, call: Call, as_script: bool) -> None:
         report, commands = self._stage.report, call.commands

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from itertools import count
+from collections.abc import Iterable
+from itertools import chain, count
 
 from sim.product.cluster import Cluster
 from sim.product.gateways import Gateways, words
-from sim.product.history import History
+from sim.product.history import Call, History
 from sim.product.pages import check_pages
 from sim.product.stage import Stage
 
@@ -38,26 +39,34 @@ class _Queue:
             await self._stage.think()
 
     async def check(self) -> None:
-        """Give the verdicts. A job may be missing only for each BLPOP whose reply was lost."""
+        """Give the verdicts."""
         history = self._history
         await history.insist(self._gateways, *(words("RPUSH", key, b"last-" + key) for key in history.keys))
         lists = await history.insist(self._gateways, *(words("LRANGE", key, 0, -1) for key in history.keys))
-        found = Counter(job for jobs in lists for job in jobs)
-        pushed, unanswered = set[bytes](), 0
-        for call in history.calls:
-            name, _, *jobs = call.commands[0]
-            if name == b"RPUSH" and call.replies is not None:
-                pushed.update(jobs)
-            elif name == b"BLPOP" and call.replies is None:
-                unanswered += not call.is_refused
-            elif name == b"BLPOP" and call.replies is not None and call.replies[0] is not None:
-                found[call.replies[0][1]] += 1
-        twice, lost = sorted(job for job, times in found.items() if times > 1), sorted(pushed - set(found))
-        report = self._stage.report
-        report.verdict("jobs", f"these jobs were handed out twice: {twice}" if twice else "")
-        report.verdict("jobs", f"{unanswered} pops have no reply, but {lost} are gone" * (len(lost) > unanswered))
+        self._stage.report.verdict("jobs", problem_with_jobs(history.calls, chain(*lists)))
         history.logs[self._taken] = lists[1]
         history.check()
+
+
+def problem_with_jobs(calls: Iterable[Call], left: Iterable[bytes]) -> str:
+    """Return which jobs are surplus or lost, or an empty string. `left` has the jobs that are still in a list.
+
+    A push without a reply may count or not. A job may be missing only for each BLPOP whose reply was lost.
+    """
+    found, sent, pushed, unanswered = Counter(left), Counter[bytes](), Counter[bytes](), 0
+    for call in calls:
+        for name, _, *jobs in () if call.is_refused else call.commands:
+            if name == b"RPUSH":
+                sent.update(jobs)
+                pushed.update(jobs if call.replies else ())
+            elif name == b"BLPOP" and call.replies is None:
+                unanswered += 1
+            elif name == b"BLPOP" and call.replies is not None and call.replies[0] is not None:
+                found[call.replies[0][1]] += 1
+    if surplus := found - sent:
+        return f"these jobs were handed out more often than pushed: {sorted(surplus)}"
+    lost = sorted((pushed - found).elements())
+    return f"{unanswered} pops have no reply, but {lost} are gone" * (len(lost) > unanswered)
 
 
 async def run(stage: Stage) -> None:

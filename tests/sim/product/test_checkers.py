@@ -9,6 +9,7 @@ from sim.product.plan import plan_of
 from sim.product.registers import Registers
 from sim.product.report import Report, Result
 from sim.product.stage import Stage
+from sim.product.workloads.queues import problem_with_jobs
 from sim.world.clock import START_US, World
 
 S = 1_000_000
@@ -24,6 +25,19 @@ def test_a_job_that_is_popped_twice_is_not_linearizable() -> None:
     history = [call("RPUSH q a", 1, 1), call("LPOP q", 2, b"a")]
     assert unexplained([*history, call("LPOP q", 3, None)]) == ""
     assert "no order explains LPOP q" in unexplained([*history, call("LPOP q", 3, b"a")])
+
+
+@pytest.mark.parametrize(("is_refused", "allowed"), [(False, [1, 2]), (True, [1])])
+def test_a_job_appears_at_most_once_for_each_push_that_may_count(is_refused: bool, allowed: list[int]) -> None:
+    history = [call("RPUSH q a; RPUSH r b", 1), call("RPUSH q a; RPUSH r b", 2, 1, 1)]
+    history[0].is_refused = is_refused
+    assert [times for times in range(4) if not problem_with_jobs(history, [b"a", *[b"b"] * times])] == allowed
+
+
+def test_a_popped_job_does_not_stay_in_its_queue() -> None:
+    history = [call("RPUSH q a", 1, 1), call("BLPOP q 1", 2, (b"q", b"a"))]
+    assert problem_with_jobs(history, []) == ""
+    assert "more often than pushed" in problem_with_jobs(history, [b"a"])
 
 
 def test_a_call_without_a_reply_takes_effect_late_or_never_but_not_twice() -> None:
