@@ -2,9 +2,26 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator, Sequence
+from typing import Final
+
 from sim.checkers.base import View
 from sim.world.nodes import NodeProcess
 from sim.world.reformed import is_honest
+
+_LAST_TRIES: Final = 5
+
+
+def last_tries(view: View, slots: Sequence[bytes]) -> Iterator[None]:
+    """Yield before each try to write `slots` after the faults. A try may fail because it finishes an abandoned write.
+
+    A block can end at any time, for example with one honest answer of a liar. So tries during an excused block have
+    their own count.
+    """
+    left = {False: _LAST_TRIES, True: _LAST_TRIES}
+    while left[is_excused := any(excuse_if_blocked(view, slot) for slot in slots)]:
+        left[is_excused] -= 1
+        yield
 
 
 def excuse_if_blocked(view: View, slot: bytes) -> str:

@@ -8,7 +8,7 @@ from typing import Final
 from quorumcache.core.client.exact.draft import Change
 from quorumcache.core.client.outcome import UNKNOWN, Committed, Decided, Failed, Found, Missed, Outcome, Versions
 from quorumcache.core.model import DELETE, PUT, SALT_BYTES, slot_of
-from sim.checkers.blocked import excuse_if_blocked
+from sim.checkers.blocked import excuse_if_blocked, last_tries
 from sim.engine.cluster import TRANSACTION_KEYS_MAX, Cluster
 from sim.world.clients import ClientProcess
 from sim.world.exact_client import EXACT
@@ -17,7 +17,6 @@ from sim.world.record import Access
 #: A run starts at most this many of these operations, because the search for a serial order takes more than linear
 #: time.
 _ACCESSES_MAX: Final = 400
-_AUDIT_TRIES: Final = 5
 _STALL_CHANCE: Final = 0.15
 #: With the feature "expire", most values live for a random time below one of these.
 _LIVES_US: Final = (30_000, 300_000, 3_000_000)
@@ -40,7 +39,7 @@ class TransactionLoad:
         cluster = self._cluster
         cluster.wait_for(lambda: not any(client.core.transactions for client in cluster.clients))
         began_us = cluster.now_us
-        for _ in range(_AUDIT_TRIES):
+        for _ in last_tries(cluster, self._slots):
             self._transact(cluster.clients[-1], self._slots, self._slots)
             cluster.wait_for(lambda: not cluster.clients[-1].core.transactions)
             if any(each.start_us > began_us and each.end_us for each in cluster.accesses):

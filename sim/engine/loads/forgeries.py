@@ -10,7 +10,7 @@ from sim.adversary.forgery import Forger
 from sim.adversary.headers import prepare_damaged
 from sim.adversary.marks import write_false_mark
 from sim.adversary.nodes import ByzantineNode
-from sim.checkers.blocked import excuse_if_blocked
+from sim.checkers.blocked import excuse_if_blocked, last_tries
 from sim.engine.loads.base import Load, Program, call, read
 from sim.engine.transactions import account_slots, change_for
 from sim.world.clients import ClientProcess
@@ -20,7 +20,6 @@ from sim.world.exact_client import EXACT
 _CONTESTED: Final = [slot_of(EXACT.encode(), b"contested %d" % number) for number in range(2)]
 _MALFORMED: Final = 12
 _FALSE_MARKS: Final = 8
-_LAST_TRIES: Final = 5
 
 
 class ForgeryLoad(Load):
@@ -70,15 +69,15 @@ class ForgeryLoad(Load):
 
     def finish(self) -> None:
         """Check that false marks block no key for ever."""
-        cluster = self.cluster
-        slots = [*_CONTESTED, *account_slots(2)]
-        if excuse := max(excuse_if_blocked(cluster, slot) for slot in slots):
-            cluster.leave_out("transactions", excuse)
-        elif self._has_marks and not cluster.barred:
+        if self._has_marks and not self.cluster.barred:
             self.complete(self._insist())
 
     def _insist(self) -> Program[None]:
-        for _ in range(_LAST_TRIES):
-            if (yield from self._write_all(self.cluster.clients[-1])):
+        cluster, slots = self.cluster, [*_CONTESTED, *account_slots(2)]
+        for _ in last_tries(cluster, slots):
+            if (yield from self._write_all(cluster.clients[-1])):
                 return
-        self.cluster.fail("transactions", "a false mark still blocks its key after the faults")
+        if excuse := max(excuse_if_blocked(cluster, slot) for slot in slots):
+            cluster.leave_out("transactions", excuse)
+        else:
+            cluster.fail("transactions", "a false mark still blocks its key after the faults")
