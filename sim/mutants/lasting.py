@@ -5,6 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from quorumcache.core.client.fields import full_read, generations
+from quorumcache.core.client.pending_write import PendingWrite
+from quorumcache.core.model import DELETE
 from quorumcache.core.node import fields
 from quorumcache.core.node.reports import time_at
 from quorumcache.core.node.store.own_floors import OwnFloors
@@ -46,6 +48,21 @@ def _recovery_gives_up(patches: Patches) -> None:
         return mutant
 
     patches.wrap(Recovery, "_conclude", make)
+
+
+@add("6, writer 9: no timeout ends a generation", scenario="lacked_and_denied")
+def _impatient_writer_deletes(patches: Patches) -> None:
+    def make(learn: Any) -> Any:
+        def mutant(self: generations.Generations, slot: bytes, now_us: int) -> None:
+            is_impatient = any(now_us >= self.patient_until_us(write) for write in self._learning[slot].writes)
+            if is_impatient and not self._context.is_in_flight(slot):
+                self._context.mark_in_flight(tombstone := PendingWrite(slot, DELETE, b"", 0, b"", []))
+                self._propose([[tombstone]], now_us)
+            learn(self, slot, now_us)
+
+        return mutant
+
+    patches.wrap(generations.Generations, "_learn", make)
 
 
 @add("8, rule 11: to lack a key is no evidence against it", scenario="lacked_and_denied")

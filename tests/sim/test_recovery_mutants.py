@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from quorumcache.ops import readiness
 from sim.mutants import TESTED, applied
 from tests.core.node.store import test_paths as paths
 from tests.core.node.upkeep import test_catch_up as catch_up
@@ -19,6 +20,7 @@ from tests.core.node.upkeep import test_recovery as plain
 from tests.core.node.upkeep import test_reported_floors as floors
 from tests.core.node.upkeep import test_stranded_keys as stranded
 from tests.e2e import test_former_keys as former
+from tests.e2e import test_lasting_data as lasting
 from tests.e2e import test_recovery_on_disk as disk
 
 _FIXTURES = ("monkeypatch", "tmp_path")
@@ -73,3 +75,14 @@ async def test_a_test_catches_its_mutant(
 
     with applied(name), pytest.raises((AssertionError, TimeoutError)):
         await run()
+
+
+@pytest.mark.thorough
+async def test_a_test_catches_a_wait_that_ends_before_the_node_has_caught_up(monkeypatch: pytest.MonkeyPatch) -> None:
+    """This mutant is not in `TESTED`, because the core's simulator may not import the operators' tools."""
+    number_of = readiness.number_of
+    monkeypatch.setattr(
+        readiness, "number_of", lambda status, name: name != "shards_behind" and number_of(status, name)
+    )
+    with pytest.raises(AssertionError, match=">= 8"):
+        await lasting.test_keys_that_a_rebooted_node_missed_outlast_the_fault_of_another(False)
