@@ -43,7 +43,8 @@ def excuse_for_damage(view: View, slot: bytes) -> str:
         return "blocked exact keys of nodes without anti-entropy"
     if view.room.affects_exact(slot, since_us) or slot in view.exact_history.crowded:
         return "blocked exact keys of nodes without room"
-    if liars_count and not any(view.exact_history.is_settled(slot, held) for held in entries):
+    history = view.exact_history
+    if liars_count and not (history.has_lasting_value(slot) or any(history.is_settled(slot, x) for x in entries)):
         return "deleted or unfinished exact entries whose repair a liar prevents"
     return ""
 

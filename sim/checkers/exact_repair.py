@@ -17,7 +17,7 @@ from sim.checkers.base import Checker, View
 from sim.checkers.blocked import excuse_for_damage
 from sim.world.nodes import NodeProcess
 from sim.world.record import OK, Op
-from sim.world.reformed import can_reform, is_honest
+from sim.world.reformed import is_honest
 
 
 def _is_live(header: bytes, view: View) -> bool:
@@ -129,11 +129,11 @@ class NoLeftovers(Checker):
     @property
     def excuse(self) -> str:
         """See `Checker.excuse`."""
-        return super().excuse if can_reform(self.view.features) else "epochs change"
+        return super().excuse if all(map(is_honest, self.view.nodes)) else "a node lies until the end"
 
     def healed(self) -> None:
         """Compare the nodes of each group, unless one of them still lies."""
-        if self.applies and can_reform(self.view.features) and all(map(is_honest, self.view.nodes)):
+        if self.applies and all(map(is_honest, self.view.nodes)):
             for text, excuse in leftovers(self.view):
                 if not excuse:
                     self.fail(text)

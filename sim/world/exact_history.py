@@ -6,6 +6,7 @@ from quorumcache.core import messages as m
 from quorumcache.core.config import Configuration
 from quorumcache.core.model import header_slot, header_stamp, header_writer
 from quorumcache.core.node.store.held import Held
+from quorumcache.core.node.store.slots import needs_reaping
 from sim.world.nodes import NodeProcess
 from sim.world.record import OK, Op
 
@@ -22,17 +23,28 @@ class ExactHistory:
         self.dropped: dict[bytes, set[bytes]] = {}
         self._granted: dict[bytes, bytes] = {}
         self._reported: dict[bytes, bytes] = {}
+        self._acknowledged: dict[bytes, bytes] = {}
+        #: Slot -> the stamp of the latest granted header that deletes or expires.
+        self._ending: dict[bytes, bytes] = {}
 
     def balloted(self, request: m.Vote | m.Lock, reply: m.BallotReply) -> None:
         """Note the answer of a correct node."""
         if isinstance(request, m.Lock) and not reply.code:
             slot = header_slot(request.header)
             self._granted[slot] = max(self._granted.get(slot, b""), header_stamp(request.header))
+            if needs_reaping(request.header):
+                self._ending[slot] = max(self._ending.get(slot, b""), header_stamp(request.header))
 
     def ended(self, op: Op) -> None:
         """Note the result of an operation."""
         if op.type == "exact" and op.outcome == OK:
             self._reported[op.slot] = max(self._reported.get(op.slot, b""), op.stamp)
+            if op.kind == "write":
+                self._acknowledged[op.slot] = max(self._acknowledged.get(op.slot, b""), op.stamp)
+
+    def has_lasting_value(self, slot: bytes) -> bool:
+        """Return whether a write was acknowledged, and no deletion, expiry or revocation can have ended it."""
+        return slot not in self.dropped and self._acknowledged.get(slot, b"") > self._ending.get(slot, b"")
 
     def is_latest(self, slot: bytes, held: Held) -> bool:
         """Return whether no correct node has granted a later header."""
