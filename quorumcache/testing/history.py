@@ -43,7 +43,7 @@ class Verdict:
     def is_clean(self) -> bool:
         """Return whether every guarantee held.
 
-        A miss breaks none of them. A cache may lose a value, but it must not return an older one.
+        A miss breaks none of them, because a full node may evict a value. An older value does.
         """
         return not (self.forged or self.stale or self.split)
 
