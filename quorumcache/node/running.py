@@ -388,6 +388,8 @@ class RunningNode:
             except NotStored as fault:
                 self._freeze(journal, fault)
                 return False
+            if values is not None and journal.reported_bytes:
+                values.cool_excess()
             journal.clear()
         reads = [request for request in answered if type(request) is m.Read]
         if reads and len(reads) == len(answered):

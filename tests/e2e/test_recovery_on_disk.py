@@ -34,11 +34,18 @@ async def test_a_shard_that_is_larger_than_the_memory_is_recovered_whole(kind: s
         for number in range(40):
             await (client.map_("k") if kind == "map" else client.namespace("small")).set(f"k{number}", bytes(30_000))
         await replace_disk(cluster)
+        node, used = cluster.node(3), []
+        slots, stored = node.node.slots, node.stored
+
+        def measured(*answered: Any) -> Any:
+            waiting = stored(*answered)
+            used.append(slots.memory.bytes_used)
+            return waiting
+
+        node.stored = measured  # type: ignore[method-assign]
         assert await wait_until_ready(cluster.configuration, timeout_s=90) == {}
-        slots = cluster.node(3).node.slots
         assert len(slots.current) == 40 + (kind == "map")
-        await asyncio.sleep(0.1)
-        assert slots.memory.bytes_used <= QUOTA_BYTES
+        assert 0 < max(used) <= QUOTA_BYTES, "values leave memory as soon as they are written"
 
 
 @pytest.mark.parametrize("kind", ["register", "exact"])
