@@ -14,8 +14,8 @@ import pytest
 from quorumcache.client import Client, SyncClient
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.errors import InvalidValue, PermissionDenied
-from quorumcache.ops.divergence import diverging
 from quorumcache.testing import LocalCluster
+from tests.support.settled import all_agree
 
 FAST = NamespaceInfo("fast", mode="primary")
 KEYS = [f"k{i}" for i in range(40)]
@@ -68,6 +68,8 @@ async def test_forwarded_writes_survive_the_loss_of_any_node(storage: str) -> No
             assert await client.get_many(KEYS) == dict.fromkeys(KEYS, b"before")
             # Writes go on at the next node in order. They reach the missing node when it is back.
             await client.set_many(dict.fromkeys(KEYS, b"during %d" % node))
+            # The read may go to another node than the write, if one is slow or has just connected again.
+            await _confirmed(cluster, [other for other in range(4) if other != node])
             assert await client.get_many(KEYS) == dict.fromkeys(KEYS, b"during %d" % node)
             await cluster.restart(node)
             await _confirmed(cluster)
@@ -75,14 +77,7 @@ async def test_forwarded_writes_survive_the_loss_of_any_node(storage: str) -> No
             await _confirmed(cluster)
         reader = await cluster.client(None, namespace="fast")
         assert await reader.get_many(KEYS) == dict.fromkeys(KEYS, b"before")
-        found = None
-        for _ in range(300):
-            found = await diverging(cluster.configuration, timeout_s=10, looks=1)
-            if not found.odd and not found.undecided:
-                break
-            await asyncio.sleep(0.05)
-        assert found is not None
-        assert not found.odd, found
+        await all_agree(cluster)
 
 
 async def test_with_ack_2_a_write_survives_its_primary_at_once() -> None:

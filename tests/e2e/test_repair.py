@@ -10,8 +10,8 @@ from typer.testing import CliRunner
 
 from quorumcache.cli.app import app
 from quorumcache.core.config import NamespaceInfo, to_toml
-from quorumcache.ops.divergence import diverging
 from quorumcache.testing import LocalCluster
+from tests.support.settled import all_agree
 
 SPACES = [NamespaceInfo("sets", "set")]
 
@@ -25,11 +25,7 @@ async def test_a_node_that_was_away_is_complete_again() -> None:
             await client.set_("s").add("a", "b")
         # The client is closed, so it cannot send the missing writes to the node.
         await cluster.restart(3)
-        for _ in range(100):
-            found = await diverging(cluster.configuration, timeout_s=10, looks=1)
-            if not found.odd and not found.missing:
-                break
-            await asyncio.sleep(0.2)
+        await all_agree(cluster)
         # The node was killed before its first recovery ended. It recovers some entries, and gets the rest by comparing
         # shards. Cross-checks by its peers may add one entry a second, which neither counter includes.
         status = await cluster.status(3)

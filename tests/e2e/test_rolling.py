@@ -13,10 +13,10 @@ import pytest
 from quorumcache.client import Client
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.errors import OutcomeUnknown, Unavailable
-from quorumcache.ops.divergence import diverging
 from quorumcache.ops.readiness import wait_until_ready
 from quorumcache.testing import LocalCluster
 from quorumcache.testing.history import History
+from tests.support.settled import all_agree, recovered
 
 KEYS = [f"busy {i}" for i in range(20)]
 QUIET = {f"quiet {i}": b"%d" % i for i in range(300)}
@@ -70,16 +70,6 @@ class _Load:
         await asyncio.gather(*self._tasks)
 
 
-async def _settled(cluster: LocalCluster, node: int) -> None:
-    """Wait until the node has recovered."""
-    for _ in range(300):
-        if not (await cluster.status(node))["shards_recovering"]:
-            break
-        await asyncio.sleep(0.1)
-    else:
-        raise AssertionError("the node never recovered")
-
-
 @pytest.mark.slow
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("storage", ["memory", "sqlite"])
@@ -95,7 +85,7 @@ async def test_a_rolling_restart_loses_nothing(storage: str) -> None:
                 await cluster.kill(node)
                 await load.more(draw.randint(3, 6))
                 await cluster.restart(node)
-                await _settled(cluster, node)
+                await recovered(cluster, node)
             await load.end()
             verdict = load.history.check()
             assert verdict.is_clean, verdict.examples
@@ -103,13 +93,7 @@ async def test_a_rolling_restart_loses_nothing(storage: str) -> None:
             assert await client.get_many(list(QUIET), strict=True) == QUIET
             assert load.added <= await client.set_("grows").members(strict=True)
             assert len(load.added) > 20
-        for _ in range(100):
-            found = await diverging(cluster.configuration, timeout_s=10, looks=1)
-            if not found.odd and not found.undecided:
-                break
-            await asyncio.sleep(0.2)
-        assert not found.odd
-        assert not found.missing
+        await all_agree(cluster)
 
 
 @pytest.mark.parametrize(

@@ -11,6 +11,7 @@ from quorumcache.core.config import NamespaceInfo
 from quorumcache.node import RunningNode
 from quorumcache.storage import SqliteStorage
 from quorumcache.testing import LocalCluster
+from tests.support.settled import all_agree, recovered
 
 COUNT = 120
 SIZE = 32 << 10
@@ -53,6 +54,7 @@ async def test_values_that_exceed_memory_stay_readable_also_after_a_restart() ->
     ):
         await fill(client)
         assert await client.get_many(list(VALUES)) == VALUES
+        await all_agree(cluster)
         for node in range(4):
             status = await cluster.status(node)
             assert (status["entries"], status["evicted"]) == (COUNT, 0)
@@ -96,11 +98,8 @@ async def test_a_wiped_node_recovers_from_peers_whose_values_are_on_disk() -> No
         await cluster.kill(3)
         (cluster.data_directory(3) / "entries.sqlite").unlink()
         await cluster.restart(3)
-        for _ in range(500):
-            if not (status := await cluster.status(3))["shards_recovering"]:
-                break
-            await asyncio.sleep(0.02)
-        assert (status["entries"], status["shards_recovering"]) == (COUNT, 0)
+        status = await recovered(cluster, 3)
+        assert status["entries"] == COUNT
         assert status["bytes_used"] <= MEMORY
         # Another node is killed, so each read needs node 3.
         await cluster.kill(0)
