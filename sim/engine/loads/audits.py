@@ -70,7 +70,8 @@ class AuditLoad(Load):
             last = known[-1] if known else None
             challenge = challenge_after(digest, last) if last else self.draw.randbytes(32)
             reply = yield ask(client, node, partial(m.Witness, configuration=digest, slot=slot, challenge=challenge))
-            if not isinstance(reply, m.WitnessReply):
+            # In another epoch, the index `node` may stand for another node.
+            if not isinstance(reply, m.WitnessReply) or client.configuration.digest != digest:
                 return
             said = Witnessed(
                 reply.incarnation, challenge, reply.clock_us, reply.floor_us, slot, reply.header, reply.signature
