@@ -5,7 +5,8 @@ deleted key must be a miss. These results are also allowed:
 
 - A miss, if a correct node lost the key outside the promise, and another is down or claims to lack it too. The other
   nodes are then too few for a quorum (§5.6).
-- A touch that misses, if a loss outside the promise has stranded the key (§8, rule 12), and the last write failed.
+- A touch that misses, if a correct node lost the key outside the promise, and the last write failed. The liveness
+  checker judges that write.
 - A miss or a newer generation, if a Byzantine writer ended the key or started it again. A Byzantine node may commit
   such a write late.
 - A miss, if a Byzantine writer gave the key an expiry time that has passed.
@@ -106,10 +107,12 @@ class ConvergedKeys(Checker):
             for node in nodes
             if not node.is_byzantine
         )
-        is_stranded = self.last[op.base].outcome != OK and any(
-            node.node.slots.is_stranded(op.base) for node in nodes if not node.is_byzantine
+        is_unwritten = self.last[op.base].outcome != OK and any(
+            op.base not in node.node.slots.keys or node.node.slots.is_stranded(op.base)
+            for node in nodes
+            if not node.is_byzantine
         )
-        return (is_short or is_stranded) and self.may_be_lost(op.base, last_us)
+        return (is_short or is_unwritten) and self.may_be_lost(op.base, last_us)
 
     def _is_begun_by_adversary(self, op: Op) -> bool:
         """Return whether a Byzantine writer started the generation that `op` found.
