@@ -59,6 +59,10 @@ class Forwarded(Checker):
         features = self.view.features
         return "evict" in features or ("cold" in features and "repair" not in features)
 
+    def _is_left_on_disk(self, slot: bytes) -> bool:
+        """Return whether only anti-entropy may bring the value, and more than f faults keep it from the shard."""
+        return "cold" in self.view.features and self.cannot_recover(slot)
+
     def healed(self) -> None:
         """Check that all correct nodes have the forwarded writes, or higher ones."""
         if self._may_skip:
@@ -72,6 +76,6 @@ class Forwarded(Checker):
             for node in map(self.view.node_at, self.view.configuration.group_of(slot).members):
                 if not node.is_byzantine and node.lost_count == self._lost[slot, stamp][node.number]:
                     held = node.node.slots.current.get(slot)
-                    if held is None or held.stamp < stamp:
+                    if (held is None or held.stamp < stamp) and not self._is_left_on_disk(slot):
                         self.fail(f"node {alive[0]} had to forward {slot[-8:]!r}, and node {node.number} lacks it")
                         return

@@ -22,6 +22,13 @@ def is_faulty(node: NodeProcess, shard: int) -> bool:
     return node.index not in node.configuration.shard_groups[shard].members or node.node.slots.shards[shard].recovering
 
 
+def _is_unknown(node: NodeProcess, slot: bytes) -> bool:
+    """Return whether `node` recovers and lacks the key. It then shows readers a floor above all entries."""
+    slots = node.node.slots
+    place = slots.place_of(slot)
+    return slots.shard(slot).recovering and place not in slots.current and place not in slots.keys
+
+
 class Losses:
     """The shards of a run in which more than f nodes were faulty at once, and until when."""
 
@@ -58,9 +65,11 @@ class Losses:
         """See `View.excuse_for_loss`. A floor excuses nothing. It only shows which keys a cause can have affected."""
         view = self._view
         correct = [node for node in view.nodes if node.serves(slot) and not node.is_byzantine]
+        shard = view.configuration.shard_of(slot)
+        if shard in self._beyond_f and any(_is_unknown(node, slot) for node in correct):
+            return BEYOND_F
         if all(node.node.slots.floor_of(slot) < time_us for node in correct):
             return ""
-        shard = view.configuration.shard_of(slot)
         if shard in self._beyond_f or time_us <= self._mended_us.get(shard, -1):
             return BEYOND_F
         slot = correct[0].node.slots.place_of(slot)
