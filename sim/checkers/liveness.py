@@ -21,6 +21,7 @@ _SLACK_US = 2_000
 HALVINGS = 8
 #: An operation on a key that is deleted meanwhile may need more round trips than these (§6).
 _ROUND_TRIPS_FEW = 10
+_TABLE_FULL = "table of promises is full"
 
 
 class Liveness(Checker):
@@ -34,6 +35,8 @@ class Liveness(Checker):
         super().__init__(view)
         #: By base slot: the last time that a correct node answered a correct writer with BUSY.
         self._busy_us: dict[bytes, int] = {}
+        #: The same, if the reason was a full table of promises.
+        self._table_full_us: dict[bytes, int] = {}
         #: By base slot: the last time that a Byzantine writer's open promises made a correct node answer BUSY.
         self._held_us: dict[bytes, int] = {}
         #: By base slot: the last time that an abandoned base kept a correct node from confirming a field.
@@ -48,6 +51,8 @@ class Liveness(Checker):
             if refusal.code == m.BUSY and request.writer not in evil:
                 slot = header_slot(request.headers[refusal.position])
                 self._busy_us[base_slot_of(slot)] = self.view.now_us
+                if _TABLE_FULL in refusal.detail:
+                    self._table_full_us[base_slot_of(slot)] = self.view.now_us
                 rivals = (promise.header for promise in node.node.slots.open.get(slot, ()))
                 if any(each.writer in evil and each.kind != DELETE and not each.metadata for each in rivals):
                     self._held_us[slot] = self.view.now_us
@@ -158,8 +163,10 @@ class Liveness(Checker):
         is_full = self.view.room.was_refused(op.base, op.start_us)
         if op.type == "exact":
             return is_full  # Nodes never evict exact keys.
-        if "table of promises is full" in op.detail and self._was_busy(op):
+        if _TABLE_FULL in op.detail and self._was_busy(op):
             return True
+        if self._table_full_us.get(op.base, -1) >= op.start_us + self.view.op_time_us * 3 // 4:
+            return True  # Room came too late for the commit, so the error does not name the table.
         return is_full and any(self._is_filled(node, op.slot) for node in self.view.nodes)
 
     @staticmethod
