@@ -13,6 +13,7 @@ from quorumcache.core.client.outcome import NO_PERMISSION, Decided, Failed, Foun
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.core.model import DELETE, Malformed, digest_of, header_stamp, stamp_of
 from quorumcache.core.node.state import NodeLimits
+from quorumcache.core.node.upkeep.exact_recovery import ExactRecovery
 from quorumcache.core.proofs.lineage import FIRST, lineage_of, successor_of
 from tests.support.cluster import START_US, Client, Cluster, configuration_of, key_of
 from tests.support.exact import GAP_US, LIFE_US, Hand, ask, exact_configuration, lock_slot, put, recover, restart
@@ -490,3 +491,34 @@ def test_a_joining_node_does_not_vouch_for_a_miss() -> None:
     client = cluster.client()
     outcome = run(client, lambda token: client.core.read(lock_slot(), token))
     assert isinstance(outcome, Found)
+
+
+def votes_for_successor(cluster: Cluster, hand: Hand) -> bool:
+    return code_of(cluster, Hand(cluster.configuration, cluster.now_us, after=hand.header).vote()) == "OK"
+
+
+@pytest.mark.parametrize("locker", [0, 1], ids=["own lock", "reported lock"])
+def test_recovery_leaves_no_lock_of_the_recovered_entry(locker: int) -> None:
+    """A header was locked again after it was decided. No client can finish that lock beside the entry."""
+    cluster = cluster_of()
+    hand = Hand(cluster.configuration, START_US)
+    assert code_of(cluster, hand.lock(hand.ballot(START_US + 5)), locker) == "OK"
+    for node in (2, 3):
+        assert code_of(cluster, hand.commit(), node) == "OK"
+    cluster.nodes[0].slots.instances.silent.add(0)
+    recovery = ExactRecovery(cluster.nodes[0], cluster.now_us, first_id=1 << 40)
+    cluster.now_us += GAP_US + LIFE_US + 3 * S
+    assert recover(cluster, recovery)
+    assert votes_for_successor(cluster, hand)
+
+
+def test_a_stored_lock_of_the_current_entry_is_dropped() -> None:
+    cluster = cluster_of()
+    hand, instances = Hand(cluster.configuration, START_US), cluster.nodes[0].slots.instances
+    assert code_of(cluster, hand.lock(hand.ballot(START_US + 5))) == "OK"
+    stored = instances.get(lock_slot())
+    assert code_of(cluster, hand.commit()) == "OK"
+    instances.put_back(lock_slot(), stored)
+    cluster.now_us += LIFE_US + S
+    cluster.nodes[0].tick(cluster.now_us)
+    assert votes_for_successor(cluster, hand)

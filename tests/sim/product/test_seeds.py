@@ -114,3 +114,8 @@ def test_a_restart_does_not_block_a_key_whose_deletion_found_no_room() -> None:
 def test_a_last_push_that_waits_for_a_dead_gateways_priority_is_sent_once(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["run", "24000434", "--workload", "queues", "--trace"]) == 0
     assert capsys.readouterr().out.count("<- RPUSH mail-waiting last-") == 1
+
+
+@pytest.mark.thorough
+def test_a_recovered_node_is_not_blocked_by_a_second_lock_of_its_entry() -> None:
+    assert not run_seed(26667942, "full").violations

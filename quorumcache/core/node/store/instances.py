@@ -458,7 +458,9 @@ class Instances:
                 table.move_to_end(slot)
             elif instance.locked is None:
                 self.put(slot, NONE)  # Ballots up to this one are too old to be voted for.
-            elif slot not in current and self.may_forget(slot, now_us):
+            elif (held := current.get(slot)) is not None and header_stamp(instance.locked.header) <= held.stamp:
+                self.stored(slot, held.stamp, held.ballot)  # The data of older versions may have such a lock.
+            elif held is None and self.may_forget(slot, now_us):
                 self.forget(slot, now_us)
             else:
                 table.move_to_end(slot)  # The lock is too young, or its slot still has an entry.

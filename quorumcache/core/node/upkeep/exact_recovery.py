@@ -226,8 +226,12 @@ class ExactRecovery(ReportCollector[_PeerReport, m.ExactReportReply]):
         is_accepted = self._is_loss_accepted(self.node.slots.shard(header.slot))
         return pair if is_accepted and has_right(self.node.configuration, header) else None
 
-    def _highest_lock(self, locks: list[tuple[Header, m.Locked]]) -> tuple[Header, m.Locked] | None:
-        """Return the lock with the highest ballot. An orphan counts only if more than f peers have reported it."""
+    def _highest_lock(self, locks: list[tuple[Header, m.Locked]], stamp: bytes) -> tuple[Header, m.Locked] | None:
+        """Return the lock with the highest ballot among those whose headers are above `stamp`.
+
+        An orphan counts only if more than f peers have reported it.
+        """
+        locks = [(header, lock) for header, lock in locks if header.stamp > stamp]
         shown, verifier = [lock for _, lock in locks], self.node.verifier
         for header, lock in sorted(locks, key=lambda pair: pair[1].ballot, reverse=True):
             if is_vouched_lock(lock, shown, self._asked.f) or not is_orphan_lock(verifier, lock, self._before):
@@ -289,11 +293,11 @@ class ExactRecovery(ReportCollector[_PeerReport, m.ExactReportReply]):
                 if len(found) < self._q and not is_accepted:
                     return False
                 continue
-            ballot = best[1].certificate.ballot if best is not None else b""
-            if best is None and own is not None:
-                ballot = own.ballot
+            stamp, ballot = (b"", b"") if own is None else (own.stamp, own.ballot)
+            if best is not None:
+                stamp, ballot = best[0].stamp, best[1].certificate.ballot
             locks = [each.locked for each, _ in found if each.locked and each.locked[0].time_us > ruled_out_us]
-            lock = self._highest_lock(locks)
+            lock = self._highest_lock(locks, stamp)
             if lock is not None and (lock[1].ballot <= ballot or stamp_time(lock[1].ballot) <= gone_us):
                 lock = None
             least_us = min([taken[0].time_us for taken in (best, lock) if taken is not None], default=None)
@@ -322,6 +326,7 @@ class ExactRecovery(ReportCollector[_PeerReport, m.ExactReportReply]):
             held = Held(header.digest, header.raw, entry.salted, batch, entry.position, entry.path)
             if not node.slots.store_reported(slot, held, now_us):
                 return False
+            instances.stored(slot, header.stamp, held.ballot)
             self.recovered_count += 1
         if lock is not None:
             if not instances.make_room(slot, now_us, lock[1]):
