@@ -235,3 +235,26 @@ def test_a_full_read_takes_steps_in_proportion_to_what_it_reads(monkeypatch: pyt
     assert sent < 20 * 256
     assert steps < 60 * 1500
     assert len(cluster.nodes[3].slots.keys[base_slot("map")].fields) == 1501
+
+
+def test_an_overtaken_view_does_not_replace_the_later_one() -> None:
+    """Node 3 lacks the key at first. That answer arrives after the one with the base that the reader gave it."""
+    cluster = cluster_of()
+    writer, reader = cluster.client(), cluster.client("w3")
+    cluster.down = {3}
+    assert isinstance(finish(writer, put(writer, "map", b"field", b"value")), Written)
+    cluster.down = set()
+    cluster.lies[0] = lambda request, reply: (
+        m.OutlineReply(request.id, reply.clock_us, None, 0, [], b"") if isinstance(request, m.Outline) else None
+    )
+    reader.core.read(base_slot("map"), "read", full=True)
+    first = dict(reader.take())
+    overtaken = cluster.answer(3, first.pop(3))
+    for node, request in first.items():
+        reader.deliver(node, request)
+    for kind in (m.Commit, m.Outline):
+        for node, request in reader.take():
+            assert isinstance(request, kind)
+            reader.deliver(node, request)
+    reader.core.receive(3, overtaken, cluster.now_us)
+    assert isinstance(finish(reader, "read"), Found)

@@ -505,6 +505,7 @@ class FullKeyRead(Operation):
     def _ask_again(self, node: int) -> None:
         """Drop the view of `node` and ask for another, because its state has changed."""
         self._leave(node)
+        self._answered.add(node)  # Its first view may still be under way, and is out of date too.
         self._asks[node] = asks = self._asks.get(node, 0) + 1
         if asks <= ASKS_MAX and node not in self._asked.values():
             request_id = self._context.new_id(self)
