@@ -100,6 +100,7 @@ class Lifecycle:
         #: True if storage or the record could not follow a new epoch or a recovery. The node is silent then.
         self.is_stuck = False
         self._loaded: Resumed | None = None
+        self._polled_us = now_us
         self._joining: Joining = ()
         #: For each unfinished join, the configuration that preceded it, by digest. The record notes a join as finished
         #: once the recovered shards are stored.
@@ -188,6 +189,7 @@ class Lifecycle:
             return
         self.membership.node.tick(now_us)
         self.membership.node.slots.hand_over(HAND_OVER_KEYS)
+        self._poll_epoch(now_us)
         self._update_jobs(now_us)
         if self._joins_open and not self.joining and not self.membership.has_left:
             self._joins_recovered += self._joins_open.values()
@@ -228,6 +230,14 @@ class Lifecycle:
         return still_joining(self._joining, self.membership.node.slots)
 
     # --- from epoch to epoch ---
+
+    def _poll_epoch(self, now_us: int) -> None:
+        """Ask for the next epoch now and then, if the node shares no shard. Other nodes hear of it in anti-entropy."""
+        if self.anti_entropy is None or self.anti_entropy.peers:
+            return
+        if abs(now_us - self._polled_us) >= 2 * self.membership.configuration.op_time_us:
+            self._polled_us = now_us
+            self.membership.ask_for_next_epoch(now_us)
 
     def _follow_moves(self, now_us: int) -> bool:
         """Replace the jobs after the node began an epoch, or end them if it left. Return False if it gets stuck."""

@@ -42,9 +42,9 @@ class Host:
         self.record = SealMemory(lambda _before: None, lambda _before, _step: None)
         self.state = StateOnDisk(None)
 
-    def start(self, *, is_unused: bool = False) -> Lifecycle:
+    def start(self, trusted: Configuration = FIRST, *, is_unused: bool = False) -> Lifecycle:
         lifecycle = Lifecycle(
-            FIRST,
+            trusted,
             self.key.public,
             self.key.sign,
             verify,
@@ -122,3 +122,15 @@ def test_a_node_that_cannot_store_the_next_epoch_is_silent_until_it_restarts(mon
     again = host.start()
     assert again.resumed
     assert isinstance(again.handle(m.Ping(3, SECOND.digest), START_US, None), m.Pong)
+
+
+@pytest.mark.parametrize("has_shard", [False, True])
+def test_only_a_node_without_shards_keeps_asking_for_the_next_epoch(has_shard: bool) -> None:
+    first = configuration_of(nodes=5, shards=1)
+    number = next(i for i in range(5) if (i in first.shard_groups[0].members) == has_shard)
+    lifecycle, asked_s = Host(number).start(first, is_unused=True), []
+    for second in range(60):
+        lifecycle.tick(now_us := START_US + second * 1_000_000)
+        if any(lifecycle.wake(job, now_us) for job in lifecycle.jobs if isinstance(job, EpochJob)):
+            asked_s.append(second)
+    assert (max(asked_s) < 30) == has_shard
