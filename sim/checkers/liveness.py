@@ -165,7 +165,7 @@ class Liveness(Checker):
             return is_full  # Nodes never evict exact keys.
         if _TABLE_FULL in op.detail and self._was_busy(op):
             return True
-        if self._table_full_us.get(op.base, -1) >= op.start_us + self.view.op_time_us * 3 // 4:
+        if op.kind != "read" and self._table_full_us.get(op.base, -1) >= op.start_us + self.view.op_time_us * 3 // 4:
             return True  # Room came too late for the commit, so the error does not name the table.
         return is_full and any(self._is_filled(node, op.slot) for node in self.view.nodes)
 

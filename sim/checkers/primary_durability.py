@@ -1,7 +1,7 @@
 """Checks that acknowledged writes in mode `primary` stay stored (§10).
 
 An acknowledged write is held by `ack` nodes, of which some may be Byzantine. Each correct one keeps the write, or a
-higher one, until it loses its memory.
+higher one, until it loses its memory or leaves the group.
 
 The checker skips writes that a node may drop: if memory is short, if the key expires or is deleted, or if the writer is
 revoked.
@@ -68,7 +68,7 @@ class PrimaryDurability(Checker):
                 continue
             for index, lost_count in holders:
                 node = self.view.nodes[index]
-                if node.lost_count == lost_count and not holds(node, op):
+                if node.lost_count == lost_count and node.serves(op.slot) and not holds(node, op):
                     self.fail(f"{describe(op)} was acknowledged, but is gone from node {index}, which lost nothing")
                     return
 

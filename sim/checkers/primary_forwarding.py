@@ -59,9 +59,10 @@ class Forwarded(Checker):
         features = self.view.features
         return "evict" in features or ("cold" in features and "repair" not in features)
 
-    def _is_left_on_disk(self, slot: bytes) -> bool:
-        """Return whether only anti-entropy may bring the value, and more than f faults keep it from the shard."""
-        return "cold" in self.view.features and self.cannot_recover(slot)
+    def _is_left_on_disk(self, slot: bytes, node: NodeProcess, holders: list[NodeProcess]) -> bool:
+        """Return whether only anti-entropy may bring the value, and more than f faults stop it between these nodes."""
+        is_apart = node.node.slots.shard(slot).recovering or all(x.node.slots.shard(slot).recovering for x in holders)
+        return "cold" in self.view.features and is_apart and self.cannot_recover(slot)
 
     def healed(self) -> None:
         """Check that all correct nodes have the forwarded writes, or higher ones."""
@@ -70,12 +71,13 @@ class Forwarded(Checker):
         nodes = {node.number: node for node in self.view.nodes if not node.is_byzantine}
         skipped = self._mortal.union(filter(self.is_of_revoked_writer, {slot for slot, _ in self._promised}))
         for (slot, stamp), takers in self._promised.items():
-            alive = [i for i, life in sorted(takers) if i in nodes and nodes[i].life == life]
+            alive = [nodes[i] for i, life in sorted(takers) if i in nodes and nodes[i].life == life]
             if not alive or slot in skipped:
                 continue
             for node in map(self.view.node_at, self.view.configuration.group_of(slot).members):
                 if not node.is_byzantine and node.lost_count == self._lost[slot, stamp][node.number]:
                     held = node.node.slots.current.get(slot)
-                    if (held is None or held.stamp < stamp) and not self._is_left_on_disk(slot):
-                        self.fail(f"node {alive[0]} had to forward {slot[-8:]!r}, and node {node.number} lacks it")
+                    if (held is None or held.stamp < stamp) and not self._is_left_on_disk(slot, node, alive):
+                        sender = alive[0].number
+                        self.fail(f"node {sender} had to forward {slot[-8:]!r}, and node {node.number} lacks it")
                         return
