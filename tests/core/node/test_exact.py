@@ -522,3 +522,10 @@ def test_a_stored_lock_of_the_current_entry_is_dropped() -> None:
     cluster.now_us += LIFE_US + S
     cluster.nodes[0].tick(cluster.now_us)
     assert votes_for_successor(cluster, hand)
+
+
+def test_mutant_that_recovers_a_lock_by_its_ballot_alone_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
+    highest = ExactRecovery._highest_lock
+    monkeypatch.setattr(ExactRecovery, "_highest_lock", lambda self, locks, stamp: highest(self, locks, b""))
+    with pytest.raises(AssertionError, match="votes_for_successor"):
+        test_recovery_leaves_no_lock_of_the_recovered_entry(1)

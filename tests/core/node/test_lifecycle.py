@@ -134,3 +134,9 @@ def test_only_a_node_without_shards_keeps_asking_for_the_next_epoch(has_shard: b
         if any(lifecycle.wake(job, now_us) for job in lifecycle.jobs if isinstance(job, EpochJob)):
             asked_s.append(second)
     assert (max(asked_s) < 30) == has_shard
+
+
+def test_mutant_that_never_asks_for_the_next_epoch_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Lifecycle, "_poll_epoch", lambda self, now_us: None)
+    with pytest.raises(AssertionError):
+        test_only_a_node_without_shards_keeps_asking_for_the_next_epoch(False)
