@@ -119,3 +119,8 @@ def test_a_last_push_that_waits_for_a_dead_gateways_priority_is_sent_once(capsys
 @pytest.mark.thorough
 def test_a_recovered_node_is_not_blocked_by_a_second_lock_of_its_entry() -> None:
     assert not run_seed(26667942, "full").violations
+
+
+@pytest.mark.thorough
+def test_a_paused_gateways_commit_does_not_block_a_page_that_was_freed_meanwhile() -> None:
+    assert not run_seed(27333493, "strings").violations

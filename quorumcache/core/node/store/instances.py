@@ -413,8 +413,8 @@ class Instances:
 
     def _note_end(self, slot: bytes, held: Held, now_us: int) -> None:
         is_over = ended_at_us(held) + 2 * self._slots.configuration.max_skew_us < now_us
-        may_be_missed = is_over and self.isolation.has_peers and not self._all_peers_agree(slot, held.time_us)
-        if may_be_missed or held.time_us <= self.ended_us(slot, now_us):
+        # Even a peer that agrees may need the note: its slot may be empty, and take an earlier entry later.
+        if (is_over and self.isolation.has_peers) or held.time_us <= self.ended_us(slot, now_us):
             self._ends_us[digest_of(slot)] = held.time_us
             if len(self._ends_us) > ENDS_MAX:
                 self._ends_us.popitem(last=False)
@@ -435,9 +435,7 @@ class Instances:
 
     def _is_at_no_peer(self, slot: bytes, lapsed_us: int) -> bool:
         """Return whether all peers have shown, long after the lock's time, that they lack its entry."""
-        return self._all_peers_agree(slot, lapsed_us + 2 * (self.gap_us + self.life_us))
-
-    def _all_peers_agree(self, slot: bytes, time_us: int) -> bool:
+        time_us = lapsed_us + 2 * (self.gap_us + self.life_us)
         peers_count = self.agreement.peers_count(self._slots.shard(slot).number, time_us)
         return peers_count >= len(self._slots.configuration.group_of(slot).members) - 1
 

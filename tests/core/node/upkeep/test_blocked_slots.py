@@ -222,3 +222,21 @@ def test_an_accepted_loss_finishes_a_deletion_that_a_group_without_room_has_forg
     assert_blocked(group := restarted_with_full_disks({C, Z}, others_have_room=False))
     accept_loss(group)
     assert_continues(group, None)
+
+
+def test_a_commit_that_arrives_after_the_keys_deletion_is_forgotten_does_not_block_it() -> None:
+    """A has neither the entry nor the tombstone, so all its peers agree with it. But it can still store the entry."""
+    group = started()
+    group.machines[A].wake = lambda now_us: None  # type: ignore[method-assign]
+    write = abandoned_write(group)
+    group.down = {A}
+    assert [group.answer(index, write.commit()).codes[0] for index in (B, C, Z)] == [m.OK] * 3
+    assert group.change(delete())
+    group.down = set()
+    group.live(18)
+    group.down = {Z}
+    group.live(10)
+    assert group.answer(A, write.commit()).codes[0] == m.OK
+    assert group.holders() == {A, Z}
+    del group.machines[A].wake
+    assert_continues(group, None)
