@@ -273,3 +273,29 @@ def test_nothing_older_replaces_a_revoked_writers_entry() -> None:
     assert joining.hear([1, 2, 3])
     assert not joining.is_silent
     assert lock_slot() not in node.slots.current
+
+
+@pytest.mark.parametrize("first", [[0, 1, 2, 3], [0, 1, 2], [0, 2, 3]], ids=["all", "late leaver", "late member"])
+def test_a_joining_node_ignores_an_entry_that_q_old_members_have_lost(first: list[int]) -> None:
+    """Node 2 has missed the write of a writer that is then revoked. The new group alone could not settle that."""
+    world = World(FIRST)
+    assert isinstance(ask(Person(world, "w1"), put(b"old")), Decided)
+    without_node(world, 2)
+    assert isinstance(ask(Person(world, "w3"), put(b"bad")), Decided)
+    world.is_lost = lambda source, target: False
+    after = amend.successor_of(FIRST, nodes=REPLACED.nodes, writers=revoking(FIRST, "w3").writers)
+    order(world, after)
+    world.advance(100_000)
+    assert lock_slot() in world.nodes[FIRST.nodes[2].key].node.slots.current
+    joining = Joining(world, (FIRST, after))
+    for answering in (first, first, *[range(4)] * 4):
+        joining.hear(answering)
+    assert not joining.is_silent
+    assert lock_slot() not in joining.node.slots.current
+
+
+@pytest.mark.parametrize("rule", ["_Found.shows", "ExactRecovery._may_still_report"])
+def test_mutant_that_does_without_the_last_old_member_is_caught(monkeypatch: pytest.MonkeyPatch, rule: str) -> None:
+    monkeypatch.setattr(f"{ExactRecovery.__module__}.{rule}", lambda *_: False)
+    with pytest.raises(AssertionError, match="is_silent"):
+        test_a_joining_node_ignores_an_entry_that_q_old_members_have_lost([0, 1, 2])

@@ -58,6 +58,10 @@ class _Found:
         """Return the bytes of both values."""
         return sum(part[0].size for part in (self.entry, self.locked) if part is not None)
 
+    def shows(self, time_us: int | None) -> bool:
+        """Return whether the entry or the lock has this time."""
+        return any(part[0].time_us == time_us for part in (self.entry, self.locked) if part is not None)
+
     def drop_revoked(self, configuration: Configuration) -> None:
         """Replace the entry or lock of a revoked writer with a floor, as epoch_state.py does.
 
@@ -208,10 +212,15 @@ class ExactRecovery(ReportCollector[_PeerReport, m.ExactReportReply]):
                 if found.entry and not self._credible(found.entry, (x.found.get(slot, _NOTHING) for x in reports)):
                     return True
         return any(
-            (entry := one.found[slot].entry) is not None and entry[0].time_us <= other.floor_of(slot)
+            found.entry[0].time_us <= max(there.floor_us, other.floor_of(slot))
             for one, other in permutations(reports, 2)
-            for slot in one.found.keys() - other.found.keys()
+            for slot, found in one.found.items()
+            if found.entry is not None and (there := other.found.get(slot, _NOTHING)).entry is None
         )
+
+    def _may_still_report(self, active: Round[_PeerReport], now_us: int) -> bool:
+        """A joining node asks the old group only once, so it also waits for members that have sent nothing yet."""
+        return self._before is not None or super()._may_still_report(active, now_us)
 
     def _credible(self, pair: tuple[Header, Entry], found: Iterable[_Found]) -> tuple[Header, Entry] | None:
         """Return a reported entry, or None if it is an orphan that at most f peers have `found`.
@@ -274,6 +283,7 @@ class ExactRecovery(ReportCollector[_PeerReport, m.ExactReportReply]):
           floor of the peer's whole shard.
 
         Any q reports contain the decided header. So reports that cause doubt may be left out, as long as q remain.
+        If too few would remain, those that show the doubted header may be left out instead.
         Headers that peers have ruled out count as not reported (disputes.py).
         """
         assert self._instances is not None
@@ -312,6 +322,8 @@ class ExactRecovery(ReportCollector[_PeerReport, m.ExactReportReply]):
                     return False  # Either of the two may have been reported to a client.
                 return self._keep(slot, best, lock, now_us)
             if len(sure) < self._q:
+                sure = [(each, floor_us) for each, floor_us in found if not each.shows(least_us)]
+            if not self._q <= len(sure) < len(found):
                 return False
             found = sure
 

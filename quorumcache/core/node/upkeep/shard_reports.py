@@ -170,11 +170,11 @@ class ReportCollector(ABC, Generic[R, P]):
         if is_all or (complete == len(active.peers) and not self._waits_for_quorum):
             self._end_round(active, now_us)
             self._advance(now_us)
-        elif has_quorum and not (self._is_sending(active, now_us) and self._has_doubts(active.complete)):
+        elif has_quorum and not (self._may_still_report(active, now_us) and self._has_doubts(active.complete)):
             active.end_us = min(active.end_us, now_us + self.node.configuration.grace_us)
             self.deadline_us = min(self.deadline_us, active.end_us)
 
-    def _is_sending(self, active: Round[R], now_us: int) -> bool:
+    def _may_still_report(self, active: Round[R], now_us: int) -> bool:
         """Return whether a peer that has not finished its report has lately sent a page of any shard."""
         heard_us = (self._heard_us[peer] for peer in active.requests if peer in self._heard_us)
         return any(at_us > now_us - self._round_us for at_us in heard_us)
