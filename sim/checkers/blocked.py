@@ -46,7 +46,18 @@ def excuse_for_damage(view: View, slot: bytes) -> str:
     history = view.exact_history
     if liars_count and not (history.has_lasting_value(slot) or any(history.is_settled(slot, x) for x in entries)):
         return "deleted or unfinished exact entries whose repair a liar prevents"
+    revoked_us = max((view.revoked[writer] for writer in history.dropped.get(slot, ())), default=0)
+    if entries and all(held.time_us < revoked_us for held in entries) and _doubts_in_place_of_liar(view, slot):
+        return "exact keys of a revoked writer that a replaced liar has blocked"
     return ""
+
+
+def _doubts_in_place_of_liar(view: View, slot: bytes) -> bool:
+    """Return whether a liar has left the slot's group, and the slot is doubtful at a member."""
+    members = _members(view, slot)
+    former = (view.node_at(index, epoch) for epoch in view.chain for index in epoch.group_of(slot).members)
+    has_doubt = any((each := node.node.slots.instances) is not None and slot in each.doubtful for node in members)
+    return has_doubt and any(node.is_byzantine and node not in members for node in former)
 
 
 def _members(view: View, slot: bytes) -> list[NodeProcess]:
