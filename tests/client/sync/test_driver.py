@@ -24,6 +24,7 @@ from quorumcache.client.sync import dispatcher, driver
 from quorumcache.core.config import NamespaceInfo, amend
 from quorumcache.errors import DeadlineExceeded, InvalidKey, Misuse, OutcomeUnknown, Unavailable
 from quorumcache.testing import LocalCluster
+from tests.support import virtual_time
 from tests.support.changing_cluster import live
 from tests.support.cut_network import cut_cluster
 from tests.support.drivers import open_driver, open_eagerly
@@ -120,7 +121,8 @@ def _at_line(count: int, strike: Callable[[], object]) -> Iterator[None]:
 
     def trace(frame: Any, event: str, _: object) -> Any:
         nonlocal count
-        if event == "line" and frame.f_code.co_filename != dispatcher.__file__:
+        # An exception at the end of a `with` block would leave the tests' clock locked.
+        if event == "line" and frame.f_code.co_filename not in (dispatcher.__file__, virtual_time.__file__):
             count -= 1
             if not count:
                 strike()
