@@ -98,7 +98,7 @@ class CannotOpen(QuorumCacheError):
 
 
 class Unavailable(QuorumCacheError):
-    """Too few nodes answered, and nothing happened: no write was committed. Safe to try again, later."""
+    """Too few nodes answered, or the cluster is overloaded. No write was committed. Safe to try again, later."""
 
 
 class DeadlineExceeded(Unavailable):

@@ -213,6 +213,16 @@ groups:
           summary: "{{ $labels.instance }} reaches too few nodes. Its reads miss, and its writes fail."
           runbook: docs/operate/operations.md#quorumcacheclientwithoutquorum
 
+      - alert: QuorumcacheOverloaded
+        expr: |
+          avg_over_time(quorumcache_node_delay_seconds[2m]) >= 0.15
+          or rate(quorumcache_client_overloaded_total[2m]) > 0
+        for: 3m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is overloaded. Call less often, share clients, or add processors."
+          runbook: docs/operate/operations.md#quorumcacheoverloaded
+
       - alert: QuorumcacheOperationsFail
         expr: |
           sum by (cluster, instance) (rate(quorumcache_client_operations_total{outcome=~"unavailable|unknown|mismatch"}[2m]))

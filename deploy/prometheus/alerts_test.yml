@@ -191,6 +191,21 @@ tests:
         exp_samples:
           - {labels: '{alertname="QuorumcacheKeysStranded", node="n3"}', value: 1}
 
+  - name: only an overload that lasts raises an alert
+    interval: 1m
+    input_series:
+      - *f
+      - *up
+      - {series: 'quorumcache_node_delay_seconds{cluster="c", node="n2"}', values: 0+0x13 0.5 0+0x5}
+      - {series: 'quorumcache_node_delay_seconds{cluster="c", node="n3"}', values: 0.3+0x20}
+      - {series: 'quorumcache_client_overloaded_total{cluster="c", instance="gateway"}', values: 0+100x20}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{alertname="QuorumcacheOverloaded", node="n3"}', value: 1}
+          - {labels: '{alertname="QuorumcacheOverloaded"}', value: 1}
+
   - name: a misused key
     interval: 1m
     input_series:

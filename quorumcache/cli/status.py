@@ -142,6 +142,7 @@ def _print_json(found: Examination) -> None:
         "data_lost": msgspec.to_builtins(found.health.loss),
         "problems": described(found.health.problems),
         "notes": described(found.health.notes),
+        "refused_calls": found.health.refused_calls_count,
         "accusations": msgspec.to_builtins(found.health.cases),
         "convicted_writers": found.convicted_writers,
         "warnings": warnings_of(configuration),
@@ -269,6 +270,7 @@ def _print_verdict(found: Examination) -> None:
     from quorumcache.core.config import warnings_of
     from quorumcache.net.link import printable
     from quorumcache.ops.durability import LOSS_REMEDY
+    from quorumcache.ops.health import OVERLOAD_REMEDY
 
     console, configuration, reports, health = console_of(), found.configuration, found.reports, found.health
     for name in dict.fromkeys(problem.node for problem in health.problems):
@@ -298,6 +300,9 @@ def _print_verdict(found: Examination) -> None:
         console.print(health.survival.summary, style=None if health.survival.event == "power cut" else "yellow")
     if count := health.failed_operations_count:
         console.print(f"[yellow]Clients report {count_text(count)} failed operations in the last minute.[/yellow]")
+    if count := health.refused_calls_count:
+        refused = f"Clients report that they are overloaded, and refused {count_text(count)} calls in the last minute."
+        console.print(f"[yellow]{refused}[/yellow]\n  {OVERLOAD_REMEDY}")
     for warning in warnings_of(configuration):
         console.print(f"[yellow]Warning:[/yellow] {escape(warning)}")
 

@@ -46,6 +46,8 @@ def client_metrics(client: Client) -> Metrics:
     by_label("client_events_total", "The numbers in `client.counts`.", "event", client.counts)
     number("client_operations_in_flight", "Operations that have a place in the window.", engine.window.count)
     number("client_operations_waiting", "Calls that wait to be sent.", engine.window.waiting_count)
+    number("client_delay_seconds", "How long requests queue at the nodes.", engine.window.delay_s)
+    number("client_overloaded_total", "Calls that were refused because of overload.", engine.window.refused_count)
     number("client_epoch", "The number of the client's configuration.", client.configuration.epoch)
     number("client_evidence", "Proofs of misbehaviour that the client found.", len(engine.core.evidence))
     if engine.has_begun and not engine.closed:  # A client connects at its first call. Until then, nothing is wrong.

@@ -23,6 +23,7 @@ from quorumcache.files.signing import read_draft
 from quorumcache.net.link import printable
 from quorumcache.ops.durability import LOSS_REMEDY
 from quorumcache.ops.examination import Examination
+from quorumcache.ops.health import OVERLOAD_REMEDY
 from quorumcache.ops.survey import NodeReport, number_of, table_of
 
 _templates: Final = jinja2.Environment(
@@ -88,6 +89,7 @@ def render(found: Examination, samples: Sequence[Sample], draft: Draft | None, e
     return _templates.get_template("page.html").render(
         configuration=found.configuration,
         health=found.health,
+        overload_remedy=OVERLOAD_REMEDY,
         convicted_writers=found.convicted_writers,
         nodes=[_Node(found, report, usual_offset_us) for report in found.reports],
         fewest_answering=min(len(answering.keys() & names) for names in found.health.groups),

@@ -10,10 +10,9 @@ from typing import NamedTuple, Protocol
 
 from quorumcache.core.client.copies import Copies, Copy
 from quorumcache.core.client.exact.draft import Changer
-from quorumcache.core.client.failures import CLOSED
 from quorumcache.core.client.outcome import Confirmed, Outcome
 from quorumcache.driver.namespace.operations import Operations
-from quorumcache.driver.runtime.bulk import Many, Part, Receiver, run_many
+from quorumcache.driver.runtime.bulk import InLine, Many, Part, Receiver, run_many
 from quorumcache.driver.runtime.engine import Engine, Token
 from quorumcache.driver.runtime.window import EXACT_BYTES
 
@@ -97,32 +96,8 @@ def line_up_pipeline(space: Operations, parts: Sequence[Operation], receiver: Re
     if outcomes is not None or not engine.is_ready:
         return outcomes
     many = Many(engine, receiver, len(parts), [None] * len(parts))
-    for index, part in enumerate(parts):
-        engine.window.line_up(_InLine(engine, part, Part(many, index)))
+    engine.window.line_up(InLine(engine, many, lambda token, i: _queue(engine, parts[i], token), range(len(parts))))
     return many.outcomes
-
-
-class _InLine(NamedTuple):
-    """An operation that waits for its place in the window (`Waiter` in runtime/window.py)."""
-
-    engine: Engine
-    part: Operation
-    token: Token
-
-    def done(self) -> bool:
-        return self.token.done()
-
-    def set_result(self, result: None, /) -> None:
-        # Begin in the next turn, as a task would. If the cost counted at once, this would keep the line from emptying.
-        # A call with many operations would then have to go through the whole line for each of them (`run_many`).
-        self.engine.loop.call_soon(self._begin)
-
-    def _begin(self) -> None:
-        if self.engine.window.is_closed:
-            self.token.set_result(CLOSED)
-        else:
-            _queue(self.engine, self.part, self.token)
-            self.engine.kick()
 
 
 def begin_reads(space: Operations, slots: Sequence[bytes], receiver: Receiver) -> bool:

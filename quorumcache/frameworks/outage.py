@@ -12,6 +12,7 @@ from typing import Final
 
 from quorumcache.core.client.outcome import UNAVAILABLE, Failed, Missed, Outcome
 from quorumcache.driver.namespace.operations import Operations
+from quorumcache.driver.runtime.line import unrefused
 from quorumcache.driver.runtime.process import this_process
 from quorumcache.errors import Unavailable
 
@@ -63,7 +64,8 @@ class Outage:
     async def _are_silent(self) -> bool:
         space = self._space
         try:
-            outcomes = await space.read_many([space.slot(key) for key in _PROBE_KEYS])
+            with unrefused():  # Overload is no silence.
+                outcomes = await space.read_many([space.slot(key) for key in _PROBE_KEYS])
         except Unavailable:
             self.are_reads_missing = False
             return True

@@ -236,9 +236,9 @@ class HttpGateway:
     def _operation(self, name: str, size: int = 0) -> Iterator[None]:
         """Count one operation of the client while the block runs. Raises Refused if too many are running."""
         if self._under_way >= OPERATIONS_MAX:
-            raise Refused(503, "busy", f"the gateway already handles {OPERATIONS_MAX} requests: try again")
+            raise Refused(503, "busy", f"the gateway is overloaded with {OPERATIONS_MAX} requests: try again")
         if self._writing_bytes + size > WRITING_BYTES_MAX:
-            raise Refused(503, "busy", f"the gateway is writing {self._writing_bytes} bytes of values: try again")
+            raise Refused(503, "busy", f"the gateway is overloaded with {self._writing_bytes} bytes: try again")
         self._under_way += 1
         self._writing_bytes += size
         began_s = time.perf_counter()

@@ -31,6 +31,8 @@ LIGHT_NS: Final = 500_000_000
 #: A rest is this many times as long as the piece of work took, but at most `REST_NS_MAX`.
 REST_FACTOR: Final = 3
 REST_NS_MAX: Final = 250_000_000
+#: A key does not rest if its sessions queue for this long, because a node must not idle under overload.
+OVERDUE_NS: Final = 100_000_000
 #: The limit of keys whose time is counted. If there are more, all counts start again.
 COUNTED_KEYS_MAX: Final = 10_000
 
@@ -104,7 +106,7 @@ class Turns:
         self._clock_ns = clock_ns
         self._shares = Shares()
         self._used_ns: dict[bytes, int] = {}
-        self._waiting: dict[bytes, deque[asyncio.Future[None]]] = {}
+        self._waiting: dict[bytes, deque[tuple[int, asyncio.Future[None]]]] = {}
         self._scheduled = False
         self._timer: asyncio.TimerHandle | None = None
         #: How often each key had to wait, for status and tests. Limited to 1000 keys.
@@ -122,7 +124,7 @@ class Turns:
         ):
             return None
         turn = asyncio.get_running_loop().create_future()
-        self._waiting.setdefault(key, deque()).append(turn)
+        self._waiting.setdefault(key, deque()).append((now_ns, turn))
         if key in self.waited_counts or len(self.waited_counts) < 1000:
             self.waited_counts[key] = self.waited_counts.get(key, 0) + 1
         self._schedule()
@@ -136,6 +138,11 @@ class Turns:
         # Starting a turn takes a pass of the event loop. So start one only if a key has reached its limit, or waits.
         if used_ns >= self._quantum_ns or self._waiting:
             self._schedule()
+
+    def _rest_ns(self, key: bytes, now_ns: int) -> int:
+        queue = self._waiting[key]
+        is_overdue = len(queue) > 1 and now_ns - queue[0][0] > OVERDUE_NS
+        return 0 if is_overdue else self._shares.rest_ns(key, now_ns)
 
     def _schedule(self) -> None:
         if not self._scheduled:
@@ -155,11 +162,11 @@ class Turns:
         now_ns, rest_ns, heavy_went = self._clock_ns(), 0, False
         for key in list(self._waiting):
             is_heavy = self._shares.is_heavy(key, now_ns)
-            if is_heavy and (heavy_went or (rest_ns := self._shares.rest_ns(key, now_ns))):
+            if is_heavy and (heavy_went or (rest_ns := self._rest_ns(key, now_ns))):
                 continue
             queue = self._waiting.pop(key)
             while queue:
-                turn = queue.popleft()
+                _, turn = queue.popleft()
                 if not turn.done():
                     turn.set_result(None)
                     heavy_went = heavy_went or is_heavy

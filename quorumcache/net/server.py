@@ -25,6 +25,7 @@ from quorumcache.net import tls
 from quorumcache.net.admission import Admission
 from quorumcache.net.answers import Answers, Responder
 from quorumcache.net.at_once import AtOnce
+from quorumcache.net.backlog import Backlog
 from quorumcache.net.fair_turns import Turns
 from quorumcache.net.held_answers import HeldAnswers
 from quorumcache.net.http_server import Connection, Listener, error
@@ -138,6 +139,8 @@ class NodeServer:
         self.open_files = OpenFiles()
         self._wrap = wrap
         self._timings = Timings()
+        self._backlog = Backlog()
+        self._watching: asyncio.Task[None] | None = None
         self._sockets: set[web.WebSocketResponse] = set()
         self._at_once: set[AtOnce] = set()
         #: Connections that are receiving a large message.
@@ -164,6 +167,7 @@ class NodeServer:
         app.router.add_get("/metrics", self._metrics)
         app.add_routes(routes)
         await self._listener.start(app)
+        self._watching = asyncio.create_task(self._backlog.run(), name="watching the backlog")
 
     def moved(self, configuration: Configuration) -> None:
         """Use the next epoch's configuration. Open sessions continue, because each request names its configuration."""
@@ -182,6 +186,8 @@ class NodeServer:
 
     async def stop(self) -> None:
         """Close all sessions and stop listening."""
+        if self._watching is not None:
+            self._watching.cancel()
         # Unless a session's task is in `receive`, aiohttp waits until the client confirms the end.
         for at_once in self._at_once:
             at_once.stop()
@@ -218,16 +224,17 @@ class NodeServer:
         return error(503, "not_ready", "; ".join(reasons)) if reasons else await self._health(request)
 
     async def _metrics(self, _request: web.Request) -> web.Response:
-        metrics = node_metrics(self._handler.status() | {"sessions": self.sessions}, self._timings)
+        metrics = node_metrics(self._whole_status(), self._timings)
         response = web.Response(body=metrics.page(), headers={"Content-Type": CONTENT_TYPE})
         response.force_close()  # The listener cuts connections without a session, perhaps during the next scrape.
         return response
 
     async def _status(self, _request: web.Request) -> web.Response:
-        status = self._handler.status()
-        status["sessions"] = self.sessions
-        status["protocol"] = PROTOCOL
-        return web.json_response(status)
+        return web.json_response(self._whole_status())
+
+    def _whole_status(self) -> dict[str, Any]:
+        own = {"sessions": self.sessions, "protocol": PROTOCOL, "delay_s": round(self._backlog.delay_s, 3)}
+        return self._handler.status() | own
 
     async def _session(self, request: web.Request) -> web.StreamResponse:
         websocket = web.WebSocketResponse(
@@ -427,12 +434,15 @@ class NodeServer:
         open_, receive, binary = channel.opener.open, websocket.receive, aiohttp.WSMsgType.BINARY
         client, turns, large, pings = channel.client, self.turns, self._large, Pings()
         add, is_long = answers.add, answers.is_long
+        waiting, now_s = self._backlog.since_s, asyncio.get_running_loop().time
 
         async def answer(frame: bytes) -> None:
             connection.unread_bytes = 0
             if large:
                 large.discard(connection)
-            if (turn := turns.wait(client)) is not None:
+            if (turn := turns.wait(client)) is not None or len(frame) > SMALL_BYTES_MAX:
+                waiting[websocket] = now_s()
+            if turn is not None:
                 await turn
             answers.begin()
             payload = open_(frame)
@@ -453,6 +463,8 @@ class NodeServer:
                 # After the last request, the session has to wait for its turn anyway.
                 if number < last and is_long():
                     await answers.pause()
+            if waiting:
+                waiting.pop(websocket, None)
             await answers.send()
 
         at_once = AtOnce(websocket, connection, answer)
@@ -473,6 +485,7 @@ class NodeServer:
                     return
         finally:
             self._at_once.remove(at_once)
+            waiting.pop(websocket, None)
 
 
 def _free_session(websocket: web.WebSocketResponse) -> None:

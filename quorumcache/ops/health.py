@@ -26,6 +26,8 @@ FORWARD_LAG_S_MIN: Final = 1.0
 MUTE_CHECKS_MIN: Final = 2
 #: A node is slow if each of its answers to these checks takes this long.
 SLOW_ANSWER_S_MIN: Final = 0.25
+#: A node is overloaded if requests wait for this long. Clients limit their load a little above it.
+OVERLOADED_DELAY_S_MIN: Final = 0.15
 #: A node is also mute if it has not answered this many pings. Its peers send one a second. A peer's report is ignored
 #: until the peer has run for this many seconds, because it needs time to connect.
 MUTE_PINGS_MIN: Final = 10
@@ -49,10 +51,14 @@ Kind = Literal[
     "incomplete",
     "distrusted",
     "files",
+    "overloaded",
     "slow",
     "reported",
 ]
 
+OVERLOAD_REMEDY: Final = (
+    "Call less often, let many callers share one client or gateway, or give nodes and clients more processors."
+)
 _REPLACE: Final = "quorumcache admin replace-node {name} NEW_PUBLIC_KEY --address HOST:PORT"
 #: The operator's next step for each kind of problem, the gravest kind first. A command has to be at the end of its
 #: text, because the dashboard offers everything from "quorumcache" on for copying.
@@ -90,6 +96,7 @@ REMEDIES: Final[dict[Kind, str]] = {
         "entries.sqlite.* in its data directory."
     ),
     "files": "Raise its limit of open files with ulimit -n or LimitNOFILE, and restart it.",
+    "overloaded": OVERLOAD_REMEDY,
     "slow": "Check the load and the network of its machine.",
     "reported": "Either the node or these witnesses lie. Check it yourself: quorumcache status --deep",
 }
@@ -187,6 +194,11 @@ class Health:
         recent = (x.counts for x in self.testimonies if x.is_fresh(self.now_us))
         return sum(counts.get("unavailable", 0) + counts.get("unknown", 0) for counts in recent)
 
+    @property
+    def refused_calls_count(self) -> int:
+        """Return how many calls of the last minute clients refused because of overload, by their own reports."""
+        return sum(x.counts.get("overloaded", 0) for x in self.testimonies if x.is_fresh(self.now_us))
+
     def gravest(self, node: str) -> Problem | None:
         """Return the gravest problem of the node with this name, or None if it has none."""
         return next((problem for problem in self.problems if problem.node == node), None)
@@ -233,9 +245,9 @@ def judge(
         for x in reports
         if table_of(x.status or {}, "empty_start").get("gave_up") is True and not (loss and x.node.name in loss.nodes)
     ]
+    notes += [note for report in reports for note in _own_notes(report)]
     notes += [Problem(name, "slow", f"it needs {1000 * min(x):.0f} ms to answer a read") for name, x in slow.items()]
     notes += [x for x in known if x.kind == "slow" and x.node not in slow]
-    notes += [note for report in reports for note in _own_notes(report)]
     notes += [Problem(case.node, "reported", case.summary) for case in cases if not case.is_accused]
     first: dict[tuple[str, Kind], Problem] = {}
     for problem in sorted(found, key=lambda problem: list(REMEDIES).index(problem.kind)):
@@ -303,6 +315,8 @@ def _own_notes(report: NodeReport) -> Iterator[Problem]:
         yield Problem(name, "distrusted", "it set aside a database that was damaged or lacked writes, and began empty")
     if status.get("open_files_short") is True:
         yield Problem(name, "files", "it is near its limit of open files, and refuses further clients")
+    if (delay_s := number_of(status, "delay_s")) >= OVERLOADED_DELAY_S_MIN:
+        yield Problem(name, "overloaded", f"it is overloaded: requests wait for {1000 * delay_s:.0f} ms")
 
 
 def _wrong_clocks(configuration: Configuration, reports: Sequence[NodeReport]) -> Iterator[Problem]:

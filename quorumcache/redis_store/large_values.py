@@ -25,6 +25,7 @@ from quorumcache.driver.namespace.operations import FencedWrite, Operations
 from quorumcache.driver.namespace.paging import CLIENT_PAGE_PREFIX, Joined, LeaseCheck, is_root
 from quorumcache.driver.runtime.backoff import backoff_s
 from quorumcache.driver.runtime.engine import Engine
+from quorumcache.driver.runtime.line import unrefused
 from quorumcache.driver.runtime.outcomes import error_of
 from quorumcache.driver.values import envelope
 from quorumcache.errors import OutcomeUnknown, QuorumCacheError, Unavailable
@@ -255,7 +256,7 @@ class _Write:
 
 async def _free_if_replaced(space: Operations, slot: bytes, root: bytes) -> None:
     """Free the pages of a root that `slot` once had, if the slot has another entry by now."""
-    with _left_to_sweep():
+    with _left_to_sweep(), unrefused():
         layout = layout_of(slot, root)
         now, owner = await space.read_many([slot, layout.owner])
         # Another writer's root may name any pages.

@@ -21,6 +21,7 @@ _NODE_NUMBERS: Final = {
     "shards": ("shards", "Shards that the node serves."),
     "shards_recovering": ("shards_recovering", "Shards whose entries the node still fetches."),
     "shards_silent": ("shards_silent", "Shards in which the node does not vote in compare-and-set."),
+    "delay_s": ("delay_seconds", "How long requests wait for the node."),
     "keys_stranded": ("stranded_keys", "Keys that the node cannot fetch from its peers."),
     "keys_blocked": ("blocked_keys", "Exact keys that the node cannot recover."),
     "recovered": ("recovered_entries_total", "Entries fetched by recovery."),

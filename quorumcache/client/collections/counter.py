@@ -10,6 +10,8 @@ from quorumcache.client.collections.strictness import always_strict
 from quorumcache.core.types import FIELD_TYPES
 from quorumcache.core.types.base import FieldEntry
 from quorumcache.driver.namespace.operations import Operations
+from quorumcache.driver.runtime.engine import Token
+from quorumcache.driver.runtime.outcomes import check_written
 from quorumcache.driver.values.arguments import Key, distinct_keys, integer_of
 
 #: The largest amount of one increment. The sum of all increments in flight then cannot overflow a field's totals.
@@ -28,13 +30,16 @@ class CounterHandle(Handle):
         Raises Unavailable if the amount was not counted, and OutcomeUnknown if it may have been.
         """
         amount = integer_of(amount, "amount", -AMOUNT_MAX, AMOUNT_MAX)
-        engine = await self._operations.open()
+        await self._operations.open()
         expires_at_us = self._operations.expires_at(self._ttl)
         if not amount:
             return
-        if not engine.window.take():
-            await engine.window.wait()
-        await self._operations.connection.adders.of(engine, self._base).add(amount, expires_at_us)
+        connection = self._operations.connection
+
+        def begin(token: Token) -> None:
+            connection.adders.of(connection.engine, self._base).add(amount, expires_at_us, token)
+
+        check_written(await self._operations.runner.one(begin, is_write=True))
 
     increment = add
 

@@ -218,6 +218,8 @@ class Handle:
         def begin(token: Token, i: int) -> None:
             slot, kind, value, details = changes[i]
             self._operations.queue_write(slot, kind, value, expires_at_us, token, details, base_expires_at_us)
+            if not i:
+                self._operations.engine.weigh_field(token, self._base)
 
         return await self._operations.runner.many(len(changes), begin, is_write=True)
 

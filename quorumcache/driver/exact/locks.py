@@ -15,6 +15,7 @@ from quorumcache.core.client.exact.draft import Change, Changer, Creating
 from quorumcache.core.client.outcome import UNKNOWN, Decided, Failed, Unchanged
 from quorumcache.core.model import DELETE, PUT, SALT_BYTES, header_stamp, stamp_time
 from quorumcache.driver.namespace.operations import Operations
+from quorumcache.driver.runtime.line import unrefused
 from quorumcache.driver.runtime.outcomes import error_of
 from quorumcache.driver.runtime.process import this_process
 from quorumcache.driver.values.arguments import Duration, Key, seconds_of
@@ -243,7 +244,8 @@ class Lock:
         self._stop(hold)
         hold.is_unknown = False  # The next acquisition needs another value, or this release could hit it.
         engine = self._operations.engine
-        if self._hold is hold and engine.is_ready and engine.window.take():
+        if self._hold is hold and engine.is_ready:
+            engine.window.enter(1)
             slot = self._operations.exact_slot(self._key)
             engine.core.exact(slot, _if_held(hold.data, Change(DELETE)), engine.loop.create_future())
             engine.kick()
@@ -279,7 +281,8 @@ class Lock:
             # Until the outcome is known, assume that the lock ends at the old or the new expiry, whichever comes first.
             hold.expires_at_us = min(hold.expires_at_us, expires_at_us)
             change = _if_held(hold.data, Change(PUT, hold.data, expires_at_us))
-            outcome = await operations.compare_and_set(operations.exact_slot(self._key), change)
+            with unrefused():
+                outcome = await operations.compare_and_set(operations.exact_slot(self._key), change)
             if isinstance(outcome, Failed):
                 raise error_of(outcome)
             if isinstance(outcome, Decided) and (hold.token or hold.is_unknown):
@@ -291,9 +294,10 @@ class Lock:
     async def _release(self, hold: Hold) -> bool:
         operations = self._operations
         self._stop(hold)
-        outcome = await operations.compare_and_set(
-            operations.exact_slot(self._key), _if_held(hold.data, Change(DELETE))
-        )
+        with unrefused():
+            outcome = await operations.compare_and_set(
+                operations.exact_slot(self._key), _if_held(hold.data, Change(DELETE))
+            )
         if isinstance(outcome, Decided | Unchanged):
             hold.is_unknown = False
             return isinstance(outcome, Decided)

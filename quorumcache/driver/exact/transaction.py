@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping
+from contextlib import AbstractContextManager, nullcontext
 from types import TracebackType
 from typing import Any, Final, Self, TypeVar
 
@@ -17,6 +18,7 @@ from quorumcache.core.model import DELETE, PUT, slot_parts
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.runtime.backoff import backoff_s
 from quorumcache.driver.runtime.engine import Token
+from quorumcache.driver.runtime.line import unrefused
 from quorumcache.driver.runtime.outcomes import error_of, values_of
 from quorumcache.driver.runtime.window import EXACT_BYTES
 from quorumcache.driver.values.arguments import Duration, Key, distinct_keys, seconds_of
@@ -37,6 +39,7 @@ async def read_versions(operations: Operations, slots: Iterable[bytes]) -> dict[
 
     def begin(token: Token) -> None:
         operations.engine.core.transactions.read(wanted, token)
+        operations.engine.window.weigh(token, EXACT_BYTES * len(wanted))  # A commit will follow.
         if wanted:
             operations.engine.statistics.begins("read", wanted[0], token)
 
@@ -98,7 +101,8 @@ class Transaction:
         """Do `get` for many keys in one round trip. Return a dict without the keys that have no value."""
         slots = {key: self._slot(key) for key in distinct_keys(keys)}
         if unread := {slot: None for slot in slots.values() if slot not in self._read and slot not in self._writes}:
-            self._read = await read_versions(self._operations, unread) | self._read
+            with self._going_on():
+                self._read = await read_versions(self._operations, unread) | self._read
         for slot in slots.values():
             if slot not in self._writes and is_long_string(self._read[slot].value or b""):
                 self._read[slot] = await self._whole(slot, self._read[slot])
@@ -126,6 +130,10 @@ class Transaction:
             return replace(root, value=self._operations.bytes_of(slot, outcome), version=version_of(outcome.header))
         self._operations.check_miss(outcome, strict=True)
         return replace(root, value=None)
+
+    def _going_on(self) -> AbstractContextManager[None]:
+        """Return the context for the next operation. Overload may refuse only the first."""
+        return unrefused() if self._read else nullcontext()
 
     def _slot(self, key: Key) -> bytes:
         if not self._is_open:
@@ -161,7 +169,8 @@ class Transaction:
                 slot: Change(DELETE) if data is None else Change(PUT, data, life_us and cluster_us + life_us)
                 for slot, (data, life_us) in self._writes.items()
             }
-            outcome = await commit(operations, expected, writes)
+            with self._going_on():
+                outcome = await commit(operations, expected, writes)
             if isinstance(outcome, Committed):
                 await operations.release(writes)
                 return

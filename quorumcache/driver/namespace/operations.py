@@ -27,6 +27,7 @@ from quorumcache.driver.namespace.tracing import Trace
 from quorumcache.driver.runtime.bulk import Begin
 from quorumcache.driver.runtime.connection import Connection
 from quorumcache.driver.runtime.engine import Engine, Token, now_us
+from quorumcache.driver.runtime.line import unrefused
 from quorumcache.driver.runtime.outcomes import error_of, failure_of
 from quorumcache.driver.runtime.window import EXACT_BYTES
 from quorumcache.driver.values import envelope
@@ -151,7 +152,12 @@ class Operations:
 
     async def in_loop(self, work: Callable[[Operations], Coroutine[Any, Any, T]]) -> T:
         """Return the result of `work(operations)` in the event loop. Pages need its window, which limits the load."""
-        return await self._direct.in_loop(work(self._main or self))
+
+        async def in_turn(space: Operations) -> T:
+            async with (await space.open()).window.large_call():
+                return await work(space)
+
+        return await self._direct.in_loop(in_turn(self._main or self))
 
     # --- values of any size ---
 
@@ -211,7 +217,7 @@ class Operations:
     async def release(self, slots: Iterable[bytes]) -> None:
         """Do `Paging.release`. It costs nothing for slots in which the client has seen no large value."""
         if known := [slot for slot in slots if slot in self.paging.known]:
-            await self.in_loop(lambda space: space.paging.release(space, known))
+            await self._direct.in_loop(self.paging.release(self._main or self, known))
 
     def encode_whole(self, value: Any) -> bytes:
         """Do `encode` for a value that may get pages."""
@@ -292,9 +298,10 @@ class Operations:
                 )
                 engine.window.weigh(token, len(value))
 
-        if len(writes) == 1:
-            return [await self.runner.one(lambda token: begin(token, 0), is_write=True)]
-        return await self.run_many(len(writes), begin, is_write=True)
+        with unrefused():  # The values have been loaded.
+            if len(writes) == 1:
+                return [await self.runner.one(lambda token: begin(token, 0), is_write=True)]
+            return await self.run_many(len(writes), begin, is_write=True)
 
     async def write_many(self, writes: Sequence[tuple[bytes, bytes]], kind: int, expires_at_us: int) -> list[Outcome]:
         """Do `write` for each pair of slot and value, and return the outcomes in order."""
@@ -310,7 +317,12 @@ class Operations:
 
     def compare_and_set(self, slot: bytes, change: Changer) -> Awaitable[Outcome]:
         """Replace the entry of an exact slot by the result of `change`, atomically."""
-        return self.runner.one(lambda token: self.engine.core.exact(slot, change, token), is_write=True)
+
+        def begin(token: Token) -> None:
+            self.engine.core.exact(slot, change, token)
+            self.engine.window.weigh(token, EXACT_BYTES)
+
+        return self.runner.one(begin, is_write=True)
 
     def queue_write(
         self,

@@ -6,11 +6,14 @@ import asyncio
 from collections.abc import Callable, Sequence
 from typing import Any, Final, Protocol
 
+from quorumcache.core.client.failures import CLOSED
 from quorumcache.core.client.outcome import UNAVAILABLE, Failed, Outcome
 from quorumcache.driver.runtime.engine import Engine, Token
+from quorumcache.driver.runtime.line import OVERLOADED
 
 #: The outcome of an operation that had not begun when its caller stopped waiting.
 NOT_BEGUN: Final = Failed(UNAVAILABLE, "nothing was sent: the time for the whole call was over first")
+REFUSED: Final = Failed(UNAVAILABLE, OVERLOADED)
 
 
 class Receiver(Protocol):
@@ -71,31 +74,80 @@ class Part:
 Begin = Callable[[Token, int], None]
 
 
-async def run_many(engine: Engine, begin: Begin, indexes: Sequence[int], outcomes: list[Any]) -> list[Outcome]:
+class InLine:
+    """The operations of `many` that have not begun (`Waiter` in line.py). They need no task to begin.
+
+    `future` gets the error if `begin` raises one, or the client is closed. Without it, the operations fail.
+    """
+
+    __slots__ = ("_begin", "_begun", "_engine", "_future", "_indexes", "_many", "may_refuse")
+
+    def __init__(
+        self,
+        engine: Engine,
+        many: Many,
+        begin: Begin,
+        indexes: Sequence[int],
+        future: asyncio.Future[Any] | None = None,
+        *,
+        may_refuse: bool = False,
+    ) -> None:
+        self.may_refuse = may_refuse
+        self._engine = engine
+        self._future = future
+        self._many = many
+        self._begin = begin
+        self._indexes = indexes
+        self._begun = 0
+
+    def done(self) -> bool:
+        return self._begun == len(self._indexes) or self._many.future.done()
+
+    def begin(self) -> None:
+        i, self.may_refuse = self._indexes[self._begun], False
+        try:
+            self._begin(Part(self._many, i), i)
+            self._begun += 1
+        except Exception as error:  # noqa: BLE001 - the caller gets it
+            self._engine.window.enter(-1)
+            self.close(error)
+        self._engine.kick()
+
+    def refuse(self) -> None:
+        self._end_rest(REFUSED)
+
+    def close(self, error: Exception) -> None:
+        if self._future is not None:
+            self._future.set_exception(error)
+        else:
+            self._end_rest(CLOSED if self._engine.closed else Failed(UNAVAILABLE, f"nothing was sent: {error!r}"))
+
+    def take_rest(self) -> Sequence[int]:
+        """Return the indexes of the operations that have not begun. They never will."""
+        rest, self._begun = self._indexes[self._begun :], len(self._indexes)
+        return rest
+
+    def _end_rest(self, outcome: Outcome) -> None:
+        for i in self.take_rest():
+            Part(self._many, i).set_result(outcome)
+
+
+async def run_many(
+    engine: Engine, begin: Begin, indexes: Sequence[int], outcomes: list[Any], *, may_refuse: bool = False
+) -> list[Outcome]:
     """Run the operations with these `indexes`, each as soon as the window has room for it. Return `outcomes`.
 
-    Each operation stores its outcome at its index, so a caller that stops waiting sees which ones ended. Raises Misuse
-    if the client is closed.
+    Each operation stores its outcome at its index, so a caller that stops waiting sees which ones ended. With
+    `may_refuse`, overload may fail all of them before the first begins. Raises Misuse if the client is closed.
     """
-    window = engine.window
     future: asyncio.Future[list[Outcome]] = engine.loop.create_future()
     many = Many(engine, future, len(indexes), outcomes)
-    for begun, i in enumerate(indexes):
-        if not window.take():
-            engine.kick()
-            try:
-                await window.wait()
-            except asyncio.CancelledError:
-                engine.callers.pop(many, None)
-                for unsent in indexes[begun:]:
-                    outcomes[unsent] = NOT_BEGUN
-                raise
-        try:
-            begin(Part(many, i), i)
-        except BaseException:
-            engine.callers.pop(many, None)
-            window.leave(1)
-            engine.kick()
-            raise
-    engine.kick()
-    return await future
+    waiter = InLine(engine, many, begin, indexes, future, may_refuse=may_refuse)
+    try:
+        engine.window.line_up(waiter)
+        return await future
+    except BaseException:
+        engine.callers.pop(many, None)
+        for unsent in waiter.take_rest():
+            outcomes[unsent] = NOT_BEGUN
+        raise

@@ -27,12 +27,13 @@ from quorumcache.core.config.succession import valid_configurations
 from quorumcache.core.messages import CONFIRM_PROTOCOL, SILENCE_PROTOCOL, AnyReply
 from quorumcache.core.messages.exact import TOGETHER_PROTOCOL
 from quorumcache.core.proofs.certificate import Verifier
+from quorumcache.driver.runtime.delay import Delay
 from quorumcache.driver.runtime.loop_closing import stop_before_close
 from quorumcache.driver.runtime.pacing import Pace
 from quorumcache.driver.runtime.process import this_process
 from quorumcache.driver.runtime.single_flight import SingleFlight
 from quorumcache.driver.runtime.statistics import Statistics
-from quorumcache.driver.runtime.window import Window
+from quorumcache.driver.runtime.window import EXACT_BYTES, Window
 from quorumcache.driver.runtime.witness import Witness
 from quorumcache.errors import OutcomeUnknown
 from quorumcache.net.link import Link
@@ -122,6 +123,7 @@ class Engine:
         self.chores: SingleFlight[None] = SingleFlight()
         #: Each operation takes a place here before it begins.
         self.window = Window()
+        self._delay = Delay(configuration.f)
         #: A token for each call that waits for the core. A bulk call has one for all its operations.
         self.callers: dict[Token, None] = {}
         #: The last exception of the core, and a timer that looks for callers which it may have lost.
@@ -162,9 +164,9 @@ class Engine:
         """Bind the engine to the running event loop, and start to connect to all nodes."""
         self.loop = asyncio.get_running_loop()
         self.has_begun = True
-        self._reads = Pace(self.loop, READS_HELD_S, self.kick)
-        self._writes = Pace(self.loop, WRITES_HELD_S, self.kick)
-        self._exact = Pace(self.loop, WRITES_HELD_S, self.kick)
+        self._reads = Pace(self.loop, READS_HELD_S, self.kick, self.window, rounds=1)
+        self._writes = Pace(self.loop, WRITES_HELD_S, self.kick, self.window, rounds=2)
+        self._exact = Pace(self.loop, WRITES_HELD_S, self.kick, self.window, rounds=4)
         self._paces = (self._reads, self._writes, self._exact)
         self._look_at_s = self.loop.time() + LOOK_AGAIN_S
         self._http = open_http()
@@ -232,6 +234,7 @@ class Engine:
             self.signed[step.successor.configuration.digest] = step.successor
         self.core = move_to_epoch(self.core, self.core.epoch_watcher.chain, now_us())
         self.configuration = self.core.configuration
+        self._delay = Delay(self.configuration.f)  # The nodes may have other numbers.
         self.changes_count += 1
         links = {link.node.key: link for link in self.links.values()}
         self.links = {}
@@ -321,6 +324,7 @@ class Engine:
                 timer.cancel()
         for pace in self._paces:
             pace.stop()
+        self.window.stop()
 
     async def _stop(self) -> None:
         await self.loads.stop()
@@ -423,6 +427,11 @@ class Engine:
         self.callers[future] = None
         return future
 
+    def weigh_field(self, token: Token, base: bytes) -> None:
+        """Count that the write of `token` has to read its key's `base` first, unless the client knows it."""
+        if not self.core.generations.knows(base):
+            self.window.weigh(token, EXACT_BYTES)
+
     def flush_at_once(self) -> int:
         """Start the queued operations without pacing, and return the time. The caller sends the outbox."""
         core, sending = self.core, self.statistics.sending
@@ -460,6 +469,7 @@ class Engine:
         if core.outbox:
             outbox, core.outbox = core.outbox, []
             send_all(self.links, outbox)
+            self._delay.sent(outbox, self.window.used, now_us() / 1e6)
             if self.is_lost:
                 self.loop.call_soon(self._guarded, self._answer_for_silent)
         if core.done:
@@ -503,19 +513,33 @@ class Engine:
                 self._peer_log.reached(link.node)
             elif link.is_away:
                 self._peer_log.lost(link.node, link.problem)
+        self._refresh_delay()
         if self.loop.time() >= self._look_at_s:
             self._look_at_s = self.loop.time() + LOOK_AGAIN_S
             self.ask_for_next_epoch(rounds=LOOK_ROUNDS)
         if self._witness is not None:
+            self.statistics.refused_count = self.window.refused_count
             self._witness.tick(self.core, self.links.values(), now_us())
             self._after_step()
         self._cleaner = self.loop.call_later(CLEAN_S, self._guarded, self._clean)
 
+    def _refresh_delay(self) -> None:
+        delay, now_s = self._delay, now_us() / 1e6
+        delay.tick(now_s)
+        if now_s - delay.measured_s < CLEAN_S:
+            return
+        if not self.window.count:
+            self.window.fit(0.0, 0)
+        elif not delay.is_measuring:
+            self.ask_for_next_epoch(rounds=1)  # In mode primary, no other request goes to a quorum.
+
     # --- events from the links ---
 
     def _on_replies(self, node: int, replies: list[AnyReply]) -> None:
-        core, at_us = self.core, now_us()
+        core, delay, at_us = self.core, self._delay, now_us()
         for reply in replies:
+            if delay.heard(node, reply.id, at_us / 1e6):
+                self._guarded(self.window.fit, delay.seconds, delay.places)
             try:
                 core.receive(node, reply, at_us)
             except Exception as bug:  # noqa: BLE001 - it is logged, and no caller is left waiting
@@ -528,6 +552,7 @@ class Engine:
         if up:
             self.core.clock.report(node, clock_us, now_us())
             self._note_protocol(node)
+            self._delay.reconnected(node, now_us() / 1e6)
         else:
             self._look_at_s = min(self._look_at_s, self.loop.time() + CLEAN_S)
         self.core.reachable(node, up)

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 from collections import OrderedDict
 from itertools import islice
 from typing import Final
 
+from quorumcache.core.client.failures import CLOSED
 from quorumcache.core.client.outcome import NO_PERMISSION, Failed, Outcome, Written
 from quorumcache.core.model import PUT
 from quorumcache.core.types.base import field_slot
@@ -15,8 +15,7 @@ from quorumcache.core.types.checkpoints import (
     CHECKPOINT_PROTOCOL,
 )
 from quorumcache.core.types.counter import CounterTotals
-from quorumcache.driver.runtime.engine import Engine, now_us
-from quorumcache.driver.runtime.outcomes import error_of
+from quorumcache.driver.runtime.engine import Engine, Token, now_us
 
 #: How many counters a client remembers. If it adds to a counter that it has forgotten, it starts another field.
 ADDERS_MAX: Final = 65_536
@@ -90,9 +89,9 @@ class Adder:
         self._base = base
         self._tally = CounterTotals(b"")
         self._expires_at_us = 0
-        #: The increments for the next write and those in the current one, each with its caller's future.
-        self._waiting: list[tuple[int, asyncio.Future[None]]] = []
-        self._sent: list[tuple[int, asyncio.Future[None]]] = []
+        #: The increments for the next write and those in the current one, each with its caller's token.
+        self._waiting: list[tuple[int, Token]] = []
+        self._sent: list[tuple[int, Token]] = []
 
     def _start_field(self) -> None:
         engine, configuration = self._engine, self._engine.configuration
@@ -117,14 +116,12 @@ class Adder:
         """Whether no increment is waiting or being written."""
         return not self._sent and not self._waiting
 
-    def add(self, amount: int, expires_at_us: int) -> asyncio.Future[None]:
-        """Queue `amount`, which may be negative. The future ends when the amount is counted."""
-        future: asyncio.Future[None] = self._engine.loop.create_future()
-        self._waiting.append((amount, future))
+    def add(self, amount: int, expires_at_us: int, token: Token) -> None:
+        """Queue `amount`, which may be negative, and has a place in the window. `token` gets the write's outcome."""
+        self._waiting.append((amount, token))
         self._expires_at_us = expires_at_us
         if not self._sent:
             self._send()
-        return future
 
     def _send(self) -> None:
         self._sent, self._waiting = self._waiting, []
@@ -134,6 +131,7 @@ class Adder:
         engine = self._engine
         slot = field_slot(self._base, self._tally.field)
         engine.core.write(slot, PUT, b"", 0, self, self._tally.details, self._expires_at_us)
+        engine.weigh_field(self, self._base)
         engine.callers[self] = None
         engine.kick()
 
@@ -153,28 +151,23 @@ class Adder:
         )
         if self._is_retry and not engine.closed:
             # Nothing was counted. The field may have ended while the process was paused, so try a fresh one.
-            engine.window.leave(-1)
+            engine.window.enter(1)
             self._waiting, self._until_us = sent + self._waiting, 0
             self._send()
             return
-        engine.window.leave(len(sent) - 1)
+        engine.window.enter(1 - len(sent))  # The engine gives back the last place, and only then lets others begin.
         if isinstance(outcome, Written):
             self._tally.confirm(outcome.generation)
         else:
             self._until_us = 0
             self._adders.note_abandoned()
-        for _, future in sent:
-            if future.done():
-                continue
-            if isinstance(outcome, Written):
-                future.set_result(None)
-            else:
-                future.set_exception(error_of(outcome))
+        ended = [(token, outcome) for _, token in sent]
+        if engine.closed:
+            ended += [(token, CLOSED) for _, token in self._waiting]
+            self._waiting = []
+        for token, its_outcome in ended:
+            engine.callers.pop(token, None)
+            if not token.done():
+                token.set_result(its_outcome)
         if self._waiting:
-            if engine.closed:
-                waiting, self._waiting = self._waiting, []
-                for _, future in waiting:
-                    if not future.done():
-                        future.set_exception(error_of(outcome))
-            else:
-                self._send()
+            self._send()

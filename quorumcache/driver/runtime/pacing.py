@@ -3,16 +3,16 @@
 Concurrent callers then share a few large batches, which saves frames and signatures (Nagle's rule, RFC 896). A single
 caller never waits.
 
-The wait grows while nodes are busy, because small batches would make them busier. A constant network delay does not
-make the wait grow.
+The wait grows with the delay at the nodes. So more load makes batches larger, and not more numerous (§14b).
 """
 
 from __future__ import annotations
 
 import asyncio
-import math
 from collections.abc import Callable, Sequence
 from typing import Final, Protocol
+
+from quorumcache.driver.runtime.window import DELAY_S_GOAL, Window
 
 
 class Batch(Protocol):
@@ -21,7 +21,7 @@ class Batch(Protocol):
     finished: bool
 
 
-#: This many queued operations are sent without waiting, because a larger batch would save little.
+#: This many queued operations wait only if the delay is near its goal, because a larger batch would save little.
 FULL_BATCH: Final = 64
 #: When a batch has ended, waiting operations wait for this many more turns of the event loop. A gateway needs them to
 #: read and queue the next commands of the clients that it has just answered. Without this wait, its clients would stay
@@ -30,23 +30,28 @@ GATHER_TURNS: Final = 4
 #: After a batch of this many callers, `GATHER_TURNS` follow even if no operation waits yet. Otherwise the first caller
 #: to return would get a batch of its own.
 RETURNING_MIN: Final = 16
-#: With busy nodes, operations wait at most this many times as long as with idle ones.
-STRETCH_MAX: Final = 15
-TIMED_S_MAX: Final = 1.0
+#: The longest wait for a batch, and how often a long wait is compared with the latest delay.
+HOLD_S_MAX: Final = 1.5
+_LOOK_S: Final = 0.1
 
 
 class Pace:
     """Paces one kind of batch. It calls `wake` when held operations may be sent.
 
-    `hold_s` is the longest wait for a batch while nodes are idle. `GATHER_TURNS` may follow it.
+    `hold_s` is the longest wait for a batch while nodes are idle. `GATHER_TURNS` may follow it. A batch needs
+    `rounds` round trips.
     """
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, hold_s: float, wake: Callable[[], None]) -> None:
+    def __init__(
+        self, loop: asyncio.AbstractEventLoop, hold_s: float, wake: Callable[[], None], window: Window, rounds: int
+    ) -> None:
         #: Whether operations are waiting for `wake`.
         self.is_holding = False
         self._loop = loop
         self._hold_s = hold_s
         self._wake = wake
+        self._window = window
+        self._rounds = rounds
         #: The batches that were sent last, usually one for each group. Operations wait for all of them. Otherwise the
         #: callers of one batch would go on alone and be split among the groups again, in ever smaller batches.
         self._latest: Sequence[Batch] = ()
@@ -54,25 +59,19 @@ class Pace:
         #: Runs while operations wait: for the end of the batch, or afterwards for `GATHER_TURNS`.
         self._timer: asyncio.Handle | None = None
         self._is_gathering = False
-        #: Batches that were sent together, and when. The time until the first of them ends is being measured. If the
-        #: last one counted, one slow group would prolong the wait for all groups.
-        self._timed: tuple[Sequence[Batch], float] | None = None
-        #: The duration of the fastest batch, and how much longer recent batches took on average.
-        self._fastest_s = math.inf
-        self._delay_s = 0.0
 
     def holds(self, count: int) -> bool:
         """Return whether `count` queued operations have to wait. If so, `wake` will be called."""
-        if count >= FULL_BATCH:
+        if count >= FULL_BATCH and self._window.delay_s < DELAY_S_GOAL / 2:
             return False
         if self._has_latest_ended():
             return self._is_gathering
         if self._timer is None:
-            hold_s = min(self._hold_s + 2 * self._delay_s, STRETCH_MAX * self._hold_s)
+            hold_s = min(self._hold_s + 2 * self._rounds * self._window.delay_s, HOLD_S_MAX)
             left_s = self._sent_s + hold_s - self._loop.time()
             if left_s <= 0:
                 return False
-            self._timer = self._loop.call_later(left_s, self._expire)
+            self._timer = self._loop.call_later(min(left_s, _LOOK_S), self._look if left_s > _LOOK_S else self._expire)
             self.is_holding = True
         return True
 
@@ -81,10 +80,6 @@ class Pace:
         self._sent_s = self._loop.time()
         if batches:
             self._latest = batches
-            # A batch of an ended epoch never finishes, so a measurement has a time limit.
-            is_free = self._timed is None or self._sent_s - self._timed[1] > TIMED_S_MAX
-            if is_free and not any(batch.finished for batch in batches):
-                self._timed = batches, self._sent_s
         self.stop()
 
     def release(self, returning_count: int = 0) -> None:
@@ -92,10 +87,6 @@ class Pace:
 
         `returning_count` callers have just got their outcomes, and may be about to queue further operations.
         """
-        if self._timed is not None and any(batch.finished for batch in self._timed[0]):
-            took_s, self._timed = self._loop.time() - self._timed[1], None
-            self._fastest_s = min(self._fastest_s, took_s)
-            self._delay_s += (took_s - self._fastest_s - self._delay_s) / 8
         if not self._has_latest_ended():
             return
         expects_many = returning_count >= RETURNING_MIN and bool(self._latest)
@@ -121,6 +112,9 @@ class Pace:
             self._expire()
 
     def _expire(self) -> None:
-        self.stop()
         self._latest = ()
+        self._look()
+
+    def _look(self) -> None:
+        self.stop()
         self._wake()

@@ -58,6 +58,8 @@ class Statistics:
         self.namespaces: defaultdict[str, int] = defaultdict(int)
         #: Set by a Redis gateway that uses the engine.
         self.served: Callable[[], Served] | None = None
+        #: The calls that were refused because of overload. They began no operation.
+        self.refused_count = 0
         self._now_us = now_us
         self._random = Random().random  # A separate generator, because the application may have seeded the global one.
         self._types: defaultdict[type, int] = defaultdict(int)

@@ -1,83 +1,112 @@
-"""Flow control: the window limits the operations that one client has in flight.
+"""The control of load: the window limits a client's operations in flight, so that nodes answer in time (§14b).
 
-Each operation takes a place in the window, or waits in line for one. Nodes then answer in time even if a caller asks
-for 100,000 keys, and other clients hardly notice it.
+Each operation takes a place in the window, or waits in line for one (line.py). The delay at the nodes (delay.py) sets
+the number of places, and how long operations gather for a batch (pacing.py).
 """
 
 from __future__ import annotations
 
 import asyncio
-import math
-import time
-from collections import deque
-from collections.abc import Collection
-from typing import Any, Final, Protocol
+from collections.abc import AsyncIterator, Callable, Collection
+from contextlib import asynccontextmanager
+from typing import Any, Final
 
+from quorumcache.driver.runtime.line import Line, Ticket, Waiter, has_begun, unrefused
 from quorumcache.errors import Misuse, QuorumCacheError
 
-#: The limit of operations in flight.
+#: The window is fitted so that requests queue at the nodes for this long.
+DELAY_S_GOAL: Final = 0.25
+#: With a longer delay, nodes are busy.
+BUSY_S: Final = 0.06
+#: The most places, the fewest while nodes are not busy, and the fewest of all. A smaller batch would save little.
 COUNT_MAX: Final = 1024
-#: The limit of their total cost, in bytes. The last operation that is admitted may exceed it.
+COUNT_IDLE: Final = 256
+COUNT_MIN: Final = 8
+#: Each fit adds so many places, so that the windows of all clients move towards the same size.
+COUNT_SPARE: Final = 2
+#: The limit of the operations' total cost at `COUNT_MAX` places. The last operation that is admitted may exceed it.
 COST_BYTES_MAX: Final = 8 << 20
-#: Operations up to this cost count only towards `COUNT_MAX`.
+#: Operations up to this cost only take a place.
 SMALL_BYTES: Final = COST_BYTES_MAX // COUNT_MAX
-#: A compare-and-set costs nodes as much time as a plain write of so many bytes.
+#: A compare-and-set costs nodes as much time as a plain write of so many bytes. So does the read of a key's base.
 EXACT_BYTES: Final = 32 << 10
-#: If a turn (see `Window._share`) takes longer than this, the nodes are busy, and the window shrinks.
-TURN_S_MAX: Final = 1.0
-SHARE_MIN: Final = 1 / 16
-
-
-class Waiter(Protocol):
-    """Waits in line for a place: a future, or an object that begins its operation without a task."""
-
-    def done(self) -> bool:
-        """Return whether the caller has stopped waiting."""
-
-    def set_result(self, result: None, /) -> None:
-        """Take the place, unless the window `is_closed`. Must not raise."""
+#: A call may begin a window of operations, or so many, before it goes to the end of the line.
+TURN_MIN: Final = 128
+#: So many calls with large values run at a time, while nodes are busy and while they are not.
+LARGE_CALLS_BUSY: Final = 2
+LARGE_CALLS_IDLE: Final = 4
+#: A gateway is overloaded if its line is this slow. That line need not grow, because further commands wait in sockets.
+GATEWAY_WAIT_S_MAX: Final = 2.0
 
 
 class Window:
-    """The operations that one client has in flight, and those that wait for a place."""
+    """The operations that one client has in flight, and the calls that wait for a place."""
 
     def __init__(self) -> None:
-        self._count = 0
+        #: The number of operations in flight.
+        self.count = 0
+        self.delay_s = 0.0
+        self.is_closed = False
         self._cost_bytes = 0
         self._costs: dict[Any, int] = {}  # Token -> cost, for operations above SMALL_BYTES.
-        self._waiting: deque[Waiter] = deque()
-        self.is_closed = False
+        self._line = Line(lambda: self.count, self._is_saturated)
+        self._waiting = self._line.waiters
+        self._turn_count = 0
+        self._large_count = 0
+        self._large_line = Line(lambda: self._large_count, lambda: True)
         self._error: type[QuorumCacheError] = Misuse
         self._detail = ""
-        #: The fraction of both limits that applies. It is adjusted after each turn, while operations wait. A turn ends
-        #: when as many operations have ended as were in flight at its start.
-        self._share = 1.0
-        self._count_max, self._cost_bytes_max = COUNT_MAX, COST_BYTES_MAX
-        self._turn_left = 0
-        self._turn_began_s = 0.0
-
-    @property
-    def count(self) -> int:
-        """The number of operations in flight."""
-        return self._count
+        self._resize(COUNT_IDLE)
 
     @property
     def waiting_count(self) -> int:
         """The number of calls that wait for a place."""
-        return len(self._waiting)
+        return len(self._waiting) + len(self._large_line.waiters)
+
+    @property
+    def refused_count(self) -> int:
+        """The number of calls that were refused because of overload."""
+        return self._line.refused_count + self._large_line.refused_count
+
+    @property
+    def used(self) -> int:
+        """The places in use. Costly operations count as several."""
+        return max(self.count, self._cost_bytes * COUNT_MAX // COST_BYTES_MAX)
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether requests queue at the nodes, or the client refuses calls."""
+        return self.delay_s > BUSY_S or self._line.is_overloaded
+
+    # --- the size ---
+
+    def fit(self, delay_s: float, used: int) -> None:
+        """Take a measurement: a request has queued for `delay_s`, while `used` places were in use."""
+        self.delay_s = delay_s
+        if self.is_busy:
+            factor = DELAY_S_GOAL / max(delay_s, DELAY_S_GOAL / 2)
+            self._resize(max(COUNT_MIN, round(used * factor) + COUNT_SPARE))
+        else:
+            self._resize(max(COUNT_IDLE, 4 * used))
+        self.leave(0)
+
+    def _resize(self, size: int) -> None:
+        self.size = min(size, COUNT_MAX)
+        self._cost_bytes_max = COST_BYTES_MAX * self.size // COUNT_MAX
 
     def _is_free(self) -> bool:
-        return self._count < self._count_max and self._cost_bytes < self._cost_bytes_max
+        return self.count < self.size and self._cost_bytes < self._cost_bytes_max
 
-    def _resize(self, share: float) -> None:
-        self._share = share
-        self._count_max, self._cost_bytes_max = math.ceil(COUNT_MAX * share), math.ceil(COST_BYTES_MAX * share)
+    def _is_saturated(self) -> bool:
+        return self.is_busy or len(self._waiting) > COUNT_MAX
+
+    # --- taking places ---
 
     def take(self) -> bool:
-        """Take a place. False if none is free, or if others wait for one: then await `wait` instead."""
-        if self._waiting or self._count >= self._count_max or self._cost_bytes >= self._cost_bytes_max:
+        """Take a place. False if none is free, or if others wait for one: then call `line_up` or `wait` instead."""
+        if self._waiting or self.count >= self.size or self._cost_bytes >= self._cost_bytes_max:
             return False
-        self._count += 1
+        self.count += 1
         return True
 
     def take_all(self, count: int, cost_bytes: int) -> bool:
@@ -85,83 +114,124 @@ class Window:
 
         Operations without a cost, such as reads, need only free places. They may pass operations that wait in line.
         """
-        if self._count + count > self._count_max:
+        if self.count + count > self.size:
             return False
-        if cost_bytes and (
-            (self._cost_bytes + cost_bytes > COST_BYTES_MAX and count > 1) or not self._is_free() or self._waiting
-        ):
-            return False
-        self._count += count
+        if cost_bytes:
+            is_too_costly = self._cost_bytes + cost_bytes > self._cost_bytes_max and count > 1
+            if is_too_costly or self._waiting or not self._is_free():
+                return False
+        self.count += count
         return True
 
     def enter(self, count: int) -> None:
         """Take `count` places, whether they are free or not."""
-        self._count += count
+        self.count += count
+
+    def line_up(self, waiter: Waiter) -> None:
+        """Give `waiter` its places: at once if they are free, and otherwise when it is its turn."""
+        if self.is_closed:
+            waiter.close(self._error(self._detail))
+            return
+        while not waiter.done():
+            if not self.take():
+                self._line.join(waiter)
+                return
+            waiter.begin()
 
     async def wait(self) -> None:
         """Wait in line for a place, and take it. Raises Misuse if the client is closed first."""
-        place: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._waiting.append(place)
-        try:
-            await place
-        except asyncio.CancelledError:
-            if not place.cancelled():
-                self.leave(1)  # The place was granted in the same turn of the loop.
-            raise
-        if self.is_closed:
-            raise self._error(self._detail)
-
-    def line_up(self, waiter: Waiter) -> None:
-        """Give `waiter` a place: at once if one is free, and otherwise when it is its turn."""
-        if self.take():
-            waiter.set_result(None)
-        else:
-            self._waiting.append(waiter)
+        self.line_up(ticket := Ticket(may_refuse=False))
+        await self._redeem(ticket, self.leave)
 
     def weigh(self, token: Any, cost_bytes: int) -> None:
         """Count `cost_bytes` against the limit until the operation of `token` ends."""
         if cost_bytes > SMALL_BYTES:
-            self._costs[token] = cost_bytes
+            self._costs[token] = self._costs.get(token, 0) + cost_bytes
             self._cost_bytes += cost_bytes
 
-    def leave(self, count: int) -> None:
-        """Give back places of operations that ended, or that were combined with another."""
-        self._count -= count
-        while self._waiting and self._is_free():
-            place = self._waiting.popleft()
-            if not place.done():
-                self._count += 1
-                place.set_result(None)
+    def turns_away(self, count: int) -> bool:
+        """Return whether a gateway has to refuse `count` commands that came together. If so, call `note_refusal`.
+
+        Pipelines are refused first, so that a connection which waits for each reply still gets through.
+        """
+        if not self._waiting:
+            return False
+        is_long = count > 1 and self._line.is_overloaded and len(self._waiting) > self.count
+        return is_long or (self._line.wait_s > GATEWAY_WAIT_S_MAX and self._is_saturated())
+
+    def note_refusal(self) -> None:
+        """Count a command that a gateway has refused."""
+        self._line.note_overload(1)
+
+    @asynccontextmanager
+    async def large_call(self) -> AsyncIterator[None]:
+        """Run the steps of a large value. Raises Unavailable under overload, but only before the first step.
+
+        These calls have a line of their own, because their first step is cheap: the window would let too many begin.
+        """
+        if has_begun.get():
+            yield
+            return
+        self._large_line.join(ticket := Ticket(may_refuse=True))
+        self._leave_large(0)
+        await self._redeem(ticket, self._leave_large)
+        try:
+            with unrefused():
+                yield
+        finally:
+            self._leave_large(1)
+
+    async def _redeem(self, ticket: Ticket, leave: Callable[[int], None]) -> None:
+        try:
+            error = await ticket.future
+        except asyncio.CancelledError:
+            leave(ticket.has_place)  # The place may have been granted in the same turn of the loop.
+            raise
+        if error is not None or self.is_closed:
+            raise error or self._error(self._detail)
+
+    # --- giving places back ---
 
     def end(self, done: Collection[tuple[Any, object]]) -> None:
         """Give back the places of operations that ended: pairs of token and outcome."""
         if self._costs:
             for token, _ in done:
                 self._cost_bytes -= self._costs.pop(token, 0)
-        if self._waiting:
-            self._measure(len(done))
-        else:
-            self._turn_left = 0
         self.leave(len(done))
 
-    def _measure(self, ended: int) -> None:
-        """Shrink or grow the window, depending on how long a turn takes (see `_share`)."""
-        now_s = time.monotonic()
-        if self._turn_left > 0:
-            self._turn_left -= ended
-            if self._turn_left > 0:
-                return
-            took_s = now_s - self._turn_began_s
-            if took_s > TURN_S_MAX:
-                self._resize(max(SHARE_MIN, self._share * TURN_S_MAX / took_s))
-            elif took_s < TURN_S_MAX / 4:
-                self._resize(min(1.0, 2 * self._share))
-        self._turn_left, self._turn_began_s = self._count - ended, now_s
+    def leave(self, count: int) -> None:
+        """Give back places of operations that ended, or that were combined with another."""
+        self.count -= count
+        waiting = self._waiting
+        while waiting and self._is_free():
+            waiter = waiting[0][1]
+            if not waiter.done():
+                self.count += 1
+                self._turn_count += 1
+                waiter.begin()
+            if waiter.done() or self._turn_count >= max(self.size, TURN_MIN):
+                self._turn_count = 0
+                waiting.popleft()
+                if not waiter.done():
+                    self._line.join(waiter)
+
+    def _leave_large(self, count: int) -> None:
+        self._large_count -= count
+        waiting = self._large_line.waiters
+        while waiting and self._large_count < (LARGE_CALLS_BUSY if self.is_busy else LARGE_CALLS_IDLE):
+            if not (ticket := waiting.popleft()[1]).done():
+                self._large_count += 1
+                ticket.begin()
+
+    def stop(self) -> None:
+        """Cancel all timers."""
+        self._line.stop()
+        self._large_line.stop()
 
     def close(self, error: type[QuorumCacheError] = Misuse, detail: str = "this client is closed") -> None:
-        """End the wait of all operations. `wait` raises `error` with the text `detail`."""
+        """End the wait of all calls. They raise `error` with the text `detail`."""
         self.is_closed, self._error, self._detail = True, error, detail
-        while self._waiting:
-            place = self._waiting.popleft()
-            if not place.done():
-                place.set_result(None)
+        for waiting in (self._waiting, self._large_line.waiters):
+            while waiting:
+                if not (waiter := waiting.popleft()[1]).done():
+                    waiter.close(error(detail))

@@ -103,6 +103,7 @@ class Witness:
         statistics, before = self._statistics, self._totals[0]
         counts = Counter(statistics.outcomes)
         counts["operations"] = counts.total()
+        counts["overloaded"] = statistics.refused_count
         counts.update({name: core.counts[name] for name in ("reads_fast", "reads_settled")})
         # The histograms' last bucket has no upper bound, so report one minute as its bound.
         bounds_us = [*(round(bound_s * 1e6) for bound_s in BOUNDS_S), MINUTE_US]

@@ -15,6 +15,7 @@ from typing import Any, Final
 from quorumcache.core.client.outcome import Found
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.pipeline import ReadSlot, run_pipeline
+from quorumcache.driver.runtime.line import unrefused
 from quorumcache.errors import QuorumCacheError
 from quorumcache.redis_store.database import Database
 from quorumcache.redis_store.errors import Fault
@@ -221,7 +222,8 @@ class Executor:
         if self._is_stopped:
             work.close()
             return
-        task = self._loop.create_task(work)
+        with unrefused():  # A gateway refuses commands before they become jobs.
+            task = self._loop.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 

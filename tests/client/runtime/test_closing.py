@@ -92,7 +92,7 @@ async def test_closing_ends_operations_that_wait_in_line_without_a_task(client: 
     space, ended = client._operations, asyncio.get_running_loop().create_future()
     await client.get("connected")
     line_up_pipeline(space, [ReadSlot(space.slot(str(i))) for i in range(2 * window.COUNT_MAX)], ended)
-    assert space.engine.window.waiting_count == window.COUNT_MAX
+    assert space.engine.window.waiting_count == 1
     await client.close()
     assert ended.result()[-1] == CLOSED
 

@@ -1,6 +1,6 @@
 """Operations that come while a batch is under way are sent together when the batch has ended, or a moment later.
 
-An operation that is alone does not wait, and a full batch never waits.
+An operation that is alone does not wait, and a full batch waits only for busy nodes.
 """
 
 from __future__ import annotations
@@ -13,7 +13,8 @@ import pytest
 
 from quorumcache.client import Client
 from quorumcache.core.client.operation import Operation
-from quorumcache.driver.runtime.pacing import FULL_BATCH, GATHER_TURNS, RETURNING_MIN, Pace
+from quorumcache.driver.runtime.pacing import FULL_BATCH, GATHER_TURNS, HOLD_S_MAX, RETURNING_MIN, Pace
+from quorumcache.driver.runtime.window import DELAY_S_GOAL, Window
 
 
 class _Timer:
@@ -58,13 +59,16 @@ class _Paced:
     def __init__(self, hold_s: float = 0.001) -> None:
         self.loop = _Loop()
         self.wakes = 0
-        self.pace = Pace(cast(asyncio.AbstractEventLoop, self.loop), hold_s, self._wake)
+        self.window = Window()
+        self.pace = Pace(cast(asyncio.AbstractEventLoop, self.loop), hold_s, self._wake, self.window, rounds=1)
 
     def next_wait_s(self) -> float:
         """Send a batch, and return how long the next operation waits for it at most."""
         self.pace.sent([_Batch()])
-        assert self.pace.holds(1)
-        return self.loop.timers[0].at_s - self.loop.now_s
+        began_s = self.loop.now_s
+        while self.pace.holds(1):
+            self.loop.go_on(self.loop.timers[-1].at_s - self.loop.now_s)
+        return self.loop.now_s - began_s
 
     def _wake(self) -> None:
         self.wakes += 1
@@ -130,23 +134,22 @@ def test_the_wait_ends_a_fixed_time_after_the_previous_batch_was_sent() -> None:
     assert not paced.pace.holds(1), "a later operation must not wait at all"
 
 
-@pytest.mark.parametrize(
-    ("durations_s", "held_s"),
-    [
-        pytest.param([0.080] * 60, 0.001, id="far and idle"),
-        pytest.param([0.001] + [0.004] * 60, 0.007, id="busy"),
-        pytest.param([0.001] + [0.500] * 60, 0.015, id="overloaded"),
-        pytest.param([0.001] + [0.004] * 60 + [0.001] * 60, 0.001, id="idle again"),
-    ],
-)
-def test_the_wait_follows_the_load_of_the_nodes_and_not_their_distance(durations_s: list[float], held_s: float) -> None:
+@pytest.mark.parametrize(("delay_s", "held_s"), [(0, 0.001), (0.003, 0.007), (0.5, 1.001), (60, HOLD_S_MAX)])
+def test_the_wait_grows_with_the_delay_at_the_nodes(delay_s: float, held_s: float) -> None:
     paced = _Paced()
-    for duration_s in durations_s:
-        paced.pace.sent([batch := _Batch()])
-        paced.loop.go_on(duration_s)
-        batch.finished = True
-        paced.pace.release()
+    paced.window.fit(delay_s, 1)
     assert paced.next_wait_s() == pytest.approx(held_s, rel=0.01)
+
+
+def test_a_slow_key_holds_nobody_once_the_nodes_are_quick_again() -> None:
+    paced = _Paced()
+    paced.window.fit(1.0, 1)
+    paced.pace.sent([_Batch()])
+    assert paced.pace.holds(1)
+    paced.window.fit(0.0, 1)
+    paced.loop.go_on(0.1)
+    assert paced.wakes == 1
+    assert not paced.pace.holds(1)
 
 
 @pytest.mark.parametrize("slow", range(3))
@@ -160,35 +163,13 @@ def test_operations_wait_for_the_batches_of_all_groups(slow: int) -> None:
     assert not paced.pace.holds(1)
 
 
-def test_one_slow_group_does_not_prolong_the_wait() -> None:
-    paced = _Paced()
-    for slow_s in [0.0] + [0.1] * 30:
-        paced.pace.sent(batches := [_Batch(), _Batch()])
-        for batch, duration_s in zip(batches, (0.002, slow_s), strict=True):
-            paced.loop.go_on(duration_s)
-            batch.finished = True
-            paced.pace.release()
-    assert paced.next_wait_s() == pytest.approx(0.001, rel=0.01)
-
-
-def test_a_batch_that_ends_before_it_is_sent_does_not_count_as_the_fastest() -> None:
-    """Otherwise the distance of the nodes would look like load from then on."""
-    paced = _Paced()
-    for duration_s in [0.0] + [0.080] * 30:
-        batch = _Batch()
-        batch.finished = not duration_s
-        paced.pace.sent([batch])
-        paced.loop.go_on(duration_s)
-        batch.finished = True
-        paced.pace.release()
-    assert paced.next_wait_s() == pytest.approx(0.001, rel=0.01)
-
-
-def test_a_full_batch_does_not_wait() -> None:
+def test_a_full_batch_waits_only_for_busy_nodes() -> None:
     paced = _Paced()
     paced.pace.sent([_Batch()])
     assert paced.pace.holds(FULL_BATCH - 1)
     assert not paced.pace.holds(FULL_BATCH)
+    paced.window.fit(DELAY_S_GOAL, 1)
+    assert paced.pace.holds(FULL_BATCH)
 
 
 @pytest.mark.parametrize("has_ended", [False, True], ids=["during the batch", "just after it"])

@@ -85,30 +85,18 @@ async def test_nobody_waits_for_a_client_that_is_closed() -> None:
         await waiting
 
 
-async def test_the_window_shrinks_while_nodes_are_busy(monkeypatch: pytest.MonkeyPatch) -> None:
-    now_s = 0.0
-    monkeypatch.setattr(window, "COUNT_MAX", 100)
-    monkeypatch.setattr(window.time, "monotonic", lambda: now_s)
-    here = Window()
-    under_way = 0
-
-    def fill() -> None:
-        nonlocal under_way
-        while here.take():
-            under_way += 1
-
-    fill()
-    assert under_way == 100
-    waiting = [asyncio.create_task(here.wait()) for _ in range(5000)]
-    await asyncio.sleep(0)
-    most: list[int] = []
-    for turn_s in (4.0,) * 4 + (0.1,) * 8:
-        for _ in range(4):
-            now_s += turn_s / 4
-            here.end([("token", None)] * max(1, here._count // 4))
-        most.append(here._count)
-    assert min(most) < 30
-    assert most[-1] == 100
-    for task in waiting:
-        task.cancel()
-    await asyncio.gather(*waiting, return_exceptions=True)
+@pytest.mark.parametrize("clients", [1, 8, 64])
+def test_windows_settle_at_equal_sizes_near_the_goal(clients: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(window, "COUNT_MAX", 1024)
+    windows, delay_s = [Window() for _ in range(clients)], 0.0
+    windows[0].fit(60.0, 1)
+    assert windows[0].size == window.COUNT_MIN
+    for _ in range(300):
+        delay_s = sum(each.size for each in windows) / 3000
+        for each in windows:
+            each.fit(delay_s, each.size)
+    assert window.DELAY_S_GOAL <= delay_s < 1.5 * window.DELAY_S_GOAL
+    assert 2 * windows[0].size > windows[-1].size
+    for _ in range(2):
+        windows[0].fit(0.0, windows[0].size)
+    assert windows[0].size == 1024

@@ -17,7 +17,7 @@ from redis.exceptions import WatchError
 from quorumcache.client import Client
 from quorumcache.core.config import Limits, NamespaceInfo
 from quorumcache.core.model import PUT
-from quorumcache.driver.runtime.window import EXACT_BYTES
+from quorumcache.driver.runtime.window import COUNT_MAX, EXACT_BYTES
 from quorumcache.gateway.redis import RedisGateway, Settings
 from quorumcache.redis_store.database import Database, DatabaseNames
 from quorumcache.redis_store.executor import batch, executor, priority, turns
@@ -286,12 +286,11 @@ async def test_a_full_window_causes_no_second_read_of_the_key(
 def without_room(client: Client) -> Iterator[None]:
     """Make all operations of `client` wait for its window."""
     window = client._operations.engine.window
-    window._count_max = 0
+    window.enter(COUNT_MAX)
     try:
         yield
     finally:
-        window._resize(1.0)
-        window.leave(0)
+        window.leave(COUNT_MAX)
 
 
 async def test_commands_wait_for_the_window_without_a_task_each(two: Two, client: Client) -> None:
@@ -308,7 +307,7 @@ async def test_a_command_with_many_pages_does_not_wait_for_the_whole_line_at_eac
 ) -> None:
     window, rounds = client._operations.engine.window, Counter[int]()
     monkeypatch.setattr(window, "_cost_bytes_max", 4 * EXACT_BYTES)
-    monkeypatch.setattr(window, "_measure", lambda ended: None)
+    monkeypatch.setattr(window, "fit", lambda delay_s, used: None)
     pushing = asyncio.create_task(two.a.rpush("many pages", *[bytes(5000)] * 60))
 
     async def keep_the_line_full(number: int) -> None:

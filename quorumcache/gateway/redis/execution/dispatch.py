@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Callable, Iterator
 from typing import Any, Final, NamedTuple
 
+from quorumcache.driver.runtime.line import OVERLOADED
 from quorumcache.errors import QuorumCacheError
 from quorumcache.gateway.redis.execution.jobs import (
     REPLIES_BYTES_MAX,
@@ -99,12 +100,17 @@ class Dispatch:
         names = [""] * len(replies)
         together: list[Numbered] = []
         their_way = None
+        window = session.gateway.operations.engine.window
+        is_overloaded = self._queues and window.turns_away(len(replies))
         for number, arguments in enumerate(self._requests):
             if session.is_ending:
                 del replies[number:], self._resp3[number:]
                 break
             self._resp3[number] = session.resp3
             command = _checked(session, arguments, self._queues)
+            if is_overloaded and isinstance(command, Command) and _needs_nodes(command):
+                window.note_refusal()
+                command = _refused(session, command, Fault(f"UNAVAILABLE {OVERLOADED}"))
             if isinstance(command, Fault | str):
                 replies[number] = command
                 if isinstance(command, Fault) and (known := find(arguments[0])) is not None:
@@ -197,6 +203,12 @@ async def run_queue(session: Session, queue: list[list[bytes]]) -> list[Any]:
     finally:
         dispatch.stop()
     return dispatch.replies
+
+
+def _needs_nodes(command: Command) -> bool:
+    """Return whether overload may refuse a command. WATCH is exempt: an EXEC behind it would run without its check."""
+    uses_keys = "write" in command.flags or "readonly" in command.flags
+    return uses_keys or command.name in ("exec", "eval", "evalsha", "fcall")
 
 
 def _way_of(call: Call) -> str | None:

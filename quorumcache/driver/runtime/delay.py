@@ -1,0 +1,100 @@
+"""Measures how long a client's requests queue at the nodes: the only signal of the control of load (§14b).
+
+It times requests and not operations, so a key that needs many rounds is no load. It has no clock and does no IO.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from quorumcache.core.messages import HELD_IDS, Request
+
+#: A round trip of up to this many times the node's shortest one counts as distance, but at most `DISTANCE_S_MAX`.
+JITTER: Final = 1.5
+DISTANCE_S_MAX: Final = 0.4
+#: The shortest round trip is assumed to grow by this much in each second, because routes change.
+DRIFT_S: Final = 0.002
+#: An answer that takes longer is not measured.
+TIMED_S_MAX: Final = 30.0
+
+
+class _Round:
+    """A request that too few nodes have answered."""
+
+    __slots__ = ("answered", "places", "sent_s", "silent")
+
+    def __init__(self, nodes: tuple[int, ...], places: int, sent_s: float) -> None:
+        self.silent = set(nodes)
+        self.answered: list[int] = []
+        self.places = places
+        self.sent_s = sent_s
+
+
+class Delay:
+    """The queueing delay in the busiest group. In each group, the `f` slowest nodes do not count."""
+
+    def __init__(self, f: int) -> None:
+        #: The latest measurement: the delay, and the places in use when its request was sent.
+        self.seconds = 0.0
+        self.places = 0
+        self.measured_s = 0.0
+        self._f = f
+        self._rounds: dict[int, _Round] = {}
+        self._shortest_s: dict[int, float] = {}
+        self._connected_s: dict[int, float] = {}
+        #: The nodes that the latest measurement has waited for.
+        self._slow: set[int] = set()
+
+    @property
+    def is_measuring(self) -> bool:
+        """Whether a timed request waits for answers."""
+        return bool(self._rounds)
+
+    def sent(self, outbox: Iterable[tuple[tuple[int, ...], Request]], places: int, now_s: float) -> None:
+        """Start to time the requests that go to a quorum. A request that is sent again keeps its first time."""
+        asked: dict[int, tuple[int, ...]] = {}
+        for nodes, request in outbox:
+            asked[request.id] = asked.get(request.id, ()) + nodes
+        for request_id, nodes in asked.items():
+            may_be_held = request_id >= HELD_IDS
+            if len(nodes) > 2 * self._f and not may_be_held and request_id not in self._rounds:
+                self._rounds[request_id] = _Round(nodes, places, now_s)
+
+    def heard(self, node: int, request_id: int, now_s: float) -> bool:
+        """Take an answer, and return whether there is a new measurement."""
+        timed = self._rounds.get(request_id)
+        if timed is None or node not in timed.silent:
+            return False
+        took_s = now_s - timed.sent_s
+        if took_s < self._shortest_s.setdefault(node, took_s):
+            self._shortest_s[node] = took_s
+        timed.silent.remove(node)
+        timed.answered.append(node)
+        if not self._has_enough_answers(timed):
+            return False
+        del self._rounds[request_id]
+        if timed.sent_s < self._connected_s.get(node, 0.0):
+            return False
+        seconds = max(0.0, took_s - self._distance_s(timed.answered))
+        is_of_quicker_group = seconds < self.seconds and self._slow.isdisjoint(timed.answered)
+        if is_of_quicker_group and now_s < self.measured_s + 2 * self.seconds:
+            return False
+        self.seconds, self.places, self.measured_s, self._slow = seconds, timed.places, now_s, timed.silent | {node}
+        return True
+
+    def reconnected(self, node: int, now_s: float) -> None:
+        """Note a new session with `node`. The time without one was an outage, and no load."""
+        self._connected_s[node] = now_s
+
+    def tick(self, now_s: float) -> None:
+        """Forget old requests and old distances. Call this once a second."""
+        self._rounds = {i: each for i, each in self._rounds.items() if now_s - each.sent_s < TIMED_S_MAX}
+        self._shortest_s = {node: each_s + DRIFT_S for node, each_s in self._shortest_s.items()}
+
+    def _has_enough_answers(self, timed: _Round) -> bool:
+        return len(timed.silent) <= self._f or len(timed.answered) > 2 * self._f
+
+    def _distance_s(self, nodes: list[int]) -> float:
+        # Take the farthest node, or a near liar could pass off another node's distance as its own delay.
+        return min(JITTER * max(map(self._shortest_s.__getitem__, nodes)), DISTANCE_S_MAX)

@@ -1,0 +1,157 @@
+"""The calls that wait for a place in a client's window, and the rule for refusing them (§14b).
+
+A long line alone is no overload: a program may start 100,000 calls at once, and wait for all of them. The client is
+overloaded if its line is slow and still grows.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections import deque
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from contextvars import Context, ContextVar
+from typing import Final, Protocol
+
+from quorumcache.errors import QuorumCacheError, Unavailable
+
+#: A line is slow if its first call has waited for this long. Under overload, a call that waits longer is refused.
+WAIT_S_MAX: Final = 0.5
+#: A slow line means overload when it has grown by this factor, and by `GROWTH_MIN` more calls.
+GROWTH: Final = 1.25
+GROWTH_MIN: Final = 2
+#: The overload is over when no call was refused for this long.
+CALM_S: Final = 2.0
+LOOK_S: Final = 0.1
+
+OVERLOADED: Final = (
+    "nothing was sent, because the cluster is overloaded: calls come faster than they end. Try again after a pause. "
+    "If this lasts, call less often, let many callers share one client, or give nodes and clients more processors"
+)
+
+#: Whether the running task continues a call that has begun.
+has_begun: Final = ContextVar("has_begun", default=False)
+
+
+@contextmanager
+def unrefused() -> Iterator[None]:
+    """Let operations wait for their places even under overload. Refusing them would waste work that is done."""
+    token = has_begun.set(True)
+    try:
+        yield
+    finally:
+        has_begun.reset(token)
+
+
+class Waiter(Protocol):
+    """A call in the line. None of its methods may raise."""
+
+    may_refuse: bool
+
+    def done(self) -> bool:
+        """Return whether the call needs no further place, or its caller has left."""
+
+    def begin(self) -> None:
+        """Begin the next operation, for which a place has been taken."""
+
+    def refuse(self) -> None:
+        """End the call because of overload."""
+
+    def close(self, error: QuorumCacheError) -> None:
+        """End the call, because the client is closed."""
+
+
+class Ticket:
+    """The `Waiter` of a task, which awaits `future` and then has one place."""
+
+    def __init__(self, *, may_refuse: bool) -> None:
+        self.may_refuse = may_refuse
+        self.has_place = False
+        self.future: asyncio.Future[QuorumCacheError | None] = asyncio.get_running_loop().create_future()
+
+    def done(self) -> bool:
+        return self.future.done()
+
+    def begin(self) -> None:
+        self.has_place = True
+        self.future.set_result(None)
+
+    def refuse(self) -> None:
+        self.future.set_result(Unavailable(OVERLOADED))
+
+    def close(self, error: QuorumCacheError) -> None:
+        self.future.set_result(error)
+
+
+class Line:
+    """Waiters in order of arrival.
+
+    `in_flight()` returns the number of places in use. `is_saturated()` returns whether the line waits because of load,
+    and not because the nodes pause.
+    """
+
+    def __init__(self, in_flight: Callable[[], int], is_saturated: Callable[[], bool]) -> None:
+        #: Each waiter with the time of its arrival.
+        self.waiters: deque[tuple[float, Waiter]] = deque()
+        self.is_overloaded = False
+        self.refused_count = 0
+        self._in_flight = in_flight
+        self._is_saturated = is_saturated
+        self._calls_max = math.inf
+        self._calm_at_s = 0.0
+        self._timer: asyncio.TimerHandle | None = None
+
+    @property
+    def wait_s(self) -> float:
+        """How long the first call has waited."""
+        return asyncio.get_running_loop().time() - self.waiters[0][0] if self.waiters else 0.0
+
+    def join(self, waiter: Waiter) -> None:
+        """Put `waiter` at the end."""
+        self.waiters.append((asyncio.get_running_loop().time(), waiter))
+        if self._timer is None:
+            self._look_later()
+
+    def note_overload(self, refused_count: int) -> None:
+        """Count refused calls, and stay overloaded for `CALM_S`."""
+        self.refused_count += refused_count
+        self.is_overloaded, self._calm_at_s = True, asyncio.get_running_loop().time() + CALM_S
+
+    def stop(self) -> None:
+        """Cancel the timer."""
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def _look_later(self) -> None:
+        self._timer = asyncio.get_running_loop().call_later(LOOK_S, self._look, context=Context())
+
+    def _look(self) -> None:
+        waiters, now_s = self.waiters, asyncio.get_running_loop().time()
+        while waiters and waiters[0][1].done():
+            waiters.popleft()
+        if self.wait_s < WAIT_S_MAX:
+            self._calls_max = math.inf
+        elif len(waiters) > self._calls_max:
+            self.note_overload(0)
+        elif self._calls_max == math.inf and self._is_saturated():
+            self._calls_max = GROWTH * (len(waiters) + self._in_flight()) + GROWTH_MIN
+        if self.is_overloaded:
+            self._refuse_older(now_s - WAIT_S_MAX)
+            self.is_overloaded = now_s < self._calm_at_s
+        self._timer = None
+        if waiters or self.is_overloaded:
+            self._look_later()
+
+    def _refuse_older(self, time_s: float) -> None:
+        waiters, kept = self.waiters, []
+        while waiters and waiters[0][0] < time_s:
+            _, waiter = first = waiters.popleft()
+            if waiter.done():
+                continue
+            if waiter.may_refuse:
+                self.note_overload(1)
+                waiter.refuse()
+            else:
+                kept.append(first)
+        waiters.extendleft(reversed(kept))
