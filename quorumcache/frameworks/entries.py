@@ -31,6 +31,7 @@ from quorumcache.driver.namespace.lease import Lease, header_of
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.namespace.paging import is_root
 from quorumcache.driver.runtime.backoff import backoff_s
+from quorumcache.driver.runtime.line import unrefused
 from quorumcache.driver.runtime.outcomes import error_of
 from quorumcache.driver.values import envelope
 from quorumcache.driver.values.arguments import seconds_of
@@ -273,7 +274,8 @@ class Entries:
 
     async def _write_claimed(self, claim: Claim, header: bytes, made: Change, store: _Store) -> bool:
         try:
-            is_written = await store(claim, header, made)
+            with unrefused():
+                is_written = await store(claim, header, made)
         except (Unavailable, Misuse, PermissionDenied):
             claim.is_writing = False
             raise

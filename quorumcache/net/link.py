@@ -98,6 +98,8 @@ class Link:
         self.protocols = range(0)
         #: The socket address of the node in the last session.
         self.peer: tuple[Any, ...] = ()
+        #: How long the node took to answer the hello of that session.
+        self.hello_s = 0.0
         self.sent_count = 0
         self.dropped_count = 0
         self._configuration = configuration
@@ -392,7 +394,8 @@ class Link:
         self._waiting.update(request_id for request_id, _ in again)
         self._backlog_bytes += sum(len(encoded) for _, encoded in again)
         # The welcome may have waited, as during a pause of this process. Our own clock says best for how long.
-        age_us = min(time.time_ns() // 1000 - answer.clock_us, round((time.monotonic() - session.asked_s) * 1e6))
+        self.hello_s = time.monotonic() - session.asked_s
+        age_us = min(time.time_ns() // 1000 - answer.clock_us, round(self.hello_s * 1e6))
         self._on_change(self.node.index, True, answer.clock_us + max(0, age_us))
         if websocket._conn is not None and websocket._conn.protocol is not None:
             # A part of a large message ends the silence too. aiohttp has no public way to see such a part.

@@ -58,6 +58,14 @@ def test_the_last_latency_bucket_is_shown_as_more_than_five_seconds(bound_us: in
     assert "60,000" not in page
 
 
+def test_overloaded_nodes_and_clients_are_shown_with_what_helps() -> None:
+    assert "overloaded" not in _page(_found())
+    page = _page(_found(signed_claim("w1", None, counts={"overloaded": 1200}), first=WELL | {"delay_s": 0.3}))
+    assert "n0: overloaded" in page
+    assert "1,200 refused calls" in page
+    assert page.count("Call less often") == 2
+
+
 def test_counts_survive_a_node_restart_and_samples_are_kept_for_an_hour() -> None:
     history = History()
     for time_s, evicted in ((0, 500), (30, 520), (60, 3), (95, 4)):

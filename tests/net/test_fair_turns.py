@@ -10,7 +10,16 @@ import asyncio
 import pytest
 
 from quorumcache.net.admission import Admission
-from quorumcache.net.fair_turns import BURST_NS, LIGHT_NS, LIGHT_PART, REST_FACTOR, REST_NS_MAX, Shares, Turns
+from quorumcache.net.fair_turns import (
+    BURST_NS,
+    LIGHT_NS,
+    LIGHT_PART,
+    OVERDUE_NS,
+    REST_FACTOR,
+    REST_NS_MAX,
+    Shares,
+    Turns,
+)
 
 
 async def test_a_key_that_used_its_turn_waits_and_others_do_not() -> None:
@@ -33,6 +42,19 @@ async def test_a_key_that_used_its_turn_waits_and_others_do_not() -> None:
     assert turns.waited_counts == {b"a": 3}
     await asyncio.sleep(0)
     assert turns.wait(b"a") is None
+
+
+@pytest.mark.parametrize("waited_ns", [OVERDUE_NS, OVERDUE_NS + 1])
+async def test_a_node_does_not_idle_for_a_light_key_while_a_crowd_queues(waited_ns: int) -> None:
+    now_ns = 0
+    turns = Turns(clock_ns=lambda: now_ns)
+    turns.used(b"crowd", REST_NS_MAX)
+    assert turns.wait(b"health check") is None
+    first, _ = turns.wait(b"crowd"), turns.wait(b"crowd")
+    now_ns = waited_ns
+    await asyncio.sleep(0)
+    assert first is not None
+    assert first.done() == (waited_ns > OVERDUE_NS)
 
 
 async def test_more_sessions_give_a_key_no_extra_time() -> None:

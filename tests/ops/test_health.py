@@ -99,6 +99,13 @@ def test_a_node_that_its_peers_cannot_reach_counts_as_failed() -> None:
     assert not judge(FOUR, restarted).problems
 
 
+def test_an_overloaded_node_is_named_with_a_remedy_but_has_not_failed() -> None:
+    health = judge(FOUR, _healthy(delay_s=0.01)[:3] + _healthy(delay_s=0.3)[3:])
+    assert [(x.node, x.state) for x in health.notes] == [("n3", "overloaded")]
+    assert "share one client" in health.notes[0].remedy
+    assert health.failures_left == 1
+
+
 def test_failed_operations_of_clients_are_counted_but_change_no_verdict() -> None:
     four, counts = configuration_of(), {"unavailable": 7, "unknown": 2, "found": 90}
     old = signed_claim("w2", at_us=START_US - 60_000_000, counts=counts)

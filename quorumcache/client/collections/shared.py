@@ -29,6 +29,7 @@ from quorumcache.core.model import (
 )
 from quorumcache.core.types.base import FieldEntry, field_name, field_of, field_slot, generation_of, name_field
 from quorumcache.driver.runtime.engine import now_us
+from quorumcache.driver.runtime.line import unrefused
 from quorumcache.driver.values.arguments import integer_of
 from quorumcache.errors import OutcomeUnknown, QuorumCacheError, Unavailable
 from quorumcache.redis_store.collection import RedisCollection
@@ -171,9 +172,15 @@ class SharedHandle(Handle):
         """Make a write where the key lives."""
         if (root_slot := self._root_slot()) is None:
             return await write.in_fields()
-        began_us, outcomes = now_us(), list[Outcome]()
-        done: list[Outcome] = [Written(b"")] * len(write.changes or [None])
+        began_us = now_us()
         root = await self._read_root(root_slot, with_base=write.changes is not None)
+        with unrefused():
+            return await self._follow_from(write, root_slot, root, began_us)
+
+    async def _follow_from(self, write: _Write, root_slot: bytes, root: Found | Missed, began_us: int) -> list[Outcome]:
+        """Go on with `_follow`, which began at `began_us` and has read `root`."""
+        outcomes = list[Outcome]()
+        done: list[Outcome] = [Written(b"")] * len(write.changes or [None])
         try:
             for _ in range(_ATTEMPTS_MAX):
                 if self._is_root(root):

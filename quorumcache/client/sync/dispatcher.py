@@ -73,7 +73,7 @@ class Dispatcher:
             callers.append(None)
             # An operation or a loader in the loop has to know of this call: a write may have to wait behind an earlier
             # write whose caller has left, or overtake the loader.
-            if len(callers) == 1 and not main.window.count and not main.loads and not main.core.transactions.releasing:
+            if len(callers) == 1 and main.window.is_idle and not main.loads and not main.core.transactions.releasing:
                 driver = keeper.driver
                 if driver is None:
                     keeper.note_lone_call(main)

@@ -28,7 +28,6 @@ from quorumcache.driver.runtime.backoff import backoff_s
 from quorumcache.driver.runtime.bulk import Begin, run_many
 from quorumcache.driver.runtime.connection import Connection
 from quorumcache.driver.runtime.engine import Engine, Token
-from quorumcache.driver.runtime.line import has_begun
 from quorumcache.errors import DeadlineExceeded
 from quorumcache.net.link import printable
 
@@ -83,7 +82,7 @@ class DirectRunner:
         may_pass_writes = not is_write and not engine.window.is_busy
         if engine.window.take() or (may_pass_writes and engine.window.take_all(1, 0)):
             return await engine.start(begin)
-        return (await run_many(engine, lambda token, _: begin(token), (0,), [None], may_refuse=not has_begun.get()))[0]
+        return (await run_many(engine, lambda token, _: begin(token), (0,), [None], may_refuse=True))[0]
 
     async def many(self, count: int, begin: Begin, *, is_write: bool) -> list[Outcome]:
         return await self.some(begin, range(count), [None] * count)
@@ -92,7 +91,7 @@ class DirectRunner:
 
     async def some(self, begin: Begin, indexes: Sequence[int], outcomes: list[Any]) -> list[Outcome]:
         """Connect, and do `run_many`."""
-        return await run_many(await self.open(), begin, indexes, outcomes, may_refuse=not has_begun.get())
+        return await run_many(await self.open(), begin, indexes, outcomes, may_refuse=True)
 
     def limit(self, seconds: float | None) -> AbstractAsyncContextManager[object]:
         """Return a context that raises TimeoutError if operations and pauses in it take longer than `seconds`."""

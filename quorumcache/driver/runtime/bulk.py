@@ -9,7 +9,7 @@ from typing import Any, Final, Protocol
 from quorumcache.core.client.failures import CLOSED
 from quorumcache.core.client.outcome import UNAVAILABLE, Failed, Outcome
 from quorumcache.driver.runtime.engine import Engine, Token
-from quorumcache.driver.runtime.line import OVERLOADED
+from quorumcache.driver.runtime.line import OVERLOADED, has_begun
 
 #: The outcome of an operation that had not begun when its caller stopped waiting.
 NOT_BEGUN: Final = Failed(UNAVAILABLE, "nothing was sent: the time for the whole call was over first")
@@ -138,13 +138,14 @@ async def run_many(
     """Run the operations with these `indexes`, each as soon as the window has room for it. Return `outcomes`.
 
     Each operation stores its outcome at its index, so a caller that stops waiting sees which ones ended. With
-    `may_refuse`, overload may fail all of them before the first begins. Raises Misuse if the client is closed.
+    `may_refuse`, overload may fail all of them before the first begins, unless the task is in `unrefused`. Raises
+    Misuse if the client is closed.
     """
     future: asyncio.Future[list[Outcome]] = engine.loop.create_future()
     many = Many(engine, future, len(indexes), outcomes)
-    waiter = InLine(engine, many, begin, indexes, future, may_refuse=may_refuse)
+    waiter = InLine(engine, many, begin, indexes, future, may_refuse=may_refuse and not has_begun.get())
     try:
-        engine.window.line_up(waiter)
+        engine.window.line_up(waiter, goes_first=may_refuse and has_begun.get())
         return await future
     except BaseException:
         engine.callers.pop(many, None)

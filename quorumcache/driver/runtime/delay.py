@@ -76,15 +76,16 @@ class Delay:
         del self._rounds[request_id]
         if timed.sent_s < self._connected_s.get(node, 0.0):
             return False
-        seconds = max(0.0, took_s - self._distance_s(timed.answered))
+        seconds = max(0.0, took_s - self._distance_s([*timed.answered, *timed.silent]))
         is_of_quicker_group = seconds < self.seconds and self._slow.isdisjoint(timed.answered)
         if is_of_quicker_group and now_s < self.measured_s + 2 * self.seconds:
             return False
         self.seconds, self.places, self.measured_s, self._slow = seconds, timed.places, now_s, timed.silent | {node}
         return True
 
-    def reconnected(self, node: int, now_s: float) -> None:
-        """Note a new session with `node`. The time without one was an outage, and no load."""
+    def connected(self, node: int, round_trip_s: float, now_s: float) -> None:
+        """Note a new session with `node`, and the round trip of its hello. The time without one was no load."""
+        self._shortest_s[node] = round_trip_s
         self._connected_s[node] = now_s
 
     def tick(self, now_s: float) -> None:
@@ -97,4 +98,4 @@ class Delay:
 
     def _distance_s(self, nodes: list[int]) -> float:
         # Take the farthest node, or a near liar could pass off another node's distance as its own delay.
-        return min(JITTER * max(map(self._shortest_s.__getitem__, nodes)), DISTANCE_S_MAX)
+        return min(JITTER * max([self._shortest_s.get(node, 0.0) for node in nodes]), DISTANCE_S_MAX)

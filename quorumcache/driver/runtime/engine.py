@@ -121,11 +121,11 @@ class Engine:
         self.loads: SingleFlight[bytes | None] = SingleFlight()
         #: Work in the background, which ends with the engine.
         self.chores: SingleFlight[None] = SingleFlight()
-        #: Each operation takes a place here before it begins.
-        self.window = Window()
-        self._delay = Delay(configuration.f)
         #: A token for each call that waits for the core. A bulk call has one for all its operations.
         self.callers: dict[Token, None] = {}
+        #: Each operation takes a place here before it begins.
+        self.window = Window(self.callers)
+        self._delay = Delay(configuration.f)
         #: The last exception of the core, and a timer that looks for callers which it may have lost.
         self._bug: Exception | None = None
         self._doubt: asyncio.TimerHandle | None = None
@@ -248,6 +248,8 @@ class Engine:
             self.links[info.index] = link
             self.core.reachable(info.index, link.up)
             self._note_protocol(info.index)
+            if link.up:
+                self._delay.connected(info.index, link.hello_s, now_us() / 1e6)
         for link in links.values():
             link.up = False  # The link must not report its end: its number may belong to another node.
             self._leaving.append(self.loop.create_task(link.stop(), name=f"leaving {link.node.name}"))
@@ -528,9 +530,9 @@ class Engine:
         delay.tick(now_s)
         if now_s - delay.measured_s < CLEAN_S:
             return
-        if not self.window.count:
+        if self.window.is_idle:
             self.window.fit(0.0, 0)
-        elif not delay.is_measuring:
+        elif self.window.count and not delay.is_measuring:
             self.ask_for_next_epoch(rounds=1)  # In mode primary, no other request goes to a quorum.
 
     # --- events from the links ---
@@ -552,7 +554,7 @@ class Engine:
         if up:
             self.core.clock.report(node, clock_us, now_us())
             self._note_protocol(node)
-            self._delay.reconnected(node, now_us() / 1e6)
+            self._delay.connected(node, self.links[node].hello_s, now_us() / 1e6)
         else:
             self._look_at_s = min(self._look_at_s, self.loop.time() + CLEAN_S)
         self.core.reachable(node, up)

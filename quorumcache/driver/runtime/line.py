@@ -18,12 +18,14 @@ from quorumcache.errors import QuorumCacheError, Unavailable
 
 #: A line is slow if its first call has waited for this long. Under overload, a call that waits longer is refused.
 WAIT_S_MAX: Final = 0.5
-#: A slow line means overload when it has grown by this factor, and by `GROWTH_MIN` more calls.
+#: A slow line means overload when the open calls have grown by this factor, and by `GROWTH_MIN` more.
 GROWTH: Final = 1.25
 GROWTH_MIN: Final = 2
 #: The overload is over when no call was refused for this long.
 CALM_S: Final = 2.0
 LOOK_S: Final = 0.1
+#: The speed of a line is measured over so many looks.
+_LOOKS_KEPT: Final = 20
 
 OVERLOADED: Final = (
     "nothing was sent, because the cluster is overloaded: calls come faster than they end. Try again after a pause. "
@@ -36,7 +38,7 @@ has_begun: Final = ContextVar("has_begun", default=False)
 
 @contextmanager
 def unrefused() -> Iterator[None]:
-    """Let operations wait for their places even under overload. Refusing them would waste work that is done."""
+    """Let operations go before new calls, and never refuse them. That would waste work that is done."""
     token = has_begun.set(True)
     try:
         yield
@@ -87,35 +89,52 @@ class Ticket:
 class Line:
     """Waiters in order of arrival.
 
-    `in_flight()` returns the number of places in use. `is_saturated()` returns whether the line waits because of load,
-    and not because the nodes pause.
+    `open_count()` returns the number of calls that run or wait. `is_saturated()` returns whether the line waits because
+    of load, and not because the nodes pause.
     """
 
-    def __init__(self, in_flight: Callable[[], int], is_saturated: Callable[[], bool]) -> None:
+    def __init__(self, open_count: Callable[[], int], is_saturated: Callable[[], bool]) -> None:
         #: Each waiter with the time of its arrival.
         self.waiters: deque[tuple[float, Waiter]] = deque()
         self.is_overloaded = False
         self.refused_count = 0
-        self._in_flight = in_flight
+        self._open_count = open_count
         self._is_saturated = is_saturated
-        self._calls_max = math.inf
+        self._served_count = 0
+        #: The time and `_served_count` at the last looks.
+        self._progress: deque[tuple[float, int]] = deque(maxlen=_LOOKS_KEPT)
+        self._recent_counts: deque[int] = deque(maxlen=round(WAIT_S_MAX / LOOK_S))
+        self._open_count_max = math.inf
         self._calm_at_s = 0.0
         self._timer: asyncio.TimerHandle | None = None
 
     @property
-    def wait_s(self) -> float:
-        """How long the first call has waited."""
-        return asyncio.get_running_loop().time() - self.waiters[0][0] if self.waiters else 0.0
+    def expected_wait_s(self) -> float:
+        """How long a further call would wait, at the line's recent speed. Running calls count as served."""
+        if not self.waiters:
+            return 0.0
+        since_s, before_count = self._progress[0]
+        served_count = max(self._served_count - before_count, self._open_count() - len(self.waiters), 1)
+        return len(self.waiters) / served_count * (asyncio.get_running_loop().time() - since_s)
 
     def join(self, waiter: Waiter) -> None:
         """Put `waiter` at the end."""
-        self.waiters.append((asyncio.get_running_loop().time(), waiter))
+        now_s = asyncio.get_running_loop().time()
+        if not self.waiters:
+            self._progress.clear()
+            self._progress.append((now_s, self._served_count))
+        self.waiters.append((now_s, waiter))
         if self._timer is None:
             self._look_later()
 
-    def note_overload(self, refused_count: int) -> None:
-        """Count refused calls, and stay overloaded for `CALM_S`."""
-        self.refused_count += refused_count
+    def pop(self) -> Waiter:
+        """Remove and return the first waiter, which has had its turn."""
+        self._served_count += 1
+        return self.waiters.popleft()[1]
+
+    def note_refusal(self) -> None:
+        """Count a refused call, and stay overloaded for `CALM_S`."""
+        self.refused_count += 1
         self.is_overloaded, self._calm_at_s = True, asyncio.get_running_loop().time() + CALM_S
 
     def stop(self) -> None:
@@ -130,13 +149,15 @@ class Line:
         waiters, now_s = self.waiters, asyncio.get_running_loop().time()
         while waiters and waiters[0][1].done():
             waiters.popleft()
-        if self.wait_s < WAIT_S_MAX:
-            self._calls_max = math.inf
-        elif len(waiters) > self._calls_max:
-            self.note_overload(0)
-        elif self._calls_max == math.inf and self._is_saturated():
-            self._calls_max = GROWTH * (len(waiters) + self._in_flight()) + GROWTH_MIN
-        if self.is_overloaded:
+        self._progress.append((now_s, self._served_count))
+        self._recent_counts.append(open_count := self._open_count())
+        is_slow = bool(waiters) and waiters[0][0] < now_s - WAIT_S_MAX
+        if not is_slow:
+            self._open_count_max = math.inf
+        elif self._open_count_max == math.inf and self._is_saturated():
+            # A single count could miss the callers that are between two calls.
+            self._open_count_max = GROWTH * max(self._recent_counts) + GROWTH_MIN
+        if self.is_overloaded or open_count > self._open_count_max:
             self._refuse_older(now_s - WAIT_S_MAX)
             self.is_overloaded = now_s < self._calm_at_s
         self._timer = None
@@ -150,7 +171,7 @@ class Line:
             if waiter.done():
                 continue
             if waiter.may_refuse:
-                self.note_overload(1)
+                self.note_refusal()
                 waiter.refuse()
             else:
                 kept.append(first)

@@ -7,7 +7,9 @@ the number of places, and how long operations gather for a batch (pacing.py).
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Collection
+import random
+from collections import deque
+from collections.abc import AsyncIterator, Callable, Collection, Sized
 from contextlib import asynccontextmanager
 from typing import Any, Final
 
@@ -30,30 +32,42 @@ COST_BYTES_MAX: Final = 8 << 20
 SMALL_BYTES: Final = COST_BYTES_MAX // COUNT_MAX
 #: A compare-and-set costs nodes as much time as a plain write of so many bytes. So does the read of a key's base.
 EXACT_BYTES: Final = 32 << 10
+#: With very many clients, even the smallest windows are too much. Beyond this delay, a client rests between its calls:
+#: up to `REST_FACTOR` times the excess, and at most `REST_S_MAX`.
+REST_DELAY_S: Final = 0.5
+REST_FACTOR: Final = 8
+REST_S_MAX: Final = 3.0
 #: A call may begin a window of operations, or so many, before it goes to the end of the line.
 TURN_MIN: Final = 128
 #: So many calls with large values run at a time, while nodes are busy and while they are not.
 LARGE_CALLS_BUSY: Final = 2
 LARGE_CALLS_IDLE: Final = 4
-#: A gateway is overloaded if its line is this slow. That line need not grow, because further commands wait in sockets.
+#: A gateway refuses pipelines that would wait longer. Its line need not grow, because further commands wait in sockets.
 GATEWAY_WAIT_S_MAX: Final = 2.0
 
 
 class Window:
-    """The operations that one client has in flight, and the calls that wait for a place."""
+    """The operations that one client has in flight, and the calls that wait for a place.
 
-    def __init__(self) -> None:
+    `callers` has an item for each call that runs or waits.
+    """
+
+    def __init__(self, callers: Sized = ()) -> None:
         #: The number of operations in flight.
         self.count = 0
         self.delay_s = 0.0
         self.is_closed = False
         self._cost_bytes = 0
         self._costs: dict[Any, int] = {}  # Token -> cost, for operations above SMALL_BYTES.
-        self._line = Line(lambda: self.count, self._is_saturated)
+        self._line = Line(callers.__len__, self._is_saturated)
         self._waiting = self._line.waiters
+        #: Later steps of calls that have begun. They go before the line.
+        self._begun: deque[Waiter] = deque()
         self._turn_count = 0
+        self._rest_s = 0.0
+        self._rest: asyncio.TimerHandle | None = None
         self._large_count = 0
-        self._large_line = Line(lambda: self._large_count, lambda: True)
+        self._large_line: Line = Line(lambda: self._large_count + len(self._large_line.waiters), lambda: True)
         self._error: type[QuorumCacheError] = Misuse
         self._detail = ""
         self._resize(COUNT_IDLE)
@@ -61,7 +75,7 @@ class Window:
     @property
     def waiting_count(self) -> int:
         """The number of calls that wait for a place."""
-        return len(self._waiting) + len(self._large_line.waiters)
+        return len(self._waiting) + len(self._begun) + len(self._large_line.waiters)
 
     @property
     def refused_count(self) -> int:
@@ -78,11 +92,17 @@ class Window:
         """Whether requests queue at the nodes, or the client refuses calls."""
         return self.delay_s > BUSY_S or self._line.is_overloaded
 
+    @property
+    def is_idle(self) -> bool:
+        """Whether the client has nothing in flight, and does not rest."""
+        return not self.count and self._rest is None
+
     # --- the size ---
 
     def fit(self, delay_s: float, used: int) -> None:
         """Take a measurement: a request has queued for `delay_s`, while `used` places were in use."""
-        self.delay_s = delay_s
+        lasting_s, self.delay_s = min(self.delay_s, delay_s), delay_s
+        self._rest_s = min(REST_FACTOR * (lasting_s - REST_DELAY_S), REST_S_MAX)
         if self.is_busy:
             factor = DELAY_S_GOAL / max(delay_s, DELAY_S_GOAL / 2)
             self._resize(max(COUNT_MIN, round(used * factor) + COUNT_SPARE))
@@ -104,7 +124,7 @@ class Window:
 
     def take(self) -> bool:
         """Take a place. False if none is free, or if others wait for one: then call `line_up` or `wait` instead."""
-        if self._waiting or self.count >= self.size or self._cost_bytes >= self._cost_bytes_max:
+        if self._waiting or self._rest or self.count >= self.size or self._cost_bytes >= self._cost_bytes_max:
             return False
         self.count += 1
         return True
@@ -114,7 +134,7 @@ class Window:
 
         Operations without a cost, such as reads, need only free places. They may pass operations that wait in line.
         """
-        if self.count + count > self.size:
+        if self.count + count > self.size or self._rest:
             return False
         if cost_bytes:
             is_too_costly = self._cost_bytes + cost_bytes > self._cost_bytes_max and count > 1
@@ -127,10 +147,14 @@ class Window:
         """Take `count` places, whether they are free or not."""
         self.count += count
 
-    def line_up(self, waiter: Waiter) -> None:
+    def line_up(self, waiter: Waiter, *, goes_first: bool = False) -> None:
         """Give `waiter` its places: at once if they are free, and otherwise when it is its turn."""
         if self.is_closed:
             waiter.close(self._error(self._detail))
+            return
+        if goes_first:
+            self._begun.append(waiter)
+            self.leave(0)
             return
         while not waiter.done():
             if not self.take():
@@ -154,14 +178,12 @@ class Window:
 
         Pipelines are refused first, so that a connection which waits for each reply still gets through.
         """
-        if not self._waiting:
-            return False
-        is_long = count > 1 and self._line.is_overloaded and len(self._waiting) > self.count
-        return is_long or (self._line.wait_s > GATEWAY_WAIT_S_MAX and self._is_saturated())
+        wait_s_max = GATEWAY_WAIT_S_MAX if count > 1 else 2 * GATEWAY_WAIT_S_MAX
+        return self._line.expected_wait_s > wait_s_max and self._is_saturated()
 
     def note_refusal(self) -> None:
         """Count a command that a gateway has refused."""
-        self._line.note_overload(1)
+        self._line.note_refusal()
 
     @asynccontextmanager
     async def large_call(self) -> AsyncIterator[None]:
@@ -197,29 +219,34 @@ class Window:
         if self._costs:
             for token, _ in done:
                 self._cost_bytes -= self._costs.pop(token, 0)
+        if self._rest_s > 0 and self._rest is None and not self.is_closed:
+            self._rest = asyncio.get_running_loop().call_later(random.uniform(0.5, 1) * self._rest_s, self._end_rest)
         self.leave(len(done))
+
+    def _end_rest(self) -> None:
+        self._rest = None
+        self.leave(0)
 
     def leave(self, count: int) -> None:
         """Give back places of operations that ended, or that were combined with another."""
         self.count -= count
-        waiting = self._waiting
-        while waiting and self._is_free():
-            waiter = waiting[0][1]
+        begun, waiting = self._begun, self._waiting
+        while (begun or (waiting and not self._rest)) and self._is_free():
+            waiter = begun[0] if begun else waiting[0][1]
             if not waiter.done():
                 self.count += 1
                 self._turn_count += 1
                 waiter.begin()
             if waiter.done() or self._turn_count >= max(self.size, TURN_MIN):
                 self._turn_count = 0
-                waiting.popleft()
-                if not waiter.done():
+                if not (begun.popleft() if begun else self._line.pop()).done():
                     self._line.join(waiter)
 
     def _leave_large(self, count: int) -> None:
         self._large_count -= count
         waiting = self._large_line.waiters
         while waiting and self._large_count < (LARGE_CALLS_BUSY if self.is_busy else LARGE_CALLS_IDLE):
-            if not (ticket := waiting.popleft()[1]).done():
+            if not (ticket := self._large_line.pop()).done():
                 self._large_count += 1
                 ticket.begin()
 
@@ -227,11 +254,15 @@ class Window:
         """Cancel all timers."""
         self._line.stop()
         self._large_line.stop()
+        if self._rest is not None:
+            self._rest.cancel()
 
     def close(self, error: type[QuorumCacheError] = Misuse, detail: str = "this client is closed") -> None:
         """End the wait of all calls. They raise `error` with the text `detail`."""
         self.is_closed, self._error, self._detail = True, error, detail
-        for waiting in (self._waiting, self._large_line.waiters):
-            while waiting:
-                if not (waiter := waiting.popleft()[1]).done():
-                    waiter.close(error(detail))
+        waiters, self._begun = self._begun, deque()
+        for line in (self._line, self._large_line):
+            waiters += [line.pop() for _ in range(len(line.waiters))]
+        for waiter in waiters:
+            if not waiter.done():
+                waiter.close(error(detail))

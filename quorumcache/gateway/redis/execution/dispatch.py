@@ -6,7 +6,6 @@ import asyncio
 from collections.abc import Callable, Iterator
 from typing import Any, Final, NamedTuple
 
-from quorumcache.driver.runtime.line import OVERLOADED
 from quorumcache.errors import QuorumCacheError
 from quorumcache.gateway.redis.execution.jobs import (
     REPLIES_BYTES_MAX,
@@ -27,6 +26,7 @@ from quorumcache.redis_store.errors import NO_AUTH, Fault, fault_of, unknown_com
 #: The limits of a transaction's queue.
 QUEUE_MAX: Final = 16_384
 QUEUE_BYTES_MAX: Final = 16 << 20
+_OVERLOADED: Final = Fault("UNAVAILABLE overloaded, so the command did not run. Try again after a pause")
 
 #: Takes None when commands have their replies, or an unexpected exception.
 Ended = Callable[[Exception | None], None]
@@ -110,7 +110,7 @@ class Dispatch:
             command = _checked(session, arguments, self._queues)
             if is_overloaded and isinstance(command, Command) and _needs_nodes(command):
                 window.note_refusal()
-                command = _refused(session, command, Fault(f"UNAVAILABLE {OVERLOADED}"))
+                command = _refused(session, command, _OVERLOADED)
             if isinstance(command, Fault | str):
                 replies[number] = command
                 if isinstance(command, Fault) and (known := find(arguments[0])) is not None:

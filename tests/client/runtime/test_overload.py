@@ -1,0 +1,144 @@
+"""Which calls an overloaded client refuses, and which it never does. The clock is virtual."""
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from typing import Any
+
+import pytest
+
+from quorumcache.client import Client
+from quorumcache.client.metrics import client_metrics
+from quorumcache.driver.runtime.line import CALM_S
+from quorumcache.driver.runtime.window import COUNT_MAX, REST_S_MAX, Window
+from quorumcache.errors import OutcomeUnknown, Unavailable
+from quorumcache.testing import LocalCluster
+from tests.support.redis_gateway import WITH_EXACT, Raw, serving, words
+
+Call = Callable[[Client, str], Coroutine[Any, Any, object]]
+LARGE = bytes(1_100_000)
+
+
+def jam(client: Client, *, delay_s: float = 0.3) -> Callable[[], None]:
+    """Fill the window, as nodes with this delay would. Return the function that frees it."""
+    window = client._engine.window
+    window.fit(delay_s, 1)
+    vars(window)["fit"] = lambda delay_s, used: None
+    window.enter(COUNT_MAX)
+
+    def free() -> None:
+        del vars(window)["fit"]
+        window.leave(COUNT_MAX)
+
+    return free
+
+
+async def keep_calling(client: Client, call: Call, count: int = 20) -> list[asyncio.Task[object]]:
+    tasks = []
+    for number in range(count):
+        tasks.append(asyncio.create_task(call(client, f"k{number}")))
+        await asyncio.sleep(0.1)
+    return tasks
+
+
+CALLS: dict[str, Call] = {
+    "get": lambda client, key: client.get(key),
+    "set": lambda client, key: client.set(key, b"v"),
+    "set_many": lambda client, key: client.set_many({key: b"v", f"{key}+": b"v"}),
+    "incr": lambda client, key: client.namespace("exact").incr(key),
+    "counter": lambda client, key: client.counter(key).add(),
+    "member": lambda client, key: client.set_(key).add("m"),
+    "transaction": lambda client, key: client.namespace("exact").transact(lambda t: t.get(key)),
+    "large": lambda client, key: client.set(key, LARGE),
+}
+
+
+@pytest.mark.parametrize("kind", CALLS)
+async def test_a_slow_line_that_grows_is_refused(client: Client, kind: str) -> None:
+    window, free = client._engine.window, jam(client)
+    tasks = await keep_calling(client, CALLS[kind])
+    await asyncio.sleep(1)
+    free()
+    errors = [each for each in await asyncio.gather(*tasks, return_exceptions=True) if isinstance(each, Exception)]
+    assert len(errors) >= 18
+    assert all(type(error) is Unavailable and "overloaded" in str(error) for error in errors)
+    assert b"client_overloaded_total %d" % len(errors) in client_metrics(client).page()
+    await asyncio.sleep(2 * CALM_S)
+    assert await client.get("k10") is None
+    await CALLS[kind](client, "later")
+    assert (window.is_busy, window.used, window.waiting_count) == (False, 0, 0)
+
+
+async def test_a_burst_is_never_refused_however_long_it_waits(client: Client) -> None:
+    free = jam(client)
+    burst = asyncio.gather(*(client.set(f"burst {i}", b"v") for i in range(200)))
+    beside = await keep_calling(client, CALLS["set"])
+    await asyncio.sleep(10)
+    free()
+    await asyncio.gather(burst, *beside)
+    assert await client.get("burst 199") == b"v"
+
+
+async def test_a_pause_of_idle_nodes_is_no_overload(client: Client) -> None:
+    free = jam(client, delay_s=0)
+    tasks = await keep_calling(client, CALLS["set"])
+    free()
+    await asyncio.gather(*tasks)
+    assert await client.get("k0") == b"v"
+
+
+async def test_a_commit_and_the_release_of_a_lock_are_never_refused(client: Client) -> None:
+    exact = client.namespace("exact")
+    lock, transaction = exact.lock("lock", ttl=60), await exact.transaction().__aenter__()
+    await lock.acquire()
+    transaction.set("key", await transaction.get("key", b"v"))
+    free = jam(client)
+    ends = asyncio.gather(lock.release(), transaction.__aexit__(None, None, None))
+    results = await asyncio.gather(*await keep_calling(client, CALLS["set"]), return_exceptions=True)
+    assert {type(each) for each in results} == {Unavailable}
+    free()
+    await ends
+    assert await exact.get_many(["key", "lock"]) == {"key": b"v"}
+
+
+async def test_a_call_whose_caller_left_the_line_is_never_sent(client: Client) -> None:
+    free = jam(client)
+    with pytest.raises(Unavailable):
+        await client.namespace(timeout=0.1).counter("c").add()
+    free()
+    await client.counter("c").add(5)
+    assert await client.counter("c").value() == 5
+
+
+async def test_an_add_keeps_to_its_time_limit(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    for link in client._engine.links.values():
+        monkeypatch.setattr(link, "send", lambda request_id, encoded: None)
+    with pytest.raises(OutcomeUnknown, match=r"within 0\.1 s"):
+        await client.namespace(timeout=0.1).counter("c").add()
+
+
+async def test_only_a_lasting_long_delay_makes_a_client_rest() -> None:
+    window = Window()
+    for _ in range(2):
+        assert window.take()
+        window.fit(60.0, 1)
+        window.end([("token", None)])
+    assert not window.take()
+    await asyncio.wait_for(window.wait(), REST_S_MAX + 0.1)
+
+
+async def test_a_gateway_refuses_whole_transactions_and_still_answers_ping() -> None:
+    async with LocalCluster(tls=False, namespaces=WITH_EXACT) as cluster:
+        async with serving(client := await cluster.client()) as gateway:
+            first, second, free = await Raw.open(gateway.port), await Raw.open(gateway.port), jam(client)
+            await first.ask(b"".join(words(b"SET", b"k%d" % i, b"v") for i in range(20)), b"")
+            await asyncio.sleep(2)
+            refusal = b"UNAVAILABLE overloaded, so the command did not run. Try again after a pause\r\n"
+            late = words(b"SET", b"late", b"v")
+            await second.ask(late + words(b"PING"), b"-%b+PONG\r\n" % refusal)
+            aborted = b"+OK\r\n+QUEUED\r\n-EXECABORT Transaction discarded because of: " + refusal
+            await second.ask(words(b"MULTI") + late + words(b"EXEC"), aborted)
+            free()
+            await first.ask(b"", b"+OK\r\n" * 20)
+            await second.ask(words(b"EXISTS", b"late"), b":0\r\n")
+        await first.close()
+        await second.close()
