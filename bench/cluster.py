@@ -8,6 +8,7 @@ import json
 import multiprocessing
 import os
 import tempfile
+import time
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from multiprocessing.synchronize import Event
@@ -45,10 +46,11 @@ def make_cluster(
     shards: int = 1024,
     teams: bool = True,
     more: Sequence[NamespaceInfo] = (),
+    writers: Sequence[WriterInfo] = (),
 ) -> tuple[SignedConfiguration, list[SigningKey], SigningKey]:
     """Return a signed configuration for nodes on loopback, the nodes' keys, and a writer's key.
 
-    `nodes` is the number of nodes, 0 for 3f+1. `more` has namespaces in addition to the usual ones.
+    `nodes` is the number of nodes, 0 for 3f+1. `more` and `writers` add to the usual namespaces and writer.
     """
     count = nodes or 3 * f + 1
     keys = [SigningKey.generate() for _ in range(count)]
@@ -73,7 +75,7 @@ def make_cluster(
         admins_needed=1,
         nodes=in_teams(listed, 3 * f + 1) if teams and count > 3 * f + 1 else listed,
         namespaces=(*NAMESPACES, *(NamespaceInfo(f"ack{ack}", mode="primary", ack=ack) for ack in (1, 2)), *more),
-        writers=(WriterInfo("bench", writer.public, "active"),),
+        writers=(WriterInfo("bench", writer.public, "active"), *writers),
     )
     unsigned = SignedConfiguration(configuration, ())
     signed = SignedConfiguration(configuration, ((admin.public, admin.sign(unsigned.signed_message)),))
@@ -123,6 +125,7 @@ def running_cluster(
     shards: int = 1024,
     teams: bool = True,
     more: Sequence[NamespaceInfo] = (),
+    writers: Sequence[WriterInfo] = (),
     distances_ms: Sequence[int] = (),
 ) -> Iterator[tuple[SignedConfiguration, SigningKey, list[int]]]:
     """Run a cluster of node processes. Yields its signed configuration, a writer's key, and the process ids.
@@ -130,7 +133,7 @@ def running_cluster(
     `storage` is one of `STORAGES`. Stored entries are deleted at the end. `distances_ms` has a round trip for each
     node. If it is given, a proxy listens at the nodes' addresses, and delays all connections to them.
     """
-    signed, keys, writer = make_cluster(f, tls=tls, nodes=nodes, shards=shards, teams=teams, more=more)
+    signed, keys, writer = make_cluster(f, tls=tls, nodes=nodes, shards=shards, teams=teams, more=more, writers=writers)
     context = multiprocessing.get_context("spawn")
     stop = context.Event()
     processes = []
@@ -157,8 +160,9 @@ def running_cluster(
         yield signed, writer, [process.pid or 0 for process, _ in processes]
     finally:
         stop.set()
+        end_s = time.monotonic() + 5
         for process, _ in processes:
-            process.join(5)
+            process.join(max(0, end_s - time.monotonic()))
             if process.is_alive():
                 process.kill()
         proxy.close()

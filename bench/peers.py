@@ -12,6 +12,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import importlib.util
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -32,17 +34,24 @@ Operation = Callable[[str], Awaitable[object]]
 #: The get and the set of a client.
 Pair = tuple[Operation, Operation]
 START_S: Final = 15.0
+ETCD_ADVICE: Final = "needs etcd and its client. On Debian: apt-get install etcd-server openssl; pip install aetcd"
+
+
+def has_etcd() -> bool:
+    return bool(shutil.which("etcd") and shutil.which("openssl") and importlib.util.find_spec("aetcd"))
 
 
 @contextlib.contextmanager
-def running(*commands: list[str]) -> Iterator[None]:
-    """Run processes while the block runs. If one ends by itself, print its output."""
+def running(*commands: list[str]) -> Iterator[list[int]]:
+    """Run processes while the block runs, and yield their ids. If one ends by itself, print its output."""
     with contextlib.ExitStack() as stack:
+        pids = []
         for command in commands:
             log = stack.enter_context(tempfile.TemporaryFile())
             process = subprocess.Popen(command, stdout=log, stderr=subprocess.STDOUT)
             stack.callback(_end, process, log)
-        yield
+            pids.append(process.pid)
+        yield pids
 
 
 def _end(process: subprocess.Popen[bytes], log: Any) -> None:
@@ -90,11 +99,17 @@ async def redis_pair() -> AsyncIterator[Pair]:
             yield side.tasks
 
 
+async def _quorumcache_client(signed: SignedConfiguration, seed: bytes, stack: contextlib.AsyncExitStack) -> Pair:
+    return await stack.enter_async_context(quorumcache_pair(signed, SigningKey(seed)))
+
+
 class Side(NamedTuple):
     """The get and the set of one system: for tasks, and for a blocking caller."""
 
     tasks: Pair
     blocking: tuple[Callable[[str], object], Callable[[str], object]]
+    #: Connects a separate client. It can go to another process by pickle.
+    connect: Callable[[contextlib.AsyncExitStack], Awaitable[Pair]]
     #: Adds 1 to a key, without losing a concurrent change.
     increment: Operation | None = None
 
@@ -116,6 +131,19 @@ def _certificate(place: str) -> tuple[str, str]:
     return files
 
 
+def _redis_put(replicas: int, client: Any, key: str) -> Any:
+    if replicas:
+        return client.pipeline(transaction=False).set(key, VALUE).wait(2, 0).execute()
+    return client.set(key, VALUE)
+
+
+async def _redis_client(replicas: int, options: dict[str, Any], stack: contextlib.AsyncExitStack) -> Pair:
+    import redis.asyncio
+
+    client = await stack.enter_async_context(redis.asyncio.Redis(**options))
+    return client.get, partial(_redis_put, replicas, client)
+
+
 @contextlib.asynccontextmanager
 async def redis_side(place: str, replicas: int, distance_ms: int = 0) -> AsyncIterator[Side]:
     """Start Redis. With replicas, all connections use TLS, and a set waits for two of them."""
@@ -135,24 +163,29 @@ async def redis_side(place: str, replicas: int, distance_ms: int = 0) -> AsyncIt
         for port in ports
     ]
 
-    def put(client: Any, key: str) -> Any:
-        if replicas:
-            return client.pipeline(transaction=False).set(key, VALUE).wait(2, 0).execute()
-        return client.set(key, VALUE)
-
+    put = partial(_redis_put, replicas)
     with running(*commands), redis.Redis(port=ports[0], **options) as blocking, _far(ports[0], distance_ms) as port:
         async with redis.asyncio.Redis(port=port, **options) as client:
             await until_it_answers("redis-server", lambda: put(client, "first"), redis.RedisError)
             yield Side(
                 (client.get, partial(put, client)),
                 (blocking.get, partial(put, blocking)),
+                partial(_redis_client, replicas, options | {"port": port}),
                 lambda key: client.pipeline(transaction=False).incr(key).wait(min(2, replicas), 0).execute(),
             )
 
 
-@contextlib.asynccontextmanager
-async def etcd_side(place: str, distance_ms: int = 0) -> AsyncIterator[Side]:
-    """Start etcd. The clients talk to its leader."""
+class Etcd(NamedTuple):
+    """The address of etcd's leader, its certificate, and the process ids of all members."""
+
+    address: str
+    certificate: bytes
+    pids: list[int]
+
+
+@contextlib.contextmanager
+def running_etcd(place: str) -> Iterator[Etcd]:
+    """Run three members of etcd, with their files in `place`."""
     import grpc
     from aetcd import rpc
 
@@ -168,19 +201,45 @@ async def etcd_side(place: str, distance_ms: int = 0) -> AsyncIterator[Side]:
         ]
         for i in range(3)
     ]
-    trust = grpc.ssl_channel_credentials(await asyncio.to_thread(Path(certificate).read_bytes))
+    trusted = Path(certificate).read_bytes()
+    trust = grpc.ssl_channel_credentials(trusted)
 
     def is_leader(address: str) -> bool:
         with grpc.secure_channel(address, trust) as channel:
             status = rpc.MaintenanceStub(channel).Status(rpc.StatusRequest(), timeout=START_S, wait_for_ready=True)
             return bool(status.leader == status.header.member_id)
 
-    def calls(channel: Any) -> tuple[Any, Any]:
-        stub = rpc.KVStub(channel)
-        return (
-            lambda name: stub.Range(rpc.RangeRequest(key=name.encode())),
-            lambda name: stub.Put(rpc.PutRequest(key=name.encode(), value=VALUE)),
-        )
+    with running(*members) as pids:
+        (leader,) = filter(is_leader, addresses[:3])
+        yield Etcd(leader, trusted, pids)
+
+
+def _etcd_calls(channel: Any, timeout_s: float | None = None) -> tuple[Any, Any]:
+    from aetcd import rpc
+
+    stub = rpc.KVStub(channel)
+    return (
+        lambda name: stub.Range(rpc.RangeRequest(key=name.encode()), timeout=timeout_s),
+        lambda name: stub.Put(rpc.PutRequest(key=name.encode(), value=VALUE), timeout=timeout_s),
+    )
+
+
+async def etcd_client(etcd: Etcd, stack: contextlib.AsyncExitStack, timeout_s: float | None = None) -> Pair:
+    """Connect a separate client. `timeout_s` limits each call."""
+    import grpc
+
+    own_connection = [("grpc.use_local_subchannel_pool", 1)]  # By default, the channels of a process share one.
+    channel = grpc.aio.secure_channel(etcd.address, grpc.ssl_channel_credentials(etcd.certificate), own_connection)
+    await stack.enter_async_context(channel)
+    await asyncio.wait_for(channel.channel_ready(), START_S)
+    return _etcd_calls(channel, timeout_s)
+
+
+@contextlib.asynccontextmanager
+async def etcd_side(place: str, distance_ms: int = 0) -> AsyncIterator[Side]:
+    """Start etcd. The clients talk to its leader."""
+    import grpc
+    from aetcd import rpc
 
     async def increment(stub: Any, name: str) -> None:
         """Compare and swap. A failed attempt returns the present value, so each further one takes one round trip."""
@@ -197,11 +256,15 @@ async def etcd_side(place: str, distance_ms: int = 0) -> AsyncIterator[Side]:
                 return
             found = reply.responses[0].response_range
 
-    with running(*members):
-        (leader,) = await asyncio.to_thread(list, filter(is_leader, addresses[:3]))
+    with contextlib.ExitStack() as stack:
+        etcd = await asyncio.to_thread(lambda: stack.enter_context(running_etcd(place)))
+        leader, trust = etcd.address, grpc.ssl_channel_credentials(etcd.certificate)
         with grpc.secure_channel(leader, trust) as blocking, _far(int(leader.split(":")[1]), distance_ms) as port:
             async with grpc.aio.secure_channel(f"127.0.0.1:{port}", trust) as channel:
-                yield Side(calls(channel), calls(blocking), partial(increment, rpc.KVStub(channel)))
+                connect = partial(etcd_client, etcd._replace(address=f"127.0.0.1:{port}"))
+                yield Side(
+                    _etcd_calls(channel), _etcd_calls(blocking), connect, partial(increment, rpc.KVStub(channel))
+                )
 
 
 @contextlib.asynccontextmanager
@@ -215,7 +278,8 @@ async def all_sides(tls: bool) -> AsyncIterator[dict[str, Side]]:
             blocking = SyncClient(signed, key=writer)
             stack.push_async_callback(asyncio.to_thread, blocking.close)
             pair = await stack.enter_async_context(quorumcache_pair(signed, writer))
-            return Side(pair, (blocking.get, lambda key: blocking.set(key, VALUE)))
+            connect = partial(_quorumcache_client, signed, writer.seed)
+            return Side(pair, (blocking.get, lambda key: blocking.set(key, VALUE)), connect)
 
         yield {
             "quorumcache": await ours("memory"),
