@@ -531,7 +531,7 @@ class Engine:
         if now_s - delay.measured_s < CLEAN_S:
             return
         if self.window.is_idle:
-            self.window.fit(0.0, 0)
+            self.window.reset()
         elif self.window.count and not delay.is_measuring:
             self.ask_for_next_epoch(rounds=1)  # In mode primary, no other request goes to a quorum.
 

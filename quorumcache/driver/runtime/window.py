@@ -20,7 +20,7 @@ from quorumcache.errors import Misuse, QuorumCacheError
 DELAY_S_GOAL: Final = 0.25
 #: With a longer delay, nodes are busy.
 BUSY_S: Final = 0.06
-#: The most places, the fewest while nodes are not busy, and the fewest of all. A smaller batch would save little.
+#: The most places, the number for an idle client, and the fewest of all. A smaller batch would save little.
 COUNT_MAX: Final = 1024
 COUNT_IDLE: Final = 256
 COUNT_MIN: Final = 8
@@ -39,11 +39,11 @@ REST_FACTOR: Final = 8
 REST_S_MAX: Final = 3.0
 #: A call may begin a window of operations, or so many, before it goes to the end of the line.
 TURN_MIN: Final = 128
-#: So many calls with large values run at a time, while nodes are busy and while they are not.
-LARGE_CALLS_BUSY: Final = 2
-LARGE_CALLS_IDLE: Final = 4
-#: A gateway refuses pipelines that would wait longer. Its line need not grow, because further commands wait in sockets.
-GATEWAY_WAIT_S_MAX: Final = 2.0
+#: So many calls with large values may always run at a time. Each quick answer lets as many more begin.
+LARGE_CALLS_MIN: Final = 2
+#: A gateway refuses a command that would wait longer, and a pipeline at half of that. Its line need not grow, because
+#: further commands wait in sockets.
+GATEWAY_WAIT_S_MAX: Final = 4.0
 
 
 class Window:
@@ -66,8 +66,8 @@ class Window:
         self._turn_count = 0
         self._rest_s = 0.0
         self._rest: asyncio.TimerHandle | None = None
-        self._large_count = 0
-        self._large_line: Line = Line(lambda: self._large_count + len(self._large_line.waiters), lambda: True)
+        self._large_count, self._large_count_max = 0, LARGE_CALLS_MIN
+        self._large_line: Line = Line(lambda: self._large_count + len(self._large_line.waiters), self._is_saturated)
         self._error: type[QuorumCacheError] = Misuse
         self._detail = ""
         self._resize(COUNT_IDLE)
@@ -102,13 +102,23 @@ class Window:
     def fit(self, delay_s: float, used: int) -> None:
         """Take a measurement: a request has queued for `delay_s`, while `used` places were in use."""
         lasting_s, self.delay_s = min(self.delay_s, delay_s), delay_s
-        self._rest_s = min(REST_FACTOR * (lasting_s - REST_DELAY_S), REST_S_MAX)
         if self.is_busy:
             factor = DELAY_S_GOAL / max(delay_s, DELAY_S_GOAL / 2)
             self._resize(max(COUNT_MIN, round(used * factor) + COUNT_SPARE))
         else:
-            self._resize(max(COUNT_IDLE, 4 * used))
+            self._resize(max(min(2 * self.size, COUNT_IDLE), 4 * used))
+        is_smallest = self.size == COUNT_MIN
+        self._rest_s = min(REST_FACTOR * (lasting_s - REST_DELAY_S), REST_S_MAX) if is_smallest else 0.0
         self.leave(0)
+        if self._large_line.waiters:
+            has_room = self._is_free() and not self.is_busy
+            self._large_count_max = LARGE_CALLS_MIN + (self._large_count if has_room else 0)
+            self._leave_large(0)
+
+    def reset(self) -> None:
+        """Forget the last measurement, because it is old."""
+        self.delay_s = self._rest_s = 0.0
+        self._resize(COUNT_IDLE)
 
     def _resize(self, size: int) -> None:
         self.size = min(size, COUNT_MAX)
@@ -118,7 +128,7 @@ class Window:
         return self.count < self.size and self._cost_bytes < self._cost_bytes_max
 
     def _is_saturated(self) -> bool:
-        return self.is_busy or len(self._waiting) > COUNT_MAX
+        return self.is_busy or self.waiting_count > COUNT_MAX
 
     # --- taking places ---
 
@@ -176,9 +186,10 @@ class Window:
     def turns_away(self, count: int) -> bool:
         """Return whether a gateway has to refuse `count` commands that came together. If so, call `note_refusal`.
 
-        Pipelines are refused first, so that a connection which waits for each reply still gets through.
+        The longest pipelines are refused first, because more commands wait behind them. A connection that waits for
+        each reply still gets through.
         """
-        wait_s_max = GATEWAY_WAIT_S_MAX if count > 1 else 2 * GATEWAY_WAIT_S_MAX
+        wait_s_max = GATEWAY_WAIT_S_MAX / (count if self._line.is_overloaded else min(count, 2))
         return self._line.expected_wait_s > wait_s_max and self._is_saturated()
 
     def note_refusal(self) -> None:
@@ -245,7 +256,7 @@ class Window:
     def _leave_large(self, count: int) -> None:
         self._large_count -= count
         waiting = self._large_line.waiters
-        while waiting and self._large_count < (LARGE_CALLS_BUSY if self.is_busy else LARGE_CALLS_IDLE):
+        while waiting and self._large_count < self._large_count_max:
             if not (ticket := self._large_line.pop()).done():
                 self._large_count += 1
                 ticket.begin()

@@ -97,6 +97,6 @@ def test_windows_settle_at_equal_sizes_near_the_goal(clients: int, monkeypatch: 
             each.fit(delay_s, each.size)
     assert window.DELAY_S_GOAL <= delay_s < 1.5 * window.DELAY_S_GOAL
     assert 2 * windows[0].size > windows[-1].size
-    for _ in range(2):
+    for _ in range(4):
         windows[0].fit(0.0, windows[0].size)
     assert windows[0].size == 1024
