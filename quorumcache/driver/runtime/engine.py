@@ -33,7 +33,7 @@ from quorumcache.driver.runtime.pacing import Pace
 from quorumcache.driver.runtime.process import this_process
 from quorumcache.driver.runtime.single_flight import SingleFlight
 from quorumcache.driver.runtime.statistics import Statistics
-from quorumcache.driver.runtime.window import EXACT_BYTES, Window
+from quorumcache.driver.runtime.window import COUNT_IDLE, EXACT_BYTES, Window
 from quorumcache.driver.runtime.witness import Witness
 from quorumcache.errors import OutcomeUnknown
 from quorumcache.net.link import Link
@@ -521,7 +521,7 @@ class Engine:
             self.ask_for_next_epoch(rounds=LOOK_ROUNDS)
         if self._witness is not None:
             self.statistics.refused_count = self.window.refused_count
-            self._witness.tick(self.core, self.links.values(), now_us())
+            self._witness.tick(self.core, self.links.values(), now_us(), is_crowded=self.window.size < COUNT_IDLE)
             self._after_step()
         self._cleaner = self.loop.call_later(CLEAN_S, self._guarded, self._clean)
 

@@ -10,7 +10,15 @@ from typing import Final, NamedTuple
 
 from quorumcache.core.client.coordinator import Coordinator
 from quorumcache.core.client.inquiry import Inquiry
-from quorumcache.core.testimony import MINUTE_US, TESTIFY_US, CommandFigures, LieLog, Testimony, sign_testimony
+from quorumcache.core.testimony import (
+    COUNTS_LIFE_US,
+    MINUTE_US,
+    TESTIFY_US,
+    CommandFigures,
+    LieLog,
+    Testimony,
+    sign_testimony,
+)
 from quorumcache.driver.runtime.statistics import Statistics
 from quorumcache.net.link import Link
 from quorumcache.net.peers import Http
@@ -50,17 +58,22 @@ class Witness:
         self._due_us = now_us + TESTIFY_US
         self._posting: asyncio.Task[None] | None = None
 
-    def tick(self, core: Coordinator, links: Iterable[Link], now_us: int) -> None:
+    def tick(self, core: Coordinator, links: Iterable[Link], now_us: int, *, is_crowded: bool = False) -> None:
         """Start a cross-check of each node that was outvoted, and send a testimony if one is due.
 
-        The caller has to send the outbox of `core`.
+        The caller has to send the outbox of `core`. If the nodes are crowded, figures without new lies are sent only
+        often enough to stay fresh, because each testimony costs TLS handshakes.
         """
         while core.outvoted:
             core.schedule(Inquiry(core, *core.outvoted.popitem(), now_us))
         self._take_lies(core, now_us)
         if now_us >= self._due_us:
             self._due_us += TESTIFY_US * (1 + (now_us - self._due_us) // TESTIFY_US)
-            self._testify(core, links, now_us, POST_S_MAX)
+            is_own_turn = (self._process + self._due_us // TESTIFY_US) % (COUNTS_LIFE_US // TESTIFY_US) == 0
+            if is_own_turn or self._has_unreported or not is_crowded:
+                self._testify(core, links, now_us, POST_S_MAX)
+            else:
+                self._last_minute(core)  # This moves the minute on.
 
     async def stop(self, core: Coordinator, links: Iterable[Link], now_us: int) -> None:
         """Report the last lies, if there are any, and stop."""

@@ -8,10 +8,13 @@ import pytest
 
 from quorumcache.client import Client
 from quorumcache.client.metrics import client_metrics
+from quorumcache.core.testimony import open_testimony
+from quorumcache.driver.runtime import witness
 from quorumcache.driver.runtime.line import CALM_S
 from quorumcache.driver.runtime.window import COUNT_MAX, REST_S_MAX, Window
 from quorumcache.errors import OutcomeUnknown, Unavailable
 from quorumcache.testing import LocalCluster
+from quorumcache.wire.keys import verify
 from tests.support.redis_gateway import WITH_EXACT, Raw, serving, words
 
 Call = Callable[[Client, str], Coroutine[Any, Any, object]]
@@ -114,6 +117,21 @@ async def test_an_add_keeps_to_its_time_limit(client: Client, monkeypatch: pytes
         monkeypatch.setattr(link, "send", lambda request_id, encoded: None)
     with pytest.raises(OutcomeUnknown, match=r"within 0\.1 s"):
         await client.namespace(timeout=0.1).counter("c").add()
+
+
+async def test_a_client_in_a_crowd_reports_its_refusals_but_seldom(
+    client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    reported = []
+
+    async def post(http: object, configuration: Any, nodes: object, signed: bytes, timeout_s: float) -> None:
+        reported.append(open_testimony(configuration, signed, verify).counts["overloaded"])
+
+    monkeypatch.setattr(witness, "post_testimony", post)
+    jam(client)
+    await asyncio.gather(*await keep_calling(client, CALLS["set"]), return_exceptions=True)
+    await asyncio.sleep(33)
+    assert reported == [20]
 
 
 async def test_only_a_lasting_long_delay_makes_a_client_rest() -> None:
