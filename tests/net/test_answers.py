@@ -10,6 +10,7 @@ import asyncio
 from collections.abc import Iterator, Sequence
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import aiohttp
 import pytest
@@ -116,7 +117,7 @@ class Session:
             sealer=SimpleNamespace(seal=lambda data: data),
             client=self._client,
         )
-        websocket: Any = SimpleNamespace(receive=self._receive, send_bytes=self._send)
+        websocket: Any = Mock([], receive=self._receive, send_bytes=self._send)
         connection: Any = SimpleNamespace(received_bytes=0)
         await self._server._serve(websocket, channel, connection, 5)
 

@@ -9,6 +9,7 @@ import asyncio
 from collections.abc import Iterator, Sequence
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import aiohttp
 import pytest
@@ -106,7 +107,7 @@ def ask(handler: Handler, *frames: list[m.Request]) -> list[list[m.BallotReply]]
 
     async def serve() -> None:
         server = NodeServer(CONFIGURATION, KEY, handler, host="127.0.0.1", port=0)
-        websocket: Any = SimpleNamespace(receive=receive, send_bytes=send_bytes)
+        websocket: Any = Mock([], receive=receive, send_bytes=send_bytes)
         channel: Any = SimpleNamespace(
             opener=SimpleNamespace(open=lambda data: data), sealer=SimpleNamespace(seal=lambda data: data), client=b""
         )
