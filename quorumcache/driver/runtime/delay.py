@@ -26,7 +26,8 @@ class _Round:
 
     def __init__(self, nodes: tuple[int, ...], places: int, sent_s: float) -> None:
         self.silent = set(nodes)
-        self.answered: list[int] = []
+        #: Node -> its round trip.
+        self.answered: dict[int, float] = {}
         self.places = places
         self.sent_s = sent_s
 
@@ -70,13 +71,16 @@ class Delay:
         if took_s < self._shortest_s.setdefault(node, took_s):
             self._shortest_s[node] = took_s
         timed.silent.remove(node)
-        timed.answered.append(node)
+        timed.answered[node] = took_s
         if not self._has_enough_answers(timed):
             return False
         del self._rounds[request_id]
         if timed.sent_s < self._connected_s.get(node, 0.0):
             return False
-        seconds = max(0.0, took_s - self._distance_s([*timed.answered, *timed.silent]))
+        # Each node has its own distance, or one far node would hide the delay of all others.
+        trips_s = dict.fromkeys(timed.silent, took_s) | timed.answered
+        delays_s = sorted([trip_s - self._distance_s(each) for each, trip_s in trips_s.items()])
+        seconds = max(0.0, delays_s[-1 - self._f])
         is_of_quicker_group = seconds < self.seconds and self._slow.isdisjoint(timed.answered)
         if is_of_quicker_group and now_s < self.measured_s + 2 * self.seconds:
             return False
@@ -96,6 +100,5 @@ class Delay:
     def _has_enough_answers(self, timed: _Round) -> bool:
         return len(timed.silent) <= self._f or len(timed.answered) > 2 * self._f
 
-    def _distance_s(self, nodes: list[int]) -> float:
-        # Take the farthest node, or a near liar could pass off another node's distance as its own delay.
-        return min(JITTER * max([self._shortest_s.get(node, 0.0) for node in nodes]), DISTANCE_S_MAX)
+    def _distance_s(self, node: int) -> float:
+        return min(JITTER * self._shortest_s.get(node, 0.0), DISTANCE_S_MAX)

@@ -3,7 +3,7 @@
 import pytest
 
 from quorumcache.core.messages import HELD_IDS, Read
-from quorumcache.driver.runtime.delay import DISTANCE_S_MAX, DRIFT_S, TIMED_S_MAX, Delay
+from quorumcache.driver.runtime.delay import DRIFT_S, TIMED_S_MAX, Delay
 
 
 def connected(*distances_s: float) -> Delay:
@@ -30,11 +30,15 @@ def test_one_node_can_neither_cause_nor_hide_a_delay(asked: int) -> None:
 
 def test_distance_is_no_delay() -> None:
     assert measure(connected(0.01, 0.1, 0.2, 0.3), 0.01, 0.1, 0.25, 0.3) == 0
-    assert measure(connected(0.01, 0.1, 0.2, 0.3), 0.51, 0.6, 0.7, 0.8) == pytest.approx(0.7 - DISTANCE_S_MAX)
+    assert measure(connected(0.01, 0.1, 0.2, 0.3), 0.51, 0.6, 0.7, 0.8) == pytest.approx(0.45)
 
 
 def test_a_near_liar_cannot_turn_the_distance_of_the_farthest_node_into_delay() -> None:
     assert measure(connected(0.0, 0.001, 0.001, 0.25), 0.24, 0.001, 0.001, 0.25) == 0
+
+
+def test_one_far_node_does_not_hide_the_delay_of_the_others() -> None:
+    assert measure(connected(0.0, 0.0, 0.0, 0.3), 0.3, 0.3, 0.3, 0.6) == 0.3
 
 
 def test_a_longer_route_becomes_distance() -> None:
