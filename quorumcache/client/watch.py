@@ -24,6 +24,7 @@ from quorumcache.driver.cursor import as_given, listing_name, prefix_bytes
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.namespace.paging import CLIENT_PAGE_PREFIX
 from quorumcache.driver.runtime.engine import Engine, now_us
+from quorumcache.driver.runtime.line import unrefused
 from quorumcache.driver.runtime.outcomes import error_of, values_of
 from quorumcache.driver.values.arguments import Duration, Key, seconds_of
 from quorumcache.errors import InvalidValue, Misuse, QuorumCacheError
@@ -266,7 +267,8 @@ class Watch:
             return [self._change_of(one) for one in told]
         last = {one.slot: one for one in watching.told}
         slots = list(map(self._slot_to_read, last.values()))
-        outcomes = dict(zip(last, await self._operations.read_values(slots), strict=True))
+        with unrefused():
+            outcomes = dict(zip(last, await self._operations.read_values(slots), strict=True))
         changes: list[Change] = []
         early: dict[Told, int] = {}
         present_us = now_us()

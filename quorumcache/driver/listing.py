@@ -23,6 +23,7 @@ from quorumcache.driver.cursor import as_given, make_cursor, origin_of, prefix_b
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.namespace.paging import CLIENT_PAGE_PREFIX
 from quorumcache.driver.runtime.engine import Token
+from quorumcache.driver.runtime.line import unrefused
 from quorumcache.driver.runtime.outcomes import check_all_written, error_of
 from quorumcache.driver.values.arguments import Key, integer_of
 from quorumcache.errors import Misuse, Unavailable
@@ -213,7 +214,8 @@ async def _are_there(operations: Operations, slots: list[bytes]) -> list[bool]:
     def begin(token: Token, i: int) -> None:
         operations.engine.core.read(slots[i], _WithoutValue(token))
 
-    outcomes = await operations.runner.many(len(slots), begin, is_write=False)
+    with unrefused():
+        outcomes = await operations.runner.many(len(slots), begin, is_write=False)
     for outcome in outcomes:
         if type(outcome) is Failed:
             raise error_of(outcome)

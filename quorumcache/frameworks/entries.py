@@ -31,7 +31,7 @@ from quorumcache.driver.namespace.lease import Lease, header_of
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.namespace.paging import is_root
 from quorumcache.driver.runtime.backoff import backoff_s
-from quorumcache.driver.runtime.line import unrefused
+from quorumcache.driver.runtime.line import deleting, unrefused
 from quorumcache.driver.runtime.outcomes import error_of
 from quorumcache.driver.values import envelope
 from quorumcache.driver.values.arguments import seconds_of
@@ -171,9 +171,11 @@ class Entries:
         await operations.open()
         operations.engine.loads.overtake(slot)
         if operations.is_exact:
-            return await self._delete_exact(slot)
+            with deleting():
+                return await self._delete_exact(slot)
         if not self._has_claims:
-            existed = await self.twin.exists(key)
+            with deleting():
+                existed = await self.twin.exists(key)
         else:
             try:
                 if await self._under_claim(slot, self._deleted, partial(self._delete_claimed, key), is_whole=False):

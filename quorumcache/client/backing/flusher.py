@@ -19,6 +19,7 @@ from quorumcache.client.backing.store import Change, Store
 from quorumcache.client.client import Client
 from quorumcache.core.client.outcome import Found, Outcome
 from quorumcache.driver.runtime.backoff import backoff_s
+from quorumcache.driver.runtime.line import unrefused
 from quorumcache.driver.values.arguments import key_bytes
 from quorumcache.errors import CannotOpen, ChangesFailed, InvalidKey, InvalidValue, QuorumCacheError
 
@@ -355,7 +356,10 @@ class Flusher:
                 suspect.add(key)
             else:
                 asked.append(one)
-        outcomes = await asyncio.gather(*(self._client.read(one.queued.key) for one in asked), return_exceptions=True)
+        with unrefused():
+            outcomes = await asyncio.gather(
+                *(self._client.read(one.queued.key) for one in asked), return_exceptions=True
+            )
         for one, outcome in zip(asked, outcomes, strict=True):
             if not self._shows(outcome, one.queued):
                 suspect.add(one.queued.key)

@@ -24,6 +24,7 @@ from quorumcache.core.types.base import (
 from quorumcache.core.types.ranges import COUNT, Range
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.runtime.engine import Token, now_us
+from quorumcache.driver.runtime.line import unrefused
 from quorumcache.driver.runtime.outcomes import check_all_written, check_written
 from quorumcache.driver.values.arguments import Duration, Key, integer_of, seconds_of
 from quorumcache.errors import InvalidKey, Misuse
@@ -202,7 +203,8 @@ class Handle:
         end_us = now_us() + 1e6 * (wait_s if timeout is None else min(wait_s, seconds_of(timeout, "timeout")))
         if refused := [i for i in _denied(outcomes, KEY_IS_FULL) if changes[i][1] == DELETE]:
             # A full key has no room for the tombstone of an absent name, and needs none.
-            fields = await self._read_fields([field_name(field_of(changes[i][0])) for i in refused])
+            with unrefused():
+                fields = await self._read_fields([field_name(field_of(changes[i][0])) for i in refused])
             for i, field in zip(refused, fields, strict=True):
                 outcomes[i] = Missed(0) if field is None else outcomes[i]
         while (refused := _denied(outcomes, ROOM_COMES)) and now_us() + 1e6 * _ROOM_PAUSE_S < end_us:

@@ -18,6 +18,7 @@ from quorumcache.core.types.base import base_slot_of, generation_of, is_base_slo
 from quorumcache.core.types.siblings import has_seen
 from quorumcache.driver.cursor import prefix_bytes
 from quorumcache.driver.namespace.operations import Operations
+from quorumcache.driver.runtime.line import unrefused
 from quorumcache.driver.values.arguments import Key
 from quorumcache.errors import Unavailable
 
@@ -113,7 +114,8 @@ class _BothHomes(Watch):
         try:
             change = task.result()
             if isinstance(change, Change) and change.field is None and (change.deleted or home is self._roots):
-                change = await self._of_whole_key(change, is_of_root=home is self._roots)
+                with unrefused():
+                    change = await self._of_whole_key(change, is_of_root=home is self._roots)
         except Exception as error:
             if task.exception() or not isinstance(error, Unavailable):
                 del self._asked[home]

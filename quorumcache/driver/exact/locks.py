@@ -15,6 +15,7 @@ from quorumcache.core.client.exact.draft import Change, Changer, Creating
 from quorumcache.core.client.outcome import UNKNOWN, Decided, Failed, Unchanged
 from quorumcache.core.model import DELETE, PUT, SALT_BYTES, header_stamp, stamp_time
 from quorumcache.driver.namespace.operations import Operations
+from quorumcache.driver.runtime.bulk import REFUSED
 from quorumcache.driver.runtime.line import unrefused
 from quorumcache.driver.runtime.outcomes import error_of
 from quorumcache.driver.runtime.process import this_process
@@ -211,7 +212,7 @@ class Lock:
         end_s = None if self._wait is None else loop.time() + self._wait
         pause_s = CONTENTION_PAUSE_S
         unknown: Failed | None = None  # Set while an unconfirmed attempt may have taken the lock.
-        tries = 0
+        tries, has_waited = 0, False
         while True:
             expires_at_us = await operations.expiry(self._ttl)
             outcome = await operations.compare_and_set(slot, Creating(_taken(hold.data, expires_at_us)))
@@ -226,7 +227,7 @@ class Lock:
                 # The attempt took so long that the lock may have expired already.
             elif isinstance(outcome, Unchanged):
                 unknown, tries = None, 0
-            else:
+            elif outcome is not REFUSED or not has_waited:
                 assert isinstance(outcome, Failed)
                 hold.is_unknown |= outcome.kind == UNKNOWN
                 if outcome.kind != UNKNOWN or tries + 1 >= _UNKNOWN_MAX:
@@ -237,7 +238,7 @@ class Lock:
                     raise error_of(unknown)
                 raise LockBusy(f"others held the lock during all of the {self._wait:g} s of waiting")
             await asyncio.sleep(random.uniform(pause_s / 2, pause_s))
-            pause_s = min(2 * pause_s, CONTENTION_PAUSE_S_MAX)
+            pause_s, has_waited = min(2 * pause_s, CONTENTION_PAUSE_S_MAX), True
 
     async def _give_up(self, hold: Hold) -> None:
         """Queue a release behind an interrupted call, which may have taken the lock or may still do so. Never waits."""

@@ -125,7 +125,8 @@ class Transaction:
 
     async def _whole(self, slot: bytes, root: Versioned) -> Versioned:
         """Read the slot of a large value again, and return the whole value."""
-        (outcome,) = await self._operations.read_values([slot])
+        with unrefused():
+            (outcome,) = await self._operations.read_values([slot])
         if type(outcome) is Found:
             return replace(root, value=self._operations.bytes_of(slot, outcome), version=version_of(outcome.header))
         self._operations.check_miss(outcome, strict=True)

@@ -17,7 +17,6 @@ from quorumcache.core.client.outcome import Failed, Found, Missed, Outcome, Writ
 from quorumcache.core.client.pending_write import Fence
 from quorumcache.core.model import header_time
 from quorumcache.driver.namespace.operations import FencedWrite, Operations
-from quorumcache.driver.runtime.line import unrefused
 from quorumcache.driver.runtime.outcomes import error_of
 from quorumcache.driver.values.arguments import Duration, Key
 from quorumcache.driver.values.envelope import parse, touched
@@ -112,10 +111,9 @@ class Lease:
         if not asked:
             return {}
         began_us = operations.cluster_us()
-        with unrefused():
-            outcomes = await operations.untraced.many(
-                len(asked), lambda token, i: operations.engine.core.read(asked[i], token), is_write=False
-            )
+        outcomes = await operations.untraced.many(
+            len(asked), lambda token, i: operations.engine.core.read(asked[i], token), is_write=False
+        )
         # After a longer gap between two reads, a delete may have come and gone unseen.
         is_gapless = operations.cluster_us() - self._checked_us < self._memory_us
         found, failed, is_certain = {}, None, True

@@ -19,7 +19,7 @@ from quorumcache.core.client.outcome import Decided, Found, Missed, Outcome, Wri
 from quorumcache.core.client.pending_write import Fence
 from quorumcache.core.config import Configuration, NamespaceInfo
 from quorumcache.core.config.model import EXACT
-from quorumcache.core.model import KEY_BYTES_MAX, PUT, SALT_BYTES, TIME_US_MAX, VALUE_BYTES_MAX, header_stamp
+from quorumcache.core.model import DELETE, KEY_BYTES_MAX, PUT, SALT_BYTES, TIME_US_MAX, VALUE_BYTES_MAX, header_stamp
 from quorumcache.core.types import FIELD_TYPES
 from quorumcache.driver.namespace.paging import Joined, LeaseCheck, Paging, is_root
 from quorumcache.driver.namespace.runners import CALL_ATTEMPTS_MAX, DirectRunner, RetryingRunner, Runner, TracingRunner
@@ -27,7 +27,7 @@ from quorumcache.driver.namespace.tracing import Trace
 from quorumcache.driver.runtime.bulk import Begin
 from quorumcache.driver.runtime.connection import Connection
 from quorumcache.driver.runtime.engine import Engine, Token, now_us
-from quorumcache.driver.runtime.line import unrefused
+from quorumcache.driver.runtime.line import deleting, unrefused
 from quorumcache.driver.runtime.outcomes import error_of, failure_of
 from quorumcache.driver.runtime.window import EXACT_BYTES
 from quorumcache.driver.values import envelope
@@ -280,7 +280,8 @@ class Operations:
     def write(self, slot: bytes, kind: int, value: bytes, expires_at_us: int) -> Awaitable[Outcome]:
         """Write a slot; `kind` is PUT or DELETE. A loader that is running for the slot will not store its result."""
         self.connection.engine.loads.overtake(slot)
-        return self.runner.one(partial(self.queue_write, slot, kind, value, expires_at_us), is_write=True)
+        writing = self.runner.one(partial(self.queue_write, slot, kind, value, expires_at_us), is_write=True)
+        return _deleting(writing) if kind == DELETE else writing
 
     async def write_fenced(self, writes: Sequence[FencedWrite]) -> list[Outcome]:
         """Store values unless their slots have newer entries, and return the outcomes: Written, Unchanged or Failed."""
@@ -313,7 +314,8 @@ class Operations:
             slot, value = writes[i]
             self.queue_write(slot, kind, value, expires_at_us, token)
 
-        return await self.run_many(len(writes), begin, is_write=True)
+        writing = self.run_many(len(writes), begin, is_write=True)
+        return await (_deleting(writing) if kind == DELETE else writing)
 
     def compare_and_set(self, slot: bytes, change: Changer) -> Awaitable[Outcome]:
         """Replace the entry of an exact slot by the result of `change`, atomically."""
@@ -526,6 +528,11 @@ class Operations:
 def _slot_heads(prefix: bytes) -> list[bytes]:
     """Return the bytes before the key in a slot of one namespace, for each length of a key."""
     return [prefix + length.to_bytes(2, "big") for length in range(KEY_BYTES_MAX + 1)]
+
+
+async def _deleting(work: Awaitable[T]) -> T:
+    with deleting():
+        return await work
 
 
 def _namespace_in(configuration: Configuration, name: str | None) -> NamespaceInfo:

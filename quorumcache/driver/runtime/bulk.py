@@ -3,17 +3,22 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Callable, Sequence
+from contextvars import ContextVar
 from typing import Any, Final, Protocol
 
 from quorumcache.core.client.failures import CLOSED
 from quorumcache.core.client.outcome import UNAVAILABLE, Failed, Outcome
 from quorumcache.driver.runtime.engine import Engine, Token
-from quorumcache.driver.runtime.line import OVERLOADED, has_begun
+from quorumcache.driver.runtime.line import OVERLOADED, WAIT_S_MAX, has_begun, patience_s
 
 #: The outcome of an operation that had not begun when its caller stopped waiting.
 NOT_BEGUN: Final = Failed(UNAVAILABLE, "nothing was sent: the time for the whole call was over first")
 REFUSED: Final = Failed(UNAVAILABLE, OVERLOADED)
+
+#: When the last call of this task or its parent was served, if it had waited in line.
+_served_s: Final = ContextVar("served_s", default=-math.inf)
 
 
 class Receiver(Protocol):
@@ -80,7 +85,7 @@ class InLine:
     `future` gets the error if `begin` raises one, or the client is closed. Without it, the operations fail.
     """
 
-    __slots__ = ("_begin", "_begun", "_engine", "_future", "_indexes", "_many", "may_refuse")
+    __slots__ = ("_begin", "_begun", "_engine", "_future", "_indexes", "_many", "patience_s")
 
     def __init__(
         self,
@@ -89,10 +94,8 @@ class InLine:
         begin: Begin,
         indexes: Sequence[int],
         future: asyncio.Future[Any] | None = None,
-        *,
-        may_refuse: bool = False,
     ) -> None:
-        self.may_refuse = may_refuse
+        self.patience_s = math.inf
         self._engine = engine
         self._future = future
         self._many = many
@@ -104,7 +107,7 @@ class InLine:
         return self._begun == len(self._indexes) or self._many.future.done()
 
     def begin(self) -> None:
-        i, self.may_refuse = self._indexes[self._begun], False
+        i, self.patience_s = self._indexes[self._begun], math.inf
         try:
             self._begin(Part(self._many, i), i)
             self._begun += 1
@@ -143,12 +146,22 @@ async def run_many(
     """
     future: asyncio.Future[list[Outcome]] = engine.loop.create_future()
     many = Many(engine, future, len(indexes), outcomes)
-    waiter = InLine(engine, many, begin, indexes, future, may_refuse=may_refuse and not has_begun.get())
+    waiter = InLine(engine, many, begin, indexes, future)
+    if may_refuse and not has_begun.get():
+        waiter.patience_s = patience_s.get()
+    is_sequel = engine.loop.time() - _served_s.get() < WAIT_S_MAX
+    engine.window.count_sequels(is_sequel)
     try:
         engine.window.line_up(waiter, goes_first=may_refuse and has_begun.get())
-        return await future
+        has_waited = not waiter.done()
+        await future
+        if has_waited and outcomes[indexes[0]] is not REFUSED:
+            _served_s.set(engine.loop.time())
+        return outcomes
     except BaseException:
         engine.callers.pop(many, None)
         for unsent in waiter.take_rest():
             outcomes[unsent] = NOT_BEGUN
         raise
+    finally:
+        engine.window.count_sequels(-is_sequel)

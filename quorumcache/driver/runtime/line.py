@@ -10,16 +10,18 @@ import asyncio
 import math
 from collections import deque
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from contextvars import Context, ContextVar
-from typing import Final, Protocol
+from typing import Final, Protocol, TypeVar
 
 from quorumcache.errors import QuorumCacheError, Unavailable
 
 #: A line is slow if its first call has waited for this long. Under overload, a call that waits longer is refused.
 WAIT_S_MAX: Final = 0.5
-#: A slow line means overload when the open calls have grown by this factor, and by `GROWTH_MIN` more.
-GROWTH: Final = 1.25
+#: The same for a delete, because a refused invalidation leaves an old value in the cache.
+DELETE_WAIT_S_MAX: Final = 3.0
+#: A slow line means overload when the open calls have grown by this share, and by `GROWTH_MIN` more.
+GROWTH: Final = 0.25
 GROWTH_MIN: Final = 2
 #: The overload is over when no call was refused for this long.
 CALM_S: Final = 2.0
@@ -34,22 +36,36 @@ OVERLOADED: Final = (
 
 #: Whether the running task continues a call that has begun.
 has_begun: Final = ContextVar("has_begun", default=False)
+#: How long the task's calls may wait under overload.
+patience_s: Final = ContextVar("patience_s", default=WAIT_S_MAX)
+
+T = TypeVar("T")
+
+
+def unrefused() -> AbstractContextManager[None]:
+    """Let operations go before new calls, and never refuse them. That would waste work that is done."""
+    return _setting(has_begun, True)
+
+
+def deleting() -> AbstractContextManager[None]:
+    """Let operations keep their order, but refuse them last."""
+    return _setting(patience_s, DELETE_WAIT_S_MAX)
 
 
 @contextmanager
-def unrefused() -> Iterator[None]:
-    """Let operations go before new calls, and never refuse them. That would waste work that is done."""
-    token = has_begun.set(True)
+def _setting(variable: ContextVar[T], value: T) -> Iterator[None]:
+    token = variable.set(value)
     try:
         yield
     finally:
-        has_begun.reset(token)
+        variable.reset(token)
 
 
 class Waiter(Protocol):
     """A call in the line. None of its methods may raise."""
 
-    may_refuse: bool
+    #: Under overload, the call is refused after this wait. It may be infinite.
+    patience_s: float
 
     def done(self) -> bool:
         """Return whether the call needs no further place, or its caller has left."""
@@ -67,8 +83,8 @@ class Waiter(Protocol):
 class Ticket:
     """The `Waiter` of a task, which awaits `future` and then has one place."""
 
-    def __init__(self, *, may_refuse: bool) -> None:
-        self.may_refuse = may_refuse
+    def __init__(self, patience_s: float) -> None:
+        self.patience_s = patience_s
         self.has_place = False
         self.future: asyncio.Future[QuorumCacheError | None] = asyncio.get_running_loop().create_future()
 
@@ -98,6 +114,8 @@ class Line:
         self.waiters: deque[tuple[float, Waiter]] = deque()
         self.is_overloaded = False
         self.refused_count = 0
+        #: The open calls of tasks that have just been served. They are no further demand, however many they are.
+        self.sequels_count = 0
         self._open_count = open_count
         self._is_saturated = is_saturated
         self._served_count = 0
@@ -150,27 +168,27 @@ class Line:
         while waiters and waiters[0][1].done():
             waiters.popleft()
         self._progress.append((now_s, self._served_count))
-        self._recent_counts.append(open_count := self._open_count())
+        self._recent_counts.append(open_count := self._open_count() - self.sequels_count)
         is_slow = bool(waiters) and waiters[0][0] < now_s - WAIT_S_MAX
         if not is_slow:
             self._open_count_max = math.inf
         elif self._open_count_max == math.inf and self._is_saturated():
             # A single count could miss the callers that are between two calls.
-            self._open_count_max = GROWTH * max(self._recent_counts) + GROWTH_MIN
+            self._open_count_max = max(self._recent_counts) + GROWTH * self._open_count() + GROWTH_MIN
         if self.is_overloaded or open_count > self._open_count_max:
-            self._refuse_older(now_s - WAIT_S_MAX)
+            self._refuse_older(now_s)
             self.is_overloaded = now_s < self._calm_at_s
         self._timer = None
         if waiters or self.is_overloaded:
             self._look_later()
 
-    def _refuse_older(self, time_s: float) -> None:
+    def _refuse_older(self, now_s: float) -> None:
         waiters, kept = self.waiters, []
-        while waiters and waiters[0][0] < time_s:
-            _, waiter = first = waiters.popleft()
+        while waiters and waiters[0][0] < now_s - WAIT_S_MAX:
+            since_s, waiter = first = waiters.popleft()
             if waiter.done():
                 continue
-            if waiter.may_refuse:
+            if now_s - since_s > waiter.patience_s:
                 self.note_refusal()
                 waiter.refuse()
             else:

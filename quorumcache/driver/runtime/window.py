@@ -7,13 +7,14 @@ the number of places, and how long operations gather for a batch (pacing.py).
 from __future__ import annotations
 
 import asyncio
+import math
 import random
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Collection, Sized
 from contextlib import asynccontextmanager
 from typing import Any, Final
 
-from quorumcache.driver.runtime.line import Line, Ticket, Waiter, has_begun, unrefused
+from quorumcache.driver.runtime.line import WAIT_S_MAX, Line, Ticket, Waiter, has_begun, unrefused
 from quorumcache.errors import Misuse, QuorumCacheError
 
 #: The window is fitted so that requests queue at the nodes for this long.
@@ -118,6 +119,7 @@ class Window:
     def reset(self) -> None:
         """Forget the last measurement, because it is old."""
         self.delay_s = self._rest_s = 0.0
+        self._large_count_max = LARGE_CALLS_MIN
         self._resize(COUNT_IDLE)
 
     def _resize(self, size: int) -> None:
@@ -174,7 +176,7 @@ class Window:
 
     async def wait(self) -> None:
         """Wait in line for a place, and take it. Raises Misuse if the client is closed first."""
-        self.line_up(ticket := Ticket(may_refuse=False))
+        self.line_up(ticket := Ticket(math.inf))
         await self._redeem(ticket, self.leave)
 
     def weigh(self, token: Any, cost_bytes: int) -> None:
@@ -182,6 +184,10 @@ class Window:
         if cost_bytes > SMALL_BYTES:
             self._costs[token] = self._costs.get(token, 0) + cost_bytes
             self._cost_bytes += cost_bytes
+
+    def count_sequels(self, count: int) -> None:
+        """Add to the number of open calls whose tasks have just been served."""
+        self._line.sequels_count += count
 
     def turns_away(self, count: int) -> bool:
         """Return whether a gateway has to refuse `count` commands that came together. If so, call `note_refusal`.
@@ -205,7 +211,7 @@ class Window:
         if has_begun.get():
             yield
             return
-        self._large_line.join(ticket := Ticket(may_refuse=True))
+        self._large_line.join(ticket := Ticket(WAIT_S_MAX))
         self._leave_large(0)
         await self._redeem(ticket, self._leave_large)
         try:

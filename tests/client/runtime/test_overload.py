@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Coroutine
+from functools import partial
 from typing import Any
 
 import pytest
@@ -79,6 +80,34 @@ async def test_a_burst_is_never_refused_however_long_it_waits(client: Client) ->
     free()
     await asyncio.gather(burst, *beside)
     assert await client.get("burst 199") == b"v"
+
+
+async def test_a_burst_whose_tasks_fan_out_is_never_refused(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def job(key: str) -> None:
+        await client.get(key)
+        await asyncio.gather(*(client.get(f"{key} {part}") for part in range(5)))
+
+    for link in client._engine.links.values():
+        monkeypatch.setattr(link, "send", partial(asyncio.get_running_loop().call_later, 0.4, link.send))
+    await client.get("the first measurement")
+    await asyncio.gather(*(job(f"k{i}") for i in range(200)))
+    assert client._engine.window.is_busy
+    assert not client._engine.window.refused_count
+
+
+async def test_deletes_and_the_wait_for_a_lock_outlast_refusals(client: Client) -> None:
+    await client.set_many({"a": b"old", "b": b"old"})
+    held, wanted = (client.namespace("exact").lock("lock", ttl=60, wait=None) for _ in range(2))
+    await held.acquire()
+    waiting = asyncio.create_task(wanted.acquire())
+    await asyncio.sleep(0.5)
+    free = jam(client)
+    deletes = asyncio.gather(client.delete("a"), client.delete_many(["b"]))
+    await asyncio.gather(*await keep_calling(client, CALLS["get"]), return_exceptions=True)
+    assert client._engine.window.refused_count > 20
+    free()
+    await asyncio.gather(deletes, held.release(), waiting)
+    assert await client.get_many(["a", "b"]) == {}
 
 
 async def test_a_pause_of_idle_nodes_is_no_overload(client: Client) -> None:
