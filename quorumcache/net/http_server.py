@@ -11,13 +11,14 @@ import random
 import socket
 import ssl
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Final, cast
 
 from aiohttp import web
 from aiohttp.http import HttpProcessingError
 from aiohttp.http_exceptions import BadStatusLine, InvalidURLError, LineTooLong
 
-from quorumcache.net import tls
+from quorumcache.net import accept_line, tls
 from quorumcache.net.slow_clients import SlowPeers
 
 BACKLOG: Final = 512
@@ -237,7 +238,7 @@ class Listener:
         self._context = context
         self._for_sessions = for_sessions
         self._runner: web.AppRunner | None = None
-        self._server: asyncio.Server | None = None
+        self._server: asyncio.Server | accept_line.AcceptLine | None = None
         self._accepts: _Accepts | None = None
 
     async def start(self, app: web.Application) -> None:
@@ -246,24 +247,33 @@ class Listener:
         await runner.setup()
         assert runner.server is not None
         self._accepts = _Accepts(runner.server, for_sessions=self._for_sessions)
-        # aiohttp's own site classes cannot limit the time that TLS takes to begin and to end.
-        bounds = (tls.HANDSHAKE_S_MAX, tls.SHUTDOWN_S_MAX) if self._context is not None else (None, None)
         try:
-            self._server = await asyncio.get_running_loop().create_server(
-                self._accepts,
-                self.host,
-                self.port,
-                ssl=self._context,
-                backlog=BACKLOG,
-                reuse_address=True,
-                ssl_handshake_timeout=bounds[0],
-                ssl_shutdown_timeout=bounds[1],
-            )
+            self._server = await self._listen(self._accepts)
         except OSError:
             await runner.cleanup()
             raise
         self._runner = runner
-        self.port = self._server.sockets[0].getsockname()[1]
+
+    async def _listen(self, accepts: _Accepts) -> asyncio.Server | accept_line.AcceptLine:
+        loop = asyncio.get_running_loop()
+        options: dict[str, Any] = {"ssl": self._context}
+        if self._context is not None:
+            # aiohttp's own site classes cannot limit the time that TLS takes to begin and to end.
+            options.update(ssl_handshake_timeout=tls.HANDSHAKE_S_MAX, ssl_shutdown_timeout=tls.SHUTDOWN_S_MAX)
+        has_line = self._for_sessions and self._context is not None and accept_line.IS_SUPPORTED
+        server = await loop.create_server(
+            accepts, self.host, self.port, backlog=BACKLOG, reuse_address=True, start_serving=not has_line, **options
+        )
+        self.port = server.sockets[0].getsockname()[1]
+        if not has_line:
+            return server
+        # The server has only bound the addresses of the host. The line takes them over.
+        with contextlib.closing(server), contextlib.ExitStack() as on_failure:
+            listening = [on_failure.enter_context(bound.dup()) for bound in server.sockets]
+            for each in listening:
+                each.listen(BACKLOG)
+            on_failure.pop_all()
+        return accept_line.AcceptLine(listening, partial(loop.connect_accepted_socket, accepts, **options))
 
     async def stop(self) -> None:
         """Stop listening. Open requests have `SHUTDOWN_S_MAX` to end."""
@@ -271,14 +281,21 @@ class Listener:
         if runner is not None:
             assert self._server is not None
             assert self._accepts is not None
-            if isinstance(loop := asyncio.get_running_loop(), asyncio.SelectorEventLoop):
-                # asyncio leaks a socket that it accepted just before the server closes. So stop accepting first.
-                for listening in self._server.sockets:
-                    loop.remove_reader(listening.fileno())
-                await asyncio.sleep(0)
-            self._server.close()
+            if isinstance(self._server, accept_line.AcceptLine):
+                await self._server.stop()
+            else:
+                await _close(self._server)
             self._accepts.stop()
             await runner.cleanup()
+
+
+async def _close(server: asyncio.Server) -> None:
+    if isinstance(loop := asyncio.get_running_loop(), asyncio.SelectorEventLoop):
+        # asyncio leaks a socket that it accepted just before the server closes. So stop accepting first.
+        for listening in server.sockets:
+            loop.remove_reader(listening.fileno())
+        await asyncio.sleep(0)
+    server.close()
 
 
 def free_ports(count: int) -> list[int]:

@@ -27,6 +27,7 @@ import aiohttp
 from quorumcache.core.config import Configuration, NodeInfo
 from quorumcache.core.messages import AnyReply
 from quorumcache.net import liveness
+from quorumcache.net.dial_line import line_to
 from quorumcache.net.pings import Pings, cut
 from quorumcache.net.tls import NodePin, WrongNodeKey, binding_to
 from quorumcache.wire import codec
@@ -111,6 +112,7 @@ class Link:
         self._is_wanted = is_wanted
         self._before_reply = before_reply
         self._hurried = asyncio.Event()
+        self._traffic = asyncio.Event()  # Set when bytes are sent or heard.
         self._liveness = liveness.Liveness()
         self._asked_count = self._heard_count = 0
         self._is_ping_due = False
@@ -228,25 +230,41 @@ class Link:
 
     async def _dial(self, redial: liveness.Redial) -> None:
         """Return when `_spares` has a session."""
-        loop, is_first = asyncio.get_running_loop(), True
+        line, is_first = line_to(self.node.address), True
         while not self._spares:
-            if len(self._attempts) >= liveness.DIALS_MAX:
-                self._attempts[1].cancel()
-            attempt = loop.create_task(self._attempt(is_first), name=f"dialing {self.node.name}")
-            self._attempts.append(attempt)
-            attempt.add_done_callback(self._attempts.remove)
-            every_s = liveness.DIAL_EVERY_S if self.protocols else liveness.FIRST_DIAL_EVERY_S
-            is_first, next_s = False, loop.time() + every_s
-            while not self._spares and not attempt.done() and (left_s := next_s - loop.time()) > 0:
-                await asyncio.wait(self._attempts, timeout=left_s, return_when=asyncio.FIRST_COMPLETED)
-            if self._spares or not attempt.done():
-                continue
-            jitter = _jitter()
-            if attempt.result():
-                least_s, most_s = redial.after_absence(loop.time())
-                await self._rest(jitter * least_s, jitter * most_s)
-            else:
-                await asyncio.sleep(jitter * redial.after_refusal())
+            turn = line.join()
+            try:
+                await self._wait_for(turn)
+                if not self._spares:
+                    await self._dial_once(redial, is_first)
+            finally:
+                line.leave(turn)
+            is_first = False
+
+    async def _dial_once(self, redial: liveness.Redial, is_first: bool) -> None:
+        """Start an attempt. Return when `_spares` has a session, or the next attempt is due."""
+        if len(self._attempts) >= liveness.DIALS_MAX:
+            self._attempts[1].cancel()
+        loop = asyncio.get_running_loop()
+        attempt = loop.create_task(self._attempt(is_first), name=f"dialing {self.node.name}")
+        self._attempts.append(attempt)
+        attempt.add_done_callback(self._attempts.remove)
+        await self._wait_for(attempt, loop.time() + self._liveness.dial_every_s)
+        if self._spares or not attempt.done():
+            return
+        jitter = _jitter()
+        if attempt.result():
+            least_s, most_s = redial.after_absence(loop.time())
+            await self._rest(jitter * least_s, jitter * most_s)
+        else:
+            await asyncio.sleep(jitter * redial.after_refusal())
+
+    async def _wait_for(self, event: asyncio.Future[Any], until_s: float | None = None) -> None:
+        """Wait until `event` is done, an attempt has opened a session, or the loop's clock reaches `until_s`."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout_at(until_s):
+                while not self._spares and not event.done():
+                    await asyncio.wait([event, *self._attempts], return_when=asyncio.FIRST_COMPLETED)
 
     async def _attempt(self, is_first: bool) -> bool:
         """Try to add a session to `_spares`. Return True if no node runs at the address."""
@@ -294,6 +312,7 @@ class Link:
                     dialing = None
                     await self._drop_spares()
                 if dialing is None:
+                    await self._sleep_while_idle()
                     await asyncio.sleep(liveness.LOOK_EVERY_S)
                 else:
                     await asyncio.wait([dialing], timeout=liveness.LOOK_EVERY_S)
@@ -308,6 +327,16 @@ class Link:
             if dialing is not None:
                 dialing.cancel()
         cut(websocket)
+
+    async def _sleep_while_idle(self) -> None:
+        """Wait until a look may find something. The looks of a thousand idle links would keep the loop busy."""
+        if quiet_s := self._liveness.quiet_s(unanswered_bytes=self._under_way_bytes):
+            self._traffic.clear()
+            try:
+                async with asyncio.timeout(quiet_s):
+                    await self._traffic.wait()
+            except TimeoutError:
+                self._liveness.slept(quiet_s)
 
     def _note(self, fault: Exception, problem: str) -> None:
         """Keep the reason why there is no session. Log `fault` unless a network or a node can cause it."""
@@ -456,6 +485,7 @@ class Link:
                 self._is_ping_due = False
                 await websocket.ping()
             if self._backlog and (part := self._next_part()):
+                self._traffic.set()
                 await send_bytes(seal(codec.join(part)))
                 self.sent_count += 1
                 continue
@@ -486,6 +516,7 @@ class Link:
 
     def _hear(self) -> None:
         self._heard_count += 1
+        self._traffic.set()
 
     def _go_down(self) -> None:
         self._websocket = None

@@ -3,11 +3,11 @@
 After a network cut, TCP resends at ever longer intervals, so an old session may stay silent for minutes although the
 network works. A new connection works at once. So a driver follows these rules:
 
-1. It calls `Liveness.look` every `LOOK_EVERY_S` while a session is open.
+1. It calls `Liveness.look` every `LOOK_EVERY_S` while a session is open. It may skip looks for `quiet_s`.
 2. While the session `is_stalled`, it dials a second one, and keeps the first. A busy node answers on the first session
    before it completes a handshake, so it keeps that session and gets no request twice.
 3. If the second session opens while the first is still stalled, it resets the first and sends its requests again.
-4. While it dials, it starts an attempt every `DIAL_EVERY_S`, and gives each `CONNECT_S_MAX`. The first to open is used.
+4. While it dials, it starts an attempt every `dial_every_s`, and gives each `CONNECT_S_MAX`. The first to open is used.
    An attempt from the time of the cut may hang for long, and a slow handshake must still be able to finish. If
    `DIALS_MAX` run, the second oldest makes room.
 5. After an attempt that failed before that limit, or after the end of a session, it pauses as `Redial` says.
@@ -28,9 +28,10 @@ STALLED_LOOKS: Final = 4
 BYTES_PER_LOOK: Final = 64 << 10
 SLOW_LOOKS_MAX: Final = 8
 
+#: The time between attempts that get no answer, after a session has fallen silent.
 DIAL_EVERY_S: Final = 0.8
-#: The same before the first session. When many links start at once, further handshakes would only slow down all.
-FIRST_DIAL_EVERY_S: Final = 4.0
+#: The same without such a sign of a network cut. A crowd may be connecting, and further attempts would slow it down.
+PATIENT_DIAL_EVERY_S: Final = 4.0
 DIALS_MAX: Final = 3
 CONNECT_S_MAX: Final = 5.0
 RETRY_S_MIN: Final = 0.1
@@ -60,6 +61,11 @@ class Liveness:
         self._idle_looks = self._owing_looks = 0
         self._is_pinged = False
 
+    @property
+    def dial_every_s(self) -> float:
+        """How long an attempt to connect may get no answer before the driver starts another."""
+        return DIAL_EVERY_S if self.is_stalled or self.is_dead else PATIENT_DIAL_EVERY_S
+
     def look(self, *, heard: int, asked: int, unanswered_bytes: int) -> bool:
         """Update `is_stalled` and `is_dead`, and return whether to send a ping.
 
@@ -83,6 +89,15 @@ class Liveness:
             return False
         self._is_pinged, self._asked_at_ping = True, asked
         return True
+
+    def quiet_s(self, *, unanswered_bytes: int) -> float:
+        """Return for how long looks would find nothing, unless a byte is sent or heard. After that, call `slept`."""
+        is_idle = self._idle_looks and not (unanswered_bytes or self._is_pinged or self._owing_looks)
+        return max(0, pings.IDLE_S - (self._idle_looks + 1) * LOOK_EVERY_S) if is_idle else 0
+
+    def slept(self, quiet_s: float) -> None:
+        """Count the looks that the driver has skipped."""
+        self._idle_looks += round(quiet_s / LOOK_EVERY_S)
 
     def opened(self, *, is_doubtful: bool) -> None:
         """Note that a session has opened.

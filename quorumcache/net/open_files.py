@@ -28,7 +28,7 @@ class OpenFiles:
 
     def refusal(self, descriptor: int) -> str:
         """Return why a client's session may not keep its socket `descriptor`, or an empty string if it may."""
-        limit = _limit()
+        limit = files_max()
         if descriptor < limit - min(SPARE_COUNT, limit // 4):
             return ""
         why = f"the node is near its limit of {limit} open files: raise it with ulimit -n or LimitNOFILE"
@@ -43,11 +43,12 @@ class OpenFiles:
             descriptor = os.open(os.devnull, os.O_RDONLY)
             os.close(descriptor)
         except OSError as fault:
-            descriptor = _limit() if fault.errno in (errno.EMFILE, errno.ENFILE) else 0
+            descriptor = files_max() if fault.errno in (errno.EMFILE, errno.ENFILE) else 0
         return bool(self.refusal(descriptor)) or time.monotonic() < self._short_until_s
 
 
-def _limit() -> int:
+def files_max() -> int:
+    """Return how many files this process may have open."""
     if sys.platform == "win32":
         return sys.maxsize
     import resource

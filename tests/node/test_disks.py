@@ -165,7 +165,7 @@ async def test_a_node_near_its_limit_of_open_files_refuses_clients_and_still_rep
     node = await machine.start()
     try:
         assert "open_files_short 0" in await machine.shown()
-        monkeypatch.setattr(open_files, "_limit", lambda: 4)
+        monkeypatch.setattr(open_files, "files_max", lambda: 4)
         connecting = asyncio.create_task(machine.client())
         await _until(lambda: "open files" in node.server.last_refusal)
         connecting.cancel()
