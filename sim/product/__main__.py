@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import argparse
+import re
 import sys
 from collections import Counter
+from typing import get_type_hints
 
 from sim.campaign import Verdicts
 from sim.product.hunt import hunt
 from sim.product.mutants import PRODUCT_MUTANTS
+from sim.product.plan import PLAN_CHOICES, Plan
 from sim.product.report import Result
 from sim.product.runner import run_seed
 from sim.product.workloads import WORKLOADS
@@ -18,7 +21,8 @@ def main(arguments: list[str] | None = None) -> int:
     """Run a command, and return the exit status."""
     options = _parser().parse_args(arguments)
     if options.command == "run":
-        result = run_seed(options.seed, options.workload, mutant=options.mutant, show=print if options.trace else None)
+        show = print if options.trace else None
+        result = run_seed(options.seed, options.workload, mutant=options.mutant, show=show, **dict(options.set))
         _print_violations(result)
         _print_summary([result])
         print(f"digest: {result.digest}")
@@ -30,7 +34,7 @@ def main(arguments: list[str] | None = None) -> int:
     for seed in seeds:
         if sys.stderr.isatty():
             print(f"seed {seed}, {len(results)} of {len(seeds)} done", end="\r", file=sys.stderr)
-        results.append(run_seed(seed, options.workload))
+        results.append(run_seed(seed, options.workload, **dict(options.set)))
         _print_violations(results[-1])
     _print_summary(results)
     return int(any(result.violations for result in results))
@@ -51,7 +55,28 @@ def _parser() -> argparse.ArgumentParser:
         command.add_argument("--count", type=_count, default=count, help=f"how many seeds (default: {count})")
     for command in (seeds, run):
         command.add_argument("--workload", choices=WORKLOADS, default="", help="default: the seed chooses")
+        command.add_argument(
+            "--set",
+            type=_setting,
+            action="append",
+            default=[],
+            metavar="NAME=VALUE",
+            help="replace a setting of plan.py",
+        )
     return parser
+
+
+def _setting(text: str) -> tuple[str, object]:
+    name, _, value = text.partition("=")
+    if name not in (types := get_type_hints(Plan)):
+        raise argparse.ArgumentTypeError(f"there is no setting {name!r}: choose from {', '.join(types)}")
+    if name in PLAN_CHOICES:
+        if value not in PLAN_CHOICES[name]:
+            raise argparse.ArgumentTypeError(f"{name} is one of {', '.join(PLAN_CHOICES[name])}")
+        return name, value
+    if not re.fullmatch(r"\d+" if types[name] is int else r"\d+(\.\d+)?", value):
+        raise argparse.ArgumentTypeError(f"{name} is a {'whole ' * (types[name] is int)}number without a sign")
+    return name, types[name](value)
 
 
 def _mutant_name(text: str) -> str:

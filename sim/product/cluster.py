@@ -15,9 +15,11 @@ from quorumcache.net.epoch_change import move
 from quorumcache.node.joining import wait_to_join
 from quorumcache.testing.byzantine import LIES
 from sim.product.environment import FastKey
+from sim.product.finite_nodes import FiniteNode, simulate_turns
 from sim.product.nodes import Machine, NodeProgram
 from sim.product.plan import CLOCK_SKEW_US, OP_TIME_US
-from sim.product.process import current
+from sim.product.process import Process, current
+from sim.product.processor import FiniteProcess
 from sim.product.stage import HEALING_S_MAX, Stage
 
 _WRITER_NAMES: Final = ("app", "leaked")
@@ -33,12 +35,26 @@ def signed_by_admin(configuration: Configuration) -> SignedConfiguration:
 
 
 class Cluster:
-    """A running cluster with a namespace of each common type. `quota_bytes` limits the exact one."""
+    """A running cluster with a namespace of each common type. `quota_bytes` limits the exact one.
+
+    With a `slowness`, the nodes' work takes that many times its real time, and `op_time` is the real one.
+    Otherwise their work takes no time.
+    """
 
     def __init__(
-        self, stage: Stage, name: str = "main", *, quota_bytes: int = 0, more: Sequence[NamespaceInfo] = ()
+        self,
+        stage: Stage,
+        name: str = "main",
+        *,
+        quota_bytes: int = 0,
+        more: Sequence[NamespaceInfo] = (),
+        slowness: int = 0,
     ) -> None:
         self.stage = stage
+        self.slowness = slowness
+        if slowness:
+            simulate_turns(stage.patches, slowness)
+        op_time_us = Configuration.op_time_us if slowness else OP_TIME_US
         self._draw = stage.world.random(f"cluster {name}")
         node_keys = [FastKey(f"{name} {number}") for number in range(_NODES)]
         configuration = Configuration(
@@ -46,8 +62,8 @@ class Cluster:
             f=1,
             shards=_SHARDS,
             max_skew_us=CLOCK_SKEW_US,
-            op_time_us=OP_TIME_US,
-            grace_us=OP_TIME_US // 25,
+            op_time_us=op_time_us,
+            grace_us=op_time_us // 25,
             tls=False,
             admins=(FastKey("admin").public,),
             admins_needed=1,
@@ -138,7 +154,11 @@ class Cluster:
 
     def _start(self, number: int) -> NodeProgram:
         machine, stage = self._machines[number], self.stage
-        process = stage.process(f"{machine.founding.cluster_id}-n{number}", self._offsets_us[number])
+        kind = FiniteProcess if self.slowness else Process
+        process = stage.process(f"{machine.founding.cluster_id}-n{number}", self._offsets_us[number], kind)
+        if isinstance(process, FiniteProcess):
+            process.slowness = self.slowness
+            return FiniteNode(machine, process, stage.network, self._draw)
         return NodeProgram(machine, process, stage.network, self._draw)
 
     async def _lie(self, machine: Machine) -> None:

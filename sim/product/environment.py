@@ -23,7 +23,7 @@ from quorumcache.redis_store.executor import batch, commits, eviction, sweeper
 from quorumcache.redis_store.structures import tree
 from quorumcache.wire import keys
 from sim.mutants.base import Patches
-from sim.product.network import Network, Socket
+from sim.product.network import Network
 from sim.product.plan import STAGING_S, Plan
 from sim.product.process import Process
 from sim.world.clock import START_US, World
@@ -49,12 +49,6 @@ class _Module:
 
     def __init__(self, real: ModuleType, **attributes: Any) -> None:
         vars(self).update(vars(real) | attributes)
-
-
-def simulate(patches: Patches, world: World, plan: Plan, network: Network) -> None:
-    """Do `replace_machine`, and lower the product's limits, until `patches` is undone."""
-    replace_machine(patches, world, network, world.random("product"))
-    _lower_limits(patches, plan)
 
 
 def replace_machine(patches: Patches, world: World, network: Network, draw: random.Random) -> Callable[[], None]:
@@ -84,7 +78,7 @@ def replace_machine(patches: Patches, world: World, network: Network, draw: rand
         (random.Random, new_generator),
         (keys.verify, _LEDGER.verify),
         (peers.open_http, lambda: network),
-        (pings.cut, Socket.cut),
+        (pings.cut, lambda socket: socket.cut()),
         (testimonies.post_testimony, post_nothing),
     ]
     replacements = {id(real): simulated for real, simulated in pairs}
@@ -120,6 +114,10 @@ def _clocks(world: World) -> _Module:
     def monotonic_ns(_clock: int = 0) -> int:
         return (world.now_us - START_US) * 1000
 
+    def working_ns() -> int:
+        process = asyncio._get_running_loop()
+        return monotonic_ns() + (process.spent_us * 1000 if isinstance(process, Process) else 0)
+
     def monotonic_s() -> float:
         return (world.now_us - START_US) / 1e6
 
@@ -130,12 +128,14 @@ def _clocks(world: World) -> _Module:
         monotonic=monotonic_s,
         perf_counter=monotonic_s,
         monotonic_ns=monotonic_ns,
-        perf_counter_ns=monotonic_ns,
+        perf_counter_ns=working_ns,
         clock_gettime_ns=monotonic_ns,
     )
 
 
-def _lower_limits(patches: Patches, plan: Plan) -> None:
+def lower_limits(patches: Patches, plan: Plan) -> None:
+    """Make the product's limits small, so that short runs reach the rare paths."""
+
     def sooner(repeat: Callable[..., Any]) -> Callable[..., Any]:
         return lambda pause_s, *rest: repeat(min(pause_s, plan.sweep_s), *rest)
 

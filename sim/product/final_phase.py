@@ -19,6 +19,8 @@ from sim.product.stage import HEALING_S_MAX, Stage
 _STEP_S: Final = 0.5
 #: The time for all reads and writes, with their repetitions.
 _WRITING_S: Final = 20.0
+#: A peak of load leaves thousands of keys that are all alike, so a sample stands for them.
+_KEYS_OF_PEAK_MAX: Final = 200
 
 
 async def check_writable(stage: Stage, more: Collection[bytes]) -> None:
@@ -36,6 +38,8 @@ async def check_writable(stage: Stage, more: Collection[bytes]) -> None:
             if _is_repaired(cluster):
                 break
         slots = {*more, *(base_slot_of(slot) for node in cluster.nodes for slot in node.node.slots.current)}
+        if cluster.slowness and len(slots) > _KEYS_OF_PEAK_MAX:
+            slots = {*more, *stage.world.random("keys of a peak").sample(sorted(slots), _KEYS_OF_PEAK_MAX)}
         down = stage.world.random("final phase").choice(cluster.nodes).process
         down.kill()
         stage.report.event(f"{down.name} stays down, while {len(slots)} keys are read and written")

@@ -57,7 +57,8 @@ class Network:
     def carry(self, socket: Socket, message: WSMessage) -> None:
         """Send a message to the other end of `socket`."""
         plan, draw = self._plan, self._random
-        delay_us = usual_us = round(plan.latency_us * (0.5 + draw.expovariate(2)))
+        fixed_us = socket.process.spent_us + socket.process.distance_us + socket.peer.process.distance_us
+        delay_us = usual_us = fixed_us + round(plan.latency_us * (0.5 + draw.expovariate(2)))
         if self.world.now_us < self.faulty_until_us and draw.random() < plan.stall_chance:
             if draw.random() < 0.2:
                 socket.cut()
@@ -77,7 +78,7 @@ class Network:
 
     async def ws_connect(self, url: str, **_options: Any) -> Socket:
         """Open a connection from the running process, as `aiohttp.ClientSession.ws_connect` does."""
-        await asyncio.sleep(2 * self._plan.latency_us / 1e6)
+        await asyncio.sleep(2 * (self._plan.latency_us + current().distance_us) / 1e6)
         address = urlsplit(url).netloc
         while address in self.listeners and (wait_us := self._blocked_us(current(), self.listeners[address][0])):
             self._note_late(current(), self.listeners[address][0], self.world.now_us + wait_us)
@@ -117,7 +118,7 @@ class Socket:
         self.arrival_us = 0
         self.process = process
         self._network = network
-        self._is_closed = False
+        self.is_closed = False
         self._inbox: deque[WSMessage] = deque()
         self._waiter: asyncio.Future[None] | None = None
         self._response = SimpleNamespace(headers={PROTOCOLS_HEADER: OWN_PROTOCOLS})
@@ -126,22 +127,22 @@ class Socket:
 
     def deliver(self, message: WSMessage) -> None:
         """Take a message from the network."""
-        if not self._is_closed:
-            self._is_closed = message is _CLOSED
+        if not self.is_closed:
+            self.is_closed = message is _CLOSED
             self._inbox.append(message)
             if self._waiter is not None and not self._waiter.done():
                 self._waiter.set_result(None)
 
     def cut(self) -> None:
         """Close this end. The other end learns that after the messages that are on their way."""
-        if not self._is_closed:
+        if not self.is_closed:
             self.deliver(_CLOSED)
             self._network.carry(self, _CLOSED)
 
     async def receive(self) -> WSMessage:
         """Return the next message."""
         while not self._inbox:
-            if self._is_closed:
+            if self.is_closed:
                 return _CLOSED
             self._waiter = asyncio.Future(loop=self.process)
             await self._waiter
@@ -150,7 +151,7 @@ class Socket:
 
     def send(self, kind: WSMsgType, data: bytes) -> None:
         """Send a message, unless the connection is closed."""
-        if not self._is_closed:
+        if not self.is_closed:
             self._network.carry(self, WSMessage(kind, data, None))
 
     async def send_bytes(self, data: bytes) -> None:

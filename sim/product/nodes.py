@@ -107,8 +107,8 @@ class NodeProgram:
         self.lifecycle = Lifecycle(
             machine.founding,
             key.public,
-            key.sign,
-            keys.verify,
+            self._signature,
+            self._verify,
             record=machine.record,
             state=machine.state,
             random_bytes=draw.randbytes,
@@ -163,6 +163,12 @@ class NodeProgram:
         """Return whether the node has locked a header in an exact slot."""
         assert self.node.slots.instances is not None
         return self.node.slots.instances.get(slot).locked is not None
+
+    def _signature(self, message: bytes) -> bytes:
+        return self.machine.key.sign(message)
+
+    def _verify(self, public: bytes, message: bytes, signature: bytes) -> bool:
+        return keys.verify(public, message, signature)
 
     def _clock_us(self) -> int:
         return self.process.world.now_us + self.process.offset_us

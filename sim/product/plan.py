@@ -15,6 +15,17 @@ STAGING_S: Final = 12.0
 #: The requests at which a process may stop, by the beginnings of their names. Some node has the request then, and the
 #: process has not seen all replies.
 REQUEST_STEPS: Final = ("Read", "Prepare", "Vote", "Lock", "Commit")
+#: The kinds of calls in crowds.py.
+CROWD_CALLS: Final = ("get", "set", "incr", "counter", "member", "field", "transaction", "large", "bulk", "gateway")
+#: A quiet client has the crowd's key, and a quiet writer has its own. Distant clients stay below the capacity.
+PEAK_VARIANTS: Final = ("crowd", "quiet", "quiet-writer", "slow-node", "lying-node", "distant")
+#: The values of each setting that is no number.
+PLAN_CHOICES: Final = {
+    "node_fault": ("correct", "lying", "wiped"),
+    "weak_step": REQUEST_STEPS,
+    "crowd_call": CROWD_CALLS,
+    "peak_variant": PEAK_VARIANTS,
+}
 
 
 @dataclass(frozen=True)
@@ -49,6 +60,17 @@ class Plan:
     #: The share of the nodes' faults that cut the network, and the share that cut the power of all nodes.
     partition_share: float = 0
     power_cut_share: float = 0
+    #: The rest is for the workload `peaks`: one of CROWD_CALLS, and the number of clients that make it.
+    crowd_call: str = "set"
+    crowd_size: int = 16
+    #: The load of the peak as a multiple of the capacity, its length, and one of PEAK_VARIANTS.
+    peak_factor: float = 3
+    peak_s: float = 12
+    peak_variant: str = "crowd"
+    #: The nodes' processors are this many times slower than real ones, so that few calls overload them.
+    slowness: int = 30
+    #: The further time of each message from or to a distant client.
+    distance_us: int = 0
 
     def duration_us(self, draw: random.Random) -> int:
         """Return the length of a fault: half of them are longer than a sweep, and the others have any magnitude."""
@@ -89,5 +111,10 @@ def plan_of(seed: int) -> Plan:
         long_chance=draw.choice((0, 0, 0, 0, 0, 0.5)),
         partition_share=draw.choice((0, 0.5)),
         power_cut_share=draw.choice((0, 0.3)),
+        crowd_call=draw.choice(CROWD_CALLS),
+        crowd_size=draw.choice((8, 16)),
+        peak_factor=draw.choice((3, 10)),
+        peak_variant=draw.choice(PEAK_VARIANTS),
+        distance_us=draw.choice((40_000, 150_000)),
     )
     return replace(plan, node_fault_s=3) if plan.long_chance else plan

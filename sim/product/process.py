@@ -44,6 +44,10 @@ class Process(asyncio.AbstractEventLoop):
         self.offset_us = offset_us
         self.is_dead = self.is_paused = False
         self.paused_until_us = 0
+        #: The time that the running callback has taken so far. Only a `FiniteProcess` spends any.
+        self.spent_us = 0
+        #: Each message from or to this process takes this much longer.
+        self.distance_us = 0
         #: Called when the process is killed, as the system closes its sockets.
         self.on_death: list[Callable[[], None]] = []
         #: Called after the run, to release whatever the process holds outside the simulation.

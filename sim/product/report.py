@@ -39,6 +39,8 @@ class Result:
     counts: Counter[str] = field(default_factory=Counter)
     #: A hash of all events with their times. Equal seeds have equal digests.
     digest: str = ""
+    #: The settings that replaced those of the seed.
+    settings: dict[str, object] = field(default_factory=dict)
 
     @property
     def excuses(self) -> dict[str, str]:
@@ -53,7 +55,8 @@ class Result:
     def replay(self) -> str:
         """The command that repeats the run, and prints its events."""
         mutant = f" --mutant {self.mutant}" if self.mutant else ""
-        return f"python -m sim.product run {self.seed} --workload {self.workload}{mutant} --trace"
+        settings = "".join(f" --set {name}={value}" for name, value in self.settings.items())
+        return f"python -m sim.product run {self.seed} --workload {self.workload}{mutant}{settings} --trace"
 
 
 class Report:

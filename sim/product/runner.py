@@ -7,10 +7,11 @@ import gc
 import logging
 from collections.abc import Awaitable, Callable
 from contextlib import ExitStack
-from typing import Final
+from dataclasses import replace
+from typing import Any, Final
 
 from sim.mutants.base import Patches
-from sim.product.environment import simulate
+from sim.product.environment import lower_limits, replace_machine
 from sim.product.final_phase import check_writable
 from sim.product.gateways import simulate_gateways
 from sim.product.mutants import PRODUCT_MUTANTS
@@ -19,7 +20,7 @@ from sim.product.pages import forbid_damage
 from sim.product.plan import plan_of
 from sim.product.report import Report, Result
 from sim.product.stage import HEALING_S_MAX, Stage
-from sim.product.workloads import WORKLOADS
+from sim.product.workloads import WITH_REAL_LIMITS, WORKLOADS
 from sim.world.clock import START_US, World
 
 #: A run that needs more virtual time or more events than this is stuck.
@@ -27,21 +28,25 @@ _RUN_US_MAX: Final = 600_000_000
 _EVENTS_MAX: Final = 5_000_000
 
 
-def run_seed(seed: int, workload: str = "", *, mutant: str = "", show: Callable[[str], None] | None = None) -> Result:
+def run_seed(
+    seed: int, workload: str = "", *, mutant: str = "", show: Callable[[str], None] | None = None, **settings: Any
+) -> Result:
     """Run one seed, and return its violations and verdicts. Call this outside any event loop.
 
     By default, the seed chooses the workload too. `mutant` names a fault to put in. `show` gets each event as a line.
-    The run ends soon after the first violation.
+    `settings` replace those of the seed's `Plan`. The run ends soon after the first violation.
     """
-    result = Result(seed, workload or list(WORKLOADS)[seed % len(WORKLOADS)], mutant)
+    result = Result(seed, workload or list(WORKLOADS)[seed % len(WORKLOADS)], mutant, settings=settings)
     world, patches = World(seed), Patches()
-    stage = Stage(world, plan_of(seed), Report(world, result, show), patches)
+    stage = Stage(world, replace(plan_of(seed), **settings), Report(world, result, show), patches)
     with ExitStack() as stack:
         if gc.isenabled():  # The collector would run finalizers at times that the seed does not decide.
             gc.disable()
             stack.callback(gc.enable)
         stack.callback(patches.undo)
-        simulate(patches, world, stage.plan, stage.network)
+        replace_machine(patches, world, stage.network, world.random("product"))
+        if result.workload not in WITH_REAL_LIMITS:
+            lower_limits(patches, stage.plan)
         simulate_gateways(stage)
         forbid_damage(stage)
         logger = logging.getLogger("quorumcache")

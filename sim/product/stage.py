@@ -59,12 +59,12 @@ class Stage:
         """Return the error of a new machine's clock."""
         return self._draw.randint(-CLOCK_SKEW_US // 2, CLOCK_SKEW_US // 2)
 
-    def process(self, name: str, offset_us: int | None = None) -> Process:
+    def process(self, name: str, offset_us: int | None = None, kind: Callable[..., Process] = Process) -> Process:
         """Return a new process."""
         offset_us = self.clock_offset_us() if offset_us is None else offset_us
         number = len(self.processes) + 1
         # The loop has no methods for sockets, threads and signals. A call of one raises NotImplementedError.
-        process = Process(self.world, name, number, offset_us, self.report.bug)  # type: ignore[abstract]
+        process = kind(self.world, name, number, offset_us, self.report.bug)
         self.processes.append(process)
         return process
 

@@ -24,6 +24,7 @@ from sim.product.workloads import (
     lifetimes,
     locks,
     maps,
+    peaks,
     plain,
     queues,
     removal,
@@ -58,4 +59,7 @@ WORKLOADS: Final[dict[str, Callable[[Stage], Coroutine[Any, Any, None]]]] = {
     "wear": wear.run,
     "disks": disks.run,
     "removal": removal.run,
+    "peaks": peaks.run,
 }
+#: These workloads keep the product's real limits.
+WITH_REAL_LIMITS: Final = ("peaks",)

@@ -40,6 +40,7 @@ CHECKERS = {
     "wear": {"worn-keys"},
     "disks": {"old-disks"},
     "removal": {"removed-namespace"},
+    "peaks": {"below-capacity", "successes", "known-outcomes", "recovery", "refusals"},
     "lasting": {"lasting-data"},
     "strings": {"linearizable", "pages-whole", "pages-freed"},
 }
@@ -54,7 +55,7 @@ def test_a_seed_passes_and_its_checkers_give_a_verdict(workload: str) -> None:
     result = run_seed(127, workload)
     assert not result.violations, result.replay
     assert result.verdicts - result.undecided >= CHECKERS[workload] | {"no-crash", "progress", "writable"}
-    assert result.counts["kills"] + result.counts["pauses"] > 0
+    assert result.counts["kills"] + result.counts["pauses"] + result.counts["peaks"] > 0
     assert engine.time is time
 
 
