@@ -49,13 +49,13 @@ async def _number(client: Client, key: str) -> int:
     return int(await client.get(key, b"0"))
 
 
-async def _transfer(client: Client, key: str, _number: int) -> None:
+async def _count_and_log(client: Client, key: str, _number: int) -> None:
     async def change(transaction: Transaction) -> None:
         before = int(await transaction.get(key) or 0)
         transaction.set(key, b"%d" % (before + 1))
         transaction.set(f"{key}:log", SMALL_VALUE)
 
-    await client.transact(change)
+    return await client.transact(change)
 
 
 def _bulk(key: str) -> dict[str, bytes]:
@@ -92,7 +92,7 @@ CALL_KINDS: Final = {
         lambda client, key: client.map_(key).size(),
         keys=200,
     ),
-    "transaction": Kind("exact", _transfer, _number, slowness=0.5),
+    "transaction": Kind("exact", _count_and_log, _number, slowness=0.5),
     "large": Kind("default", lambda client, key, _: client.set(key, _LARGE_VALUE), _exists),
     "bulk": Kind("default", lambda client, key, _: client.set_many(_bulk(key)), _exists),
     "gateway": Kind(
