@@ -45,6 +45,7 @@ class FiniteNode(NodeProgram):
         self._server = server.NodeServer(self.node.configuration, machine.key, self, host="", port=0, wrap=self._frame)
         #: The cost that each unfinished request has left.
         self._left_us: dict[SplitRequest, int] = {}
+        process.create_task(self._server._backlog.run())
 
     def handle(self, request: m.Request, client: bytes) -> m.Reply | None:
         self.process.spend(processor.request_us(request))
@@ -136,7 +137,7 @@ class _Session:
         self._spend(data)
         await self._socket.send_bytes(data)
 
-    async def pong(self, data: bytes = b"") -> None:
+    async def pong(self, data: bytes) -> None:
         self._spend(data)
         await self._socket.pong(data)
 
