@@ -6,6 +6,7 @@ The *capacity* is the rate that the clients reach if each waits for its call. Th
 from __future__ import annotations
 
 import asyncio
+from statistics import fmean
 from typing import Final
 
 from quorumcache.redis_store.structures import long_string
@@ -61,7 +62,8 @@ class _Peaks:
         loops = [self._crowd.repeat(caller, duration_s) for caller in self._callers]
         _, *lists = await asyncio.gather(self._quiet_calls(duration_s), *loops)
         calls = [call for each in lists for call in each]
-        capacity = overload.success_rate(calls, from_s, from_s + _MEASURING_S)
+        # This is Little's law. A count would be coarse, because the clients' calls end in waves.
+        capacity = len(self._callers) / fmean(call.took_s for call in calls if call.ended_s > from_s)
         self._report.event(f"the capacity is {capacity:.0f} calls a second: {overload.summary(calls)}")
         self._report.verdict("below-capacity", overload.not_normal(calls))
         return capacity, overload.median_s(calls)
