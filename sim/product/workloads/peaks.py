@@ -73,7 +73,7 @@ class _Peaks:
         crowd, distance_us = self._crowd, self._plan.distance_us
         callers = [await crowd.join(f"far{number}", distance_us=distance_us) for number in range(2)]
         alone = await crowd.repeat(callers[0], _MEASURING_S)
-        calls = await crowd.offer(callers, _DISTANT_SHARE * capacity, self._plan.peak_s)
+        calls = await crowd.offer(callers, _DISTANT_SHARE * capacity, self._plan.peak_s / 2)
         await crowd.ended(_ENDING_S_MAX)
         self._report.event(f"distant calls: {overload.summary(calls)}. One at a time: {overload.summary(alone)}")
         self._report.verdict("below-capacity", overload.not_normal(calls, overload.median_s(alone)))
@@ -81,7 +81,6 @@ class _Peaks:
     async def overload(self, capacity: float, usual_s: float) -> None:
         """Check a peak and the time after it."""
         crowd, plan, report = self._crowd, self._plan, self._report
-        self._spoil_a_node()
         report.event(f"the peak begins, with {plan.peak_factor * capacity:.0f} calls a second", "peaks")
         quiet, tracing = self._stage.spawn(self._quiet_calls(plan.peak_s)), self._stage.spawn(self._trace())
         peak = await crowd.offer(self._callers, plan.peak_factor * capacity, plan.peak_s)
@@ -112,7 +111,8 @@ class _Peaks:
         if self._crowd.kind.effects is not None:
             self._report.verdict("refusals", overload.wrong_effects(calls, await self._crowd.effects(sorted(keys))))
 
-    def _spoil_a_node(self) -> None:
+    def spoil_a_node(self) -> None:
+        """Make one node slow or a liar, if the plan says so."""
         number = self._draw.randrange(len(self._processors))
         if self._plan.peak_variant == "slow-node":
             self._processors[number].slowness *= (factor := self._draw.choice((3, 10, 30)))
@@ -141,8 +141,10 @@ async def run(stage: Stage) -> None:
     peaks = _Peaks(stage)
     await peaks.connect()
     capacity, usual_s = await peaks.measure()
-    if stage.plan.peak_variant == "distant":
+    peaks.spoil_a_node()
+    # Near clients reach the capacity even with their smallest window, so only distant ones show that a node throttles.
+    if stage.plan.peak_variant in ("distant", "slow-node", "lying-node"):
         await peaks.call_from_afar(capacity)
-    else:
+    if stage.plan.peak_variant != "distant":
         await peaks.overload(capacity, usual_s)
     await peaks.check_effects()
