@@ -18,7 +18,7 @@ REQUEST_STEPS: Final = ("Read", "Prepare", "Vote", "Lock", "Commit")
 #: The kinds of calls in crowds.py.
 CROWD_CALLS: Final = ("get", "set", "incr", "counter", "member", "field", "transaction", "large", "bulk", "gateway")
 #: A quiet client has the crowd's key, and a quiet writer has its own. Distant clients stay below the capacity.
-PEAK_VARIANTS: Final = ("crowd", "quiet", "quiet-writer", "slow-node", "lying-node", "distant")
+PEAK_VARIANTS: Final = ("crowd", "quiet", "quiet-writer", "slow-node", "lying-node", "distant", "distant-node")
 #: The values of each setting that is no number.
 PLAN_CHOICES: Final = {
     "node_fault": ("correct", "lying", "wiped"),
@@ -69,7 +69,7 @@ class Plan:
     peak_variant: str = "crowd"
     #: The nodes' processors are this many times slower than real ones, so that few calls overload them.
     slowness: int = 30
-    #: The further time of each message from or to a distant client.
+    #: The further time of each message from or to a distant client or node.
     distance_us: int = 0
 
     def duration_us(self, draw: random.Random) -> int:

@@ -49,6 +49,8 @@ class _Peaks:
     async def connect(self) -> None:
         """Store the keys that reads need, and connect one client after the other."""
         crowd, variant = self._crowd, self._plan.peak_variant
+        if variant == "distant-node":
+            self._draw.choice(self._processors).distance_us = self._plan.distance_us
         if crowd.kind.effects is None:
             async with self._cluster.client() as client:
                 await client.set_many({f"k{number}": SMALL_VALUE for number in range(crowd.kind.keys)})

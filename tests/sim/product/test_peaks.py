@@ -1,6 +1,7 @@
 """Finite processors, and the checkers of the promise under overload."""
 
 import shlex
+from functools import cache
 
 import pytest
 
@@ -11,9 +12,41 @@ from sim.product.overload import Call
 from sim.product.plan import CROWD_CALLS
 from sim.product.processor import FiniteProcess
 from sim.product.report import Result
+from sim.product.runner import run_seed
 from sim.world.clock import START_US, World
 
 DONE, REFUSED, UNKNOWN = (Call("k", 0, 1, outcome) for outcome in ("done", "refused", "unknown"))
+#: Few clients and very slow nodes need few calls.
+SMALL = {"crowd_size": 4, "slowness": 60, "peak_s": 8, "peak_factor": 10, "distance_us": 150_000}
+
+
+@cache
+def failed_checkers(call: str, variant: str, mutant: str = "") -> set[str]:
+    result = run_seed(13, "peaks", mutant=mutant, crowd_call=call, peak_variant=variant, **SMALL)
+    return {violation.checker for violation in result.violations}
+
+
+@pytest.mark.parametrize(
+    ("mutant", "call", "variant", "checker"),
+    [
+        ("overload-never-refused", "bulk", "crowd", "recovery"),
+        ("distance-taken-for-load", "bulk", "distant", "below-capacity"),
+        pytest.param("window-never-shrinks", "bulk", "crowd", "known-outcomes", marks=pytest.mark.thorough),
+        pytest.param("refused-write-sent", "bulk", "crowd", "refusals", marks=pytest.mark.thorough),
+        pytest.param("slowest-node-believed", "bulk", "slow-node", "recovery", marks=pytest.mark.thorough),
+    ],
+)
+def test_a_mutant_breaks_its_part_of_the_promise(mutant: str, call: str, variant: str, checker: str) -> None:
+    assert not failed_checkers(call, variant)
+    assert checker in failed_checkers(call, variant, mutant)
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("call", CROWD_CALLS)
+def test_each_kind_of_call_keeps_the_promise_at_ten_times_the_capacity(call: str) -> None:
+    result = run_seed(1, "peaks", crowd_call=call, peak_variant="quiet", peak_factor=10)
+    assert not result.violations, result.replay
+    assert "quiet-client" in result.verdicts
 
 
 def test_a_callback_waits_for_the_work_of_its_own_process_only() -> None:
