@@ -17,7 +17,7 @@ add = partial(catalogue.add, workload="peaks")
 add_to_high_peak = partial(add, peak_factor=10, peak_variant="crowd", crowd_size=16)
 
 
-@add_to_high_peak("14b: a batch never waits for the previous one", crowd_call="incr")
+@add_to_high_peak("14b: a batch never waits for the previous one", crowd_call="set")
 def _batches_never_held(patches: Patches) -> None:
     patches.set(Pace, "holds", lambda self, count: False)
 
@@ -57,4 +57,16 @@ def _slowest_node_believed(patches: Patches) -> None:
 
 @add("14b: the way to the nodes counts as delay", peak_variant="distant", crowd_call="bulk", distance_us=150_000)
 def _distance_taken_for_load(patches: Patches) -> None:
-    patches.set(Delay, "_distance_s", lambda self, nodes: 0.0)
+    patches.set(Delay, "_distance_s", lambda self, node: 0.0)
+
+
+@add(
+    "14b: the farthest node's distance counts for all",
+    peak_variant="distant-node",
+    crowd_call="incr",
+    distance_us=150_000,
+    peak_factor=10,
+    crowd_size=16,
+)
+def _far_node_hides_load(patches: Patches) -> None:
+    patches.wrap(Delay, "_distance_s", lambda own: lambda self, node: max(own(self, each) for each in self._shortest_s))

@@ -10,6 +10,9 @@ from statistics import median
 from typing import Final, Literal
 
 KEPT_SHARE_MIN: Final = 0.8
+#: Batches grow with the load. So from this multiple of the capacity on, plain sets reach a multiple too.
+HIGH_FACTOR: Final = 6
+SETS_SHARE_MIN: Final = 3
 UNKNOWN_SHARE_MAX: Final = 0.01
 #: This long after a peak, all is normal.
 RECOVERY_S: Final = 4.0
@@ -54,9 +57,10 @@ def summary(calls: Sequence[Call]) -> str:
     return ", ".join(parts) or "no calls"
 
 
-def too_few_successes(rate: float, capacity: float) -> str:
-    """Return the problem if `rate` is too far below `capacity`. Like the others, it is empty if there is none."""
-    return f"{rate:.0f} calls a second succeed, at a capacity of {capacity:.0f}" * (rate < KEPT_SHARE_MIN * capacity)
+def too_few_successes(rate: float, capacity: float, share_min: float = KEPT_SHARE_MIN) -> str:
+    """Return the problem if `rate` is below `share_min` of `capacity`. An empty string stands for no problem."""
+    problem = f"{rate:.0f} calls a second succeed, which is below {share_min:g} times the capacity of {capacity:.0f}"
+    return problem * (rate < share_min * capacity)
 
 
 def too_many_unknown(calls: Sequence[Call]) -> str:

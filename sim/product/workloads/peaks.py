@@ -97,7 +97,9 @@ class _Peaks:
         if self._quiet is not None:
             report.event(f"calls of the quiet client: {overload.summary(await quiet)}")
             report.verdict("quiet-client", overload.not_normal(await quiet))
-        report.verdict("successes", overload.too_few_successes(rate, capacity))
+        has_large_batches = plan.crowd_call == "set" and plan.peak_factor >= overload.HIGH_FACTOR
+        share_min = overload.SETS_SHARE_MIN if has_large_batches else overload.KEPT_SHARE_MIN
+        report.verdict("successes", overload.too_few_successes(rate, capacity, share_min))
         report.verdict("known-outcomes", overload.too_many_unknown(peak))
         report.verdict("recovery", overload.not_normal(calm, usual_s) if has_ended else "some calls do not end")
 
