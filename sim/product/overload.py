@@ -1,4 +1,4 @@
-"""The promise under overload, judged only by what the callers were told."""
+"""The promise under overload, judged only by the outcomes of the calls."""
 
 from __future__ import annotations
 

@@ -104,7 +104,7 @@ class _Peaks:
         report.verdict("recovery", overload.not_normal(calm, usual_s) if has_ended else "some calls do not end")
 
     async def check_effects(self) -> None:
-        """Make all nodes fast and honest, and compare a sample of the keys with what their writers were told."""
+        """Make all nodes fast and honest, and compare a sample of the keys with the outcomes of their writes."""
         for process, node in zip(self._processors, self._cluster.nodes, strict=True):
             process.slowness, node.machine.behaviour = 0, None
         calls, keys = self._crowd.calls, set[str]()
