@@ -53,6 +53,7 @@ def test_an_idle_link_sleeps_until_its_ping_is_due() -> None:
     for _ in range(2):
         assert not state.look(heard=0, asked=0, unanswered_bytes=0)
     assert not state.quiet_s(unanswered_bytes=1)
-    assert pings.IDLE_S / 2 < (quiet_s := state.quiet_s(unanswered_bytes=0)) < pings.IDLE_S
+    quiet_s = state.quiet_s(unanswered_bytes=0)
+    assert pings.IDLE_S / 2 < quiet_s < pings.IDLE_S
     state.slept(quiet_s)
     assert state.look(heard=0, asked=0, unanswered_bytes=0)
