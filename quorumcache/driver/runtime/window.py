@@ -42,6 +42,8 @@ REST_S_MAX: Final = 3.0
 TURN_MIN: Final = 128
 #: So many calls with large values may always run at a time. Each quick answer lets as many more begin.
 LARGE_CALLS_MIN: Final = 2
+#: Most steps of such a call are quick even under load. So after a slow answer, this many quick ones do not count.
+LARGE_STEPS: Final = 16
 #: A gateway refuses a command that would wait longer, and a pipeline at half of that. Its line need not grow, because
 #: further commands wait in sockets.
 GATEWAY_WAIT_S_MAX: Final = 4.0
@@ -68,6 +70,7 @@ class Window:
         self._rest_s = 0.0
         self._rest: asyncio.TimerHandle | None = None
         self._large_count, self._large_count_max = 0, LARGE_CALLS_MIN
+        self._wary_count = 0
         self._large_line: Line = Line(lambda: self._large_count + len(self._large_line.waiters), self._is_saturated)
         self._error: type[QuorumCacheError] = Misuse
         self._detail = ""
@@ -111,15 +114,16 @@ class Window:
         is_smallest = self.size == COUNT_MIN
         self._rest_s = min(REST_FACTOR * (lasting_s - REST_DELAY_S), REST_S_MAX) if is_smallest else 0.0
         self.leave(0)
+        self._wary_count = LARGE_STEPS if self.is_busy else max(0, self._wary_count - 1)
         if self._large_line.waiters:
-            has_room = self._is_free() and not self.is_busy
+            has_room = self._is_free() and not self._wary_count
             self._large_count_max = LARGE_CALLS_MIN + (self._large_count if has_room else 0)
             self._leave_large(0)
 
     def reset(self) -> None:
         """Forget the last measurement, because it is old."""
         self.delay_s = self._rest_s = 0.0
-        self._large_count_max = LARGE_CALLS_MIN
+        self._large_count_max, self._wary_count = LARGE_CALLS_MIN, 0
         self._resize(COUNT_IDLE)
 
     def _resize(self, size: int) -> None:
