@@ -63,6 +63,23 @@ def test_doubtful_replacements_double_the_patience_and_answers_restore_it() -> N
     assert looks_until_stalled(state) == STALLED_LOOKS
 
 
+def test_attempts_follow_quickly_only_after_a_session_has_fallen_silent() -> None:
+    state = Liveness()
+    looks_until_stalled(state)
+    assert state.dial_every_s == liveness.DIAL_EVERY_S
+    state.opened(is_doubtful=False)
+    assert state.dial_every_s == liveness.PATIENT_DIAL_EVERY_S
+
+
+def test_an_idle_session_needs_no_look_until_its_ping_is_due() -> None:
+    state = Liveness()
+    state.look(heard=-1, asked=1, unanswered_bytes=0)
+    assert not state.quiet_s(unanswered_bytes=9)
+    state.slept(state.quiet_s(unanswered_bytes=0))
+    assert state.look(heard=-1, asked=1, unanswered_bytes=0)
+    assert not state.quiet_s(unanswered_bytes=0)
+
+
 def test_an_absent_node_is_dialed_every_second_after_any_time() -> None:
     assert max(Redial(0).after_absence(1e9)) <= 1
 
