@@ -6,6 +6,7 @@ loopback only, unless told otherwise, and refuses requests that a web page could
 
 from __future__ import annotations
 
+import asyncio
 import re
 import time
 from collections import Counter
@@ -33,6 +34,8 @@ from quorumcache.telemetry.timings import Timings
 
 #: The limit of operations at a time. Each may hold one value in memory. Further requests get the error `busy`.
 OPERATIONS_MAX: Final = 256
+#: A refusal costs nearly as much as a success. This pause keeps a refused connection from taking the time of others.
+REFUSAL_PAUSE_S: Final = 0.5
 #: The limit of the values that these operations write.
 WRITING_BYTES_MAX: Final = 256 << 20
 #: Accepted names in the Host header. Under any other name, a web page could reach this machine (DNS rebinding).
@@ -215,7 +218,6 @@ class HttpGateway:
             answer = error(fault.status, fault.name, str(fault))
             if fault.status == 415:
                 answer.headers["Accept-Encoding"] = "gzip, deflate"
-            return answer
         except errors.QuorumCacheError as fault:
             _, status, name = next(row for row in _STATUSES if isinstance(fault, row[0]))
             self._errors[name] += 1
@@ -231,6 +233,9 @@ class HttpGateway:
             return error(
                 404, "no_such_address", "use /v1/{namespace}/{key}, /v1/{namespace}/, /v1/status, /metrics or /healthz"
             )
+        if answer.status == 503 and self._under_way >= OPERATIONS_MAX:
+            await asyncio.sleep(REFUSAL_PAUSE_S)  # The exception is gone by now, and the body with it.
+        return answer
 
     @contextmanager
     def _operation(self, name: str, size: int = 0) -> Iterator[None]:

@@ -583,7 +583,7 @@ def words_of(fault: BaseException, *, tls: bool) -> str:
 
 def printable(text: str) -> str:
     """Return a peer's text without control characters, so that it cannot affect a terminal or add lines to a log."""
-    return "".join(c if c.isprintable() else "?" for c in text)
+    return text if text.isprintable() else "".join(c if c.isprintable() else "?" for c in text)
 
 
 class _NoSession(Exception):

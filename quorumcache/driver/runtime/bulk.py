@@ -117,22 +117,22 @@ class InLine:
         self._engine.kick()
 
     def refuse(self) -> None:
-        self._end_rest(REFUSED)
+        self.take_rest()
+        self._many.callers.pop(self._many, None)
+        self._many.set_result(REFUSED)
 
     def close(self, error: Exception) -> None:
         if self._future is not None:
             self._future.set_exception(error)
         else:
-            self._end_rest(CLOSED if self._engine.closed else Failed(UNAVAILABLE, f"nothing was sent: {error!r}"))
+            failed = CLOSED if self._engine.closed else Failed(UNAVAILABLE, f"nothing was sent: {error!r}")
+            for i in self.take_rest():
+                Part(self._many, i).set_result(failed)
 
     def take_rest(self) -> Sequence[int]:
         """Return the indexes of the operations that have not begun. They never will."""
         rest, self._begun = self._indexes[self._begun :], len(self._indexes)
         return rest
-
-    def _end_rest(self, outcome: Outcome) -> None:
-        for i in self.take_rest():
-            Part(self._many, i).set_result(outcome)
 
 
 async def run_many(

@@ -62,12 +62,14 @@ def check_written(outcome: Outcome) -> None:
 
 def check_all_written(keys: list[Key], outcomes: list[Outcome]) -> None:
     """Raise an error if any write failed, OutcomeUnknown before all others. Its `failed` has each key's error."""
-    failed = {
-        key: error_of(outcome) for key, outcome in zip(keys, outcomes, strict=True) if type(outcome) is not Written
-    }
-    if not failed:
+    failures = {key: outcome for key, outcome in zip(keys, outcomes, strict=True) if type(outcome) is not Written}
+    if not failures:
         return
-    gravest = max(failed.values(), key=lambda error: isinstance(error, OutcomeUnknown))
+    # Keys with the same outcome share an error, because a refused bulk call has to be cheap.
+    distinct = {id(outcome): outcome for outcome in failures.values()}
+    errors = {identity: error_of(outcome) for identity, outcome in distinct.items()}
+    failed = {key: errors[id(outcome)] for key, outcome in failures.items()}
+    gravest = max(errors.values(), key=lambda error: isinstance(error, OutcomeUnknown))
     error = type(gravest)(f"{len(failed)} of {len(keys)} writes failed. One of the errors: {gravest}")
     error.failed = dict(failed)
     raise error
