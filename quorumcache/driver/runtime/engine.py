@@ -44,7 +44,7 @@ from quorumcache.wire.keys import SigningKey, verify
 CLEAN_S: Final = 1.0
 #: How long reads and writes wait at most for the previous batch while nodes are idle. Busy nodes prolong the wait
 #: (pacing.py). Compare-and-set counts as a write.
-READS_HELD_S: Final = 0.001
+READS_HELD_S: Final = 0.003
 WRITES_HELD_S: Final = 0.004
 #: How often a client asks for a later epoch; sooner if a session ended. An idle client would otherwise miss epochs,
 #: until all nodes that it knows are replaced.
