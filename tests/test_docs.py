@@ -137,7 +137,7 @@ def test_the_documented_limits_match_the_code() -> None:
         f"| {window.COUNT_MAX:,}, with {window.COST_BYTES_MAX >> 20} MiB of large values |",
         f"| frame | {codec.PAYLOAD_BYTES_MAX >> 20} MiB of payload, {codec.MESSAGES_PER_FRAME_MAX} messages |",
         f"| {server.CREDIT_BYTES >> 20} MiB, and {link.BACKLOG_BYTES_MAX >> 20} MiB waiting at the client |",
-        f"| sessions of a node | {server.SESSIONS_MAX:,}. ",
+        f"| sessions of a node | {server.SESSIONS_MAX:,}, of which ",
         f"| memory for entries | {limits.bytes_max >> 20} MiB a node",
         f"| memory for promises | {limits.promises_bytes_max >> 20} MiB a node",
         f"| `quota_bytes` of a namespace | {rules.QUOTA_BYTES_MIN:,} at least",
