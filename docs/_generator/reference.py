@@ -218,7 +218,10 @@ def _signature(name: str, function: Any) -> str:
         words.insert(kinds.index(inspect.Parameter.KEYWORD_ONLY), "*")
     start, result = name, ""
     if function.__name__ != "__init__":
-        start = f"{'async ' if inspect.iscoroutinefunction(function) else ''}def {name}"
+        # A transaction wraps its async methods in plain functions.
+        is_wrapped = function in vars(client.Transaction).values()
+        is_async = inspect.iscoroutinefunction(inspect.unwrap(function) if is_wrapped else function)
+        start = f"{'async ' if is_async else ''}def {name}"
         result = f" -> {signature.return_annotation}" if isinstance(signature.return_annotation, str) else ""
     text = f"{start}({', '.join(words)}){result}"
     if len(text) > WIDTH_MAX:

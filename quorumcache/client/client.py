@@ -501,7 +501,10 @@ class Client(Generic[V]):
         check_written(await operations.write_value(operations.slot(key), PUT, data, await operations.expiry(ttl)))
 
     async def delete(self, key: Key) -> None:
-        """Delete the key. It need not exist. Raises as `set` does."""
+        """Delete the key. It need not exist. Raises as `set` does.
+
+        Counters, sets, maps and siblings are in other namespaces, and stay: use `client.counter(key).delete()`.
+        """
         check_written(await self._operations.write_value(self._operations.slot(key), DELETE, b"", 0))
 
     async def set_many(self, items: Mapping[K, V], *, ttl: Duration | None = None) -> None:
@@ -611,6 +614,7 @@ class Client(Generic[V]):
         resume: str | None = None,
         values: bool = False,
         interval: Duration = INTERVAL_S,
+        expired: bool = False,
     ) -> Watch:
         """Follow the changes of all keys that begin with `prefix`, or of one `key`.
 
@@ -623,6 +627,8 @@ class Client(Generic[V]):
         - `resume`: the token of an earlier watch, to go on from there.
         - `values`: read each changed key and give its value.
         - `interval`: the least time between two polls of a node.
+        - `expired`: also report each key whose time to live ends. The watch reads all its keys at its start and after
+          a gap, and follows up to 1,000,000 keys with a time to live. With `resume`, it begins with a `Gap`.
 
         Raises Misuse for a token from a watch of other keys.
         """
@@ -636,6 +642,7 @@ class Client(Generic[V]):
             resume=resume,
             values=values,
             interval=interval,
+            expired=expired,
         )
 
     # --- keeping results ---

@@ -9,12 +9,14 @@ from __future__ import annotations
 import asyncio
 import base64
 import binascii
+import math
 from collections import deque
 from types import TracebackType
 from typing import Annotated, Any, Final, Self, cast
 
 import msgspec
 
+from quorumcache.client.expiries import Expiries
 from quorumcache.core.client.outcome import Failed, Found, Heard, Missed, Outcome
 from quorumcache.core.client.watch import Standing, Subject, Told, Watching
 from quorumcache.core.client.watch_stream import WatchStream
@@ -37,7 +39,7 @@ _Hash = Annotated[bytes, msgspec.Meta(min_length=8, max_length=8)]
 
 
 class Change(msgspec.Struct, frozen=True):
-    """A key was written or deleted.
+    """A key was written or deleted, or has expired.
 
     - `key`: str or bytes, like the prefix that `watch` was given.
     - `field`: the name in a map, or the element of a set. None for the key itself, and for other types.
@@ -47,6 +49,7 @@ class Change(msgspec.Struct, frozen=True):
     - `value`: with `values=True`, the value that a read found right after the change: that of the key, or of the
       name in a map. For an element of a set, whether the set has it.
     - `expires_at_us`: when the written value expires, in microseconds since 1970; 0 for never.
+    - `expired`: with `expired=True`, whether the key's time to live has ended. `deleted` is then true too.
     """
 
     key: Key
@@ -56,6 +59,7 @@ class Change(msgspec.Struct, frozen=True):
     time_us: int | None
     value: Any = None
     expires_at_us: int = 0
+    expired: bool = False
 
 
 class Gap(msgspec.Struct, frozen=True):
@@ -79,7 +83,15 @@ class Watch:
     """
 
     def __init__(
-        self, operations: Operations, prefix: Key, *, whole: bool, resume: str | None, values: bool, interval: Duration
+        self,
+        operations: Operations,
+        prefix: Key,
+        *,
+        whole: bool,
+        resume: str | None,
+        values: bool,
+        interval: Duration,
+        expired: bool = False,
     ) -> None:
         """Internal: use `Client.watch`."""
         interval_s = seconds_of(interval, "interval")
@@ -100,6 +112,7 @@ class Watch:
         self._subject = Subject(namespace, data, whole)
         self._values = values
         self._interval_s = interval_s
+        self._expiries = Expiries(operations, self._subject, interval_s) if expired else None
         self._ready: deque[Change | Gap] = deque()
         self._watching: Watching | None = None
         #: The stream on which nodes report changes, and its engine.
@@ -121,6 +134,8 @@ class Watch:
             token = _read_token(resume, self._subject)
             self._resumed = token.standings
             self._is_new_configuration = token.configuration != configuration.digest[:8]
+            if expired:
+                self._ready.append(Gap("keys may have expired while no watch was running"))
 
     async def __aenter__(self) -> Self:
         if self._watching is None:
@@ -200,6 +215,7 @@ class Watch:
         self._stop_listening()
         self._watching = watching
         self._collect(await self._take_changes(watching))
+        await self._collect_expired()
 
     async def _poll(self) -> None:
         watching, loop = self._watching, asyncio.get_running_loop()
@@ -219,6 +235,7 @@ class Watch:
             if type(outcome) is not Failed:
                 watching.settled(slot, *_seen(slot, outcome, self._operations.configuration.f + 1))
         self._collect(await self._take_changes(watching))
+        await self._collect_expired()
 
     async def _ask(self, watching: Watching) -> None:
         engine = await self._operations.open()
@@ -232,7 +249,7 @@ class Watch:
         watching.take(outcome.replies, began_us, now_us())
 
     async def _listen(self, watching: Watching) -> None:
-        """Wait for a change, a slot to read, or the next epoch. Raises an error if the nodes refuse the watch."""
+        """Wait for a change, a slot to read, an expiry or the next epoch. Raises if the nodes refuse the watch."""
         engine = await self._operations.open()
         if engine.configuration is not watching.configuration:
             return
@@ -240,14 +257,17 @@ class Watch:
         if listening is None or engine is not self._engine:
             self._engine, self._listening = engine, engine.core.listen(watching)
             listening = self._listening
+        wait_s = math.inf if self._expiries is None else self._expiries.wait_s()
         # This takes no place in the client's window, because a watch may wait for ever.
         future: asyncio.Future[Outcome] = engine.loop.create_future()
         engine.callers[future] = None
         listening.wait(lambda outcome: None if future.done() else future.set_result(outcome), now_us())
         engine.kick()
+        timer = engine.loop.call_later(min(wait_s, INTERVAL_S_MAX), listening.leave)
         try:
             outcome = await future
         finally:
+            timer.cancel()
             engine.callers.pop(future, None)
             listening.leave()
         if type(outcome) is not Heard:
@@ -262,6 +282,9 @@ class Watch:
         """Take the changes that `watching` has found. With `values=True`, a change stays until its value can be
         read."""
         watching.told = [one for one in watching.told if not slot_parts(one.slot)[1].startswith(CLIENT_PAGE_PREFIX)]
+        if self._expiries is not None:
+            for one in watching.told:
+                self._expiries.note(one)
         if not self._values or not watching.told:
             told, watching.told = watching.told, []
             return [self._change_of(one) for one in told]
@@ -310,9 +333,20 @@ class Watch:
         if watching.gap:
             watching.gap = False
             self._ready.append(Gap("too many nodes were unreachable, the epoch changed, or the watch fell behind"))
+            if self._expiries is not None:
+                self._expiries.list_again()
         self._ready += changes
         if not self._ready:
             self._note_standings(watching)
+
+    async def _collect_expired(self) -> None:
+        def report(slot: bytes, time_us: int) -> None:
+            deletion = self._change_of(Told(slot, None))
+            self._ready.append(msgspec.structs.replace(deletion, expires_at_us=time_us, expired=True))
+
+        if self._expiries is not None and not self._closed:
+            with unrefused():
+                await self._expiries.look(report)
 
     def _change_of(self, told: Told) -> Change:
         _, key, field = slot_parts(told.slot)

@@ -32,8 +32,12 @@ LIMIT: Final = 1000
 LIMIT_MAX: Final = 10_000
 #: A page ends after this many requests to groups, even if it is not full.
 PARTS_MAX: Final = 64
-#: The most doubtful keys that are read at a time.
-_READS_MAX: Final = 1024
+#: The most listed keys that are read at a time.
+HEADS_MAX: Final = 1024
+#: The start of a salted value, which tells its kind.
+_HEAD_BYTES: Final = 128
+#: A field that no writer can create. A read of it returns only the base of its key.
+NO_FIELD: Final = b"\0"
 
 
 class Page(msgspec.Struct, frozen=True):
@@ -89,8 +93,8 @@ class Listing:
     async def _confirmed(self, part: Listed) -> list[bytes]:
         """Return the keys of `part`, except the doubtful keys that a read does not find."""
         gone: set[int] = set()
-        for at in range(0, len(part.doubtful), _READS_MAX):
-            places = part.doubtful[at : at + _READS_MAX]
+        for at in range(0, len(part.doubtful), HEADS_MAX):
+            places = part.doubtful[at : at + HEADS_MAX]
             there = await self._is_there([slot_of(self._namespace, part.keys[place]) for place in places])
             gone.update(place for place, is_there in zip(places, there, strict=True) if not is_there)
         return [key for place, key in enumerate(part.keys) if place not in gone] if gone else part.keys
@@ -211,15 +215,21 @@ def _shards_with(configuration: Configuration, shard: int) -> Sequence[int]:
 
 
 async def _are_there(operations: Operations, slots: list[bytes]) -> list[bool]:
+    return [type(outcome) is Found for outcome in await read_heads(operations, slots)]
+
+
+async def read_heads(operations: Operations, slots: list[bytes]) -> list[Outcome]:
+    """Read slots, and keep only their headers and the first bytes of their values. Raises if a read fails."""
+
     def begin(token: Token, i: int) -> None:
         operations.engine.core.read(slots[i], _WithoutValue(token))
 
     with unrefused():
-        outcomes = await operations.runner.many(len(slots), begin, is_write=False)
+        outcomes = await operations.run_many(len(slots), begin, is_write=False)
     for outcome in outcomes:
         if type(outcome) is Failed:
             raise error_of(outcome)
-    return [type(outcome) is Found for outcome in outcomes]
+    return outcomes
 
 
 class _WithoutValue:
@@ -232,4 +242,6 @@ class _WithoutValue:
         return self._token.done()
 
     def set_result(self, outcome: Outcome, /) -> None:
-        self._token.set_result(Found(b"", b"") if type(outcome) is Found else outcome)
+        self._token.set_result(
+            Found(outcome.header, outcome.salted[:_HEAD_BYTES]) if type(outcome) is Found else outcome
+        )

@@ -22,6 +22,7 @@ from quorumcache.core.types.base import (
     name_field,
 )
 from quorumcache.core.types.ranges import COUNT, Range
+from quorumcache.driver.listing import NO_FIELD
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.runtime.engine import Token, now_us
 from quorumcache.driver.runtime.line import unrefused
@@ -39,8 +40,6 @@ PAGE: Final = 1000
 #: A write to a full key waits this many times the age at which a checkpoint drops waste.
 _ROOM_WAIT_FACTOR: Final = 4
 _ROOM_PAUSE_S: Final = 0.5
-#: A field that no writer can create.
-_NO_FIELD: Final = b"\0"
 
 
 class Snapshot(NamedTuple):
@@ -143,7 +142,7 @@ class Handle:
         return await self._read(self._probe_slot())
 
     def _probe_slot(self) -> bytes:
-        return field_slot(self._base, _NO_FIELD)
+        return field_slot(self._base, NO_FIELD)
 
     async def _fields(self) -> list[FieldEntry]:
         found = await self._found()

@@ -8,7 +8,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from quorumcache.client.collections.any_type import handle_of
-from quorumcache.client.collections.homes import moved_among, second_home
+from quorumcache.client.collections.homes import is_root, moved_among, second_home
 from quorumcache.client.watch import Change, Gap, Watch
 from quorumcache.core.client.outcome import Found, Outcome
 from quorumcache.core.client.watch import Told
@@ -66,12 +66,14 @@ class _BothHomes(Watch):
     """Joins a watch of the fields with one of the roots. Each of them runs at most one change ahead of the caller."""
 
     def __init__(self, operations: Operations, exact: str, prefix: Key, options: dict[str, Any]) -> None:
-        super().__init__(operations, prefix, **options | {"resume": None})
+        super().__init__(operations, prefix, **options | {"resume": None, "expired": False})
         resume = options["resume"]
         first, _, second = resume.partition(_BETWEEN_TOKENS) if isinstance(resume, str) else (resume, "", "")
         self._roots = Watch(
             operations.with_settings(name=exact), prefix, **options | {"resume": second or None, "values": False}
         )
+        if self._roots._expiries is not None:
+            self._roots._expiries.is_wanted = lambda found: is_root(operations, found)
         self._homes = [FieldsWatch(operations, prefix, **options | {"resume": first}), self._roots]
         #: A home -> the request for its next change, and its earlier token.
         self._asked: dict[Watch, tuple[asyncio.Task[Change | Gap | None], str]] = {}
@@ -126,6 +128,8 @@ class _BothHomes(Watch):
     async def _of_whole_key(self, change: Change, *, is_of_root: bool) -> Change | None:
         """Return what a change in one home means for the key. A move deletes the fields, but not the key."""
         handle, key = handle_of(self._operations, change.key), prefix_bytes(change.key)
+        if change.expired:
+            return None if (is_of_root and not key[0]) or await handle.exists() else change
         if await moved_among(self._operations, [key]):
             if not self._values:
                 return replace(change, deleted=not await handle.exists())

@@ -256,8 +256,9 @@ class SyncClient(Generic[V]):
         resume: str | None = None,
         values: bool = False,
         interval: Duration = INTERVAL_S,
+        expired: bool = False,
     ) -> SyncWatch:
-        watch = self._twin.watch(prefix, key=key, resume=resume, values=values, interval=interval)
+        watch = self._twin.watch(prefix, key=key, resume=resume, values=values, interval=interval, expired=expired)
         return SyncWatch(watch, self._run)
 
     def get_or_set(

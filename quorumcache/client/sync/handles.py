@@ -212,9 +212,11 @@ class SyncTransaction:
 
     get = blocking(Transaction.get)
     get_many = blocking(Transaction.get_many)
+    ttl = blocking(Transaction.ttl)
+    incr = blocking(Transaction.incr)
 
-    def set(self, key: Key, value: Any, ttl: Duration | None = None) -> None:
-        self._twin.set(key, value, ttl)
+    def set(self, key: Key, value: Any, ttl: Duration | None = None, *, keep_ttl: bool = False) -> None:
+        self._twin.set(key, value, ttl, keep_ttl=keep_ttl)
 
     def delete(self, key: Key) -> None:
         self._twin.delete(key)

@@ -3,29 +3,34 @@
 from __future__ import annotations
 
 import asyncio
+import functools
+import inspect
 import time
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections import deque
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
 from contextlib import AbstractContextManager, nullcontext
 from types import TracebackType
-from typing import Any, Final, Self, TypeVar
+from typing import Any, Final, NamedTuple, Self, TypeVar, cast
 
 from msgspec.structs import replace
 
+from quorumcache.core.client.exact.combined import DIGITS_MAX, number_of
 from quorumcache.core.client.exact.draft import Change
 from quorumcache.core.client.outcome import Committed, Conflict, Found, Versioned, Versions
 from quorumcache.core.client.transaction.marks import version_of
-from quorumcache.core.model import DELETE, PUT, slot_parts
+from quorumcache.core.model import DELETE, PUT, header_expires_at, slot_parts
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.runtime.backoff import backoff_s
 from quorumcache.driver.runtime.engine import Token
 from quorumcache.driver.runtime.line import unrefused
 from quorumcache.driver.runtime.outcomes import error_of, values_of
 from quorumcache.driver.runtime.window import EXACT_BYTES
-from quorumcache.driver.values.arguments import Duration, Key, distinct_keys, seconds_of
-from quorumcache.driver.values.envelope import is_long_string
-from quorumcache.errors import Misuse, QuorumCacheError, TransactionConflict
+from quorumcache.driver.values.arguments import Duration, Key, distinct_keys, integer_of, seconds_of
+from quorumcache.driver.values.envelope import is_long_string, parse
+from quorumcache.errors import InvalidValue, Misuse, QuorumCacheError, TransactionConflict
 
 T = TypeVar("T")
+Method = TypeVar("Method", bound=Callable[..., Coroutine[Any, Any, Any]])
 
 #: The default for how long `transact` tries again after conflicts.
 WAIT_S: Final = 30.0
@@ -73,6 +78,31 @@ async def commit(
     return outcome
 
 
+class _Write(NamedTuple):
+    """The bytes to store, or None to delete. With `keeps_ttl`, `ttl` counts only if the key had no value."""
+
+    data: bytes | None
+    ttl: Duration | None = None
+    keeps_ttl: bool = False
+
+
+def _must_be_awaited(method: Method) -> Method:
+    """Let a transaction remember the calls of an async method, so that it can notice a forgotten `await`."""
+
+    @functools.wraps(method)
+    def call(self: Transaction, /, *args: Any, **kwargs: Any) -> Coroutine[Any, Any, Any]:
+        while self._calls and _has_ended(self._calls[0]):
+            del self._calls[0]
+        self._calls.append(coroutine := method(self, *args, **kwargs))
+        return coroutine
+
+    return cast("Method", call)
+
+
+def _has_ended(call: Coroutine[Any, Any, Any]) -> bool:
+    return inspect.getcoroutinestate(call) == inspect.CORO_CLOSED
+
+
 class Transaction:
     """Reads and writes that count as one step. `Client.transaction` returns it. One task at a time may use it.
 
@@ -81,54 +111,112 @@ class Transaction:
 
     def __init__(self, operations: Operations) -> None:
         """Internal: use `Client.transaction`."""
-        if not operations.is_exact:
-            raise Misuse(
-                f"the namespace {operations.namespace!r} is of type {operations.type}: transactions are for "
-                'namespaces of type "exact". Choose one with client.namespace(name)'
-            )
+        operations.check_exact("transactions")
         self._operations = operations
         self._read: dict[bytes, Versioned] = {}
-        #: slot -> the stored bytes (None: delete), and their time to live in microseconds (0: no end).
-        self._writes: dict[bytes, tuple[bytes | None, int]] = {}
+        self._writes: dict[bytes, _Write] = {}
+        self._calls: deque[Coroutine[Any, Any, Any]] = deque()
         self._is_open = False
 
+    @_must_be_awaited
     async def get(self, key: Key, default: Any = None) -> Any:
         """Return the key's value, or `default`. The transaction commits only if no other client changes the key."""
         self._slot(key)
         return (await self.get_many([key])).get(key, default)
 
+    @_must_be_awaited
     async def get_many(self, keys: Iterable[Key]) -> dict[Key, Any]:
         """Do `get` for many keys in one round trip. Return a dict without the keys that have no value."""
         slots = {key: self._slot(key) for key in distinct_keys(keys)}
-        if unread := {slot: None for slot in slots.values() if slot not in self._read and slot not in self._writes}:
-            with self._going_on():
-                self._read = await read_versions(self._operations, unread) | self._read
+        await self._load(slot for slot in slots.values() if slot not in self._writes)
         for slot in slots.values():
             if slot not in self._writes and is_long_string(self._read[slot].value or b""):
                 self._read[slot] = await self._whole(slot, self._read[slot])
-        stored = (
-            (key, self._writes[slot][0] if slot in self._writes else self._read[slot].value)
-            for key, slot in slots.items()
-        )
+        stored = ((key, self._stored(slot)) for key, slot in slots.items())
         return values_of(((key, data) for key, data in stored if data is not None), self._operations.value_of)
 
-    def set(self, key: Key, value: Any, ttl: Duration | None = None) -> None:
+    @_must_be_awaited
+    async def ttl(self, key: Key) -> float | None:
+        """Return the seconds until the key expires, `math.inf` if it never does, or None if it does not exist.
+
+        This counts as a read of the key.
+        """
+        slot = self._slot(key)
+        if slot not in self._writes or self._writes[slot].keeps_ttl:
+            await self._load([slot])
+        cluster_us = self._operations.cluster_us()
+        end_us = self._new_end_us(slot, cluster_us) if slot in self._writes else self._old_end_us(slot)
+        return None if end_us is None else self._operations.left_s(end_us)
+
+    @_must_be_awaited
+    async def incr(self, key: Key, by: int = 1, *, ttl: Duration | None = None) -> int:
+        """Read the key's integer, add `by`, and return the sum, which is stored as decimal text at the commit.
+
+        A missing key starts at 0 and expires after `ttl`. An existing key keeps its expiry. Raises InvalidValue if the
+        value is not an integer.
+        """
+        slot, by = self._slot(key), integer_of(by, "by", 1 - 10**DIGITS_MAX, 10**DIGITS_MAX - 1)
+        if slot not in self._writes:
+            await self._load([slot])
+        text = b"0" if (stored := self._stored(slot)) is None else stored
+        if (number := number_of(text)) is None:
+            raise InvalidValue(f"the value of the key is not an integer: {text[:40]!r}")
+        self._put(slot, _Write(b"%d" % (number + by), ttl, keeps_ttl=True))
+        return number + by
+
+    def set(self, key: Key, value: Any, ttl: Duration | None = None, *, keep_ttl: bool = False) -> None:
         """Set the key when the transaction commits. `ttl` counts from then. The value has 1 MiB at most.
 
-        Raises InvalidKey and InvalidValue.
+        With `keep_ttl`, an existing key keeps its expiry, and only a missing key gets `ttl`. That counts as a read of
+        the key. Raises InvalidKey and InvalidValue.
         """
-        self._writes[self._slot(key)] = self._operations.encode(value), self._operations.lifetime_us(ttl)
+        self._put(self._slot(key), _Write(self._operations.encode(value), ttl, keep_ttl))
 
     def delete(self, key: Key) -> None:
         """Delete the key when the transaction commits."""
-        self._writes[self._slot(key)] = None, 0
+        self._writes[self._slot(key)] = _Write(None)
+
+    def _put(self, slot: bytes, write: _Write) -> None:
+        if write.ttl is not None or not write.keeps_ttl:
+            self._operations.lifetime_us(write.ttl)  # Raises now, not at the commit.
+        if write.keeps_ttl and (earlier := self._writes.get(slot)) is not None:
+            write = _Write(write.data, write.ttl) if earlier.data is None else earlier._replace(data=write.data)
+        self._writes[slot] = write
+
+    async def _load(self, slots: Iterable[bytes]) -> None:
+        """Read the slots that the transaction has not read yet."""
+        if unread := {slot: None for slot in slots if slot not in self._read}:
+            with self._going_on():
+                self._read = await read_versions(self._operations, unread) | self._read
+
+    def _stored(self, slot: bytes) -> bytes | None:
+        return self._writes[slot].data if slot in self._writes else self._read[slot].value
+
+    def _old_end_us(self, slot: bytes) -> int | None:
+        """Return when the value that was read expires: 0 for never, and None if there was none."""
+        read = self._read[slot]
+        if read.value is None:
+            return None
+        fresh_until_us = parse(read.value).fresh_until_us
+        return None if self._operations.left_s(fresh_until_us) is None else fresh_until_us or read.expires_at_us
+
+    def _new_end_us(self, slot: bytes, cluster_us: int) -> int | None:
+        """Do `_old_end_us` for the written value, if the commit begins at `cluster_us`."""
+        write = self._writes[slot]
+        if write.data is None:
+            return None
+        if write.keeps_ttl and (kept_us := self._old_end_us(slot)) is not None:
+            return kept_us
+        life_us = self._operations.lifetime_us(write.ttl)
+        return life_us and cluster_us + life_us
 
     async def _whole(self, slot: bytes, root: Versioned) -> Versioned:
         """Read the slot of a large value again, and return the whole value."""
         with unrefused():
             (outcome,) = await self._operations.read_values([slot])
         if type(outcome) is Found:
-            return replace(root, value=self._operations.bytes_of(slot, outcome), version=version_of(outcome.header))
+            value, header = self._operations.bytes_of(slot, outcome), outcome.header
+            return replace(root, value=value, expires_at_us=header_expires_at(header), version=version_of(header))
         self._operations.check_miss(outcome, strict=True)
         return replace(root, value=None)
 
@@ -152,7 +240,13 @@ class Transaction:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self._is_open = False
+        calls, self._calls = self._calls, deque()
         if error is None:
+            if not all(map(_has_ended, calls)):
+                raise Misuse(
+                    "nothing was written, because the transaction did not wait for one of its calls: put `await` "
+                    "before each get, get_many, ttl and incr, in an async function"
+                )
             await self._commit()
         elif isinstance(error, Exception) and not isinstance(error, QuorumCacheError) and len(self._read) > 1:
             # A key that changed between two reads may have caused the error. If one did, raise a conflict instead.
@@ -162,13 +256,14 @@ class Transaction:
     async def _commit(self) -> None:
         """Commit. After a conflict, try again unless a key that the transaction read has changed."""
         operations = self._operations
+        await self._load(slot for slot, write in self._writes.items() if write.keeps_ttl)
         expected = {slot: each.version for slot, each in self._read.items()}
         retries = Retries(operations.configuration.op_time_us / 1e6)
         while True:
             cluster_us = operations.cluster_us()
             writes = {
-                slot: Change(DELETE) if data is None else Change(PUT, data, life_us and cluster_us + life_us)
-                for slot, (data, life_us) in self._writes.items()
+                slot: Change(DELETE) if data is None else Change(PUT, data, self._new_end_us(slot, cluster_us) or 0)
+                for slot, (data, _, _) in self._writes.items()
             }
             with self._going_on():
                 outcome = await commit(operations, expected, writes)

@@ -381,12 +381,19 @@ class Operations:
 
     def exact_slot(self, key: Key) -> bytes:
         """Return the slot of `key` for a compare-and-set. Raises Misuse unless the namespace is exact."""
-        if self.type != "exact":
-            raise Misuse(
-                f"the namespace {self.namespace!r} is of type {self.type}: compare-and-set is for namespaces of "
-                'type "exact"'
-            )
+        self.check_exact("add, cas, incr, append, update, locks and other kinds of compare-and-set")
         return self.slot(key)
+
+    def check_exact(self, calls: str) -> None:
+        """Raise Misuse unless the namespace is exact. `calls` names the calls that need that."""
+        if self.is_exact:
+            return
+        name = next((info.name for info in self.configuration.namespaces if info.type == EXACT), None)
+        remedy = f'use client.namespace("{name}")' if name else "have the cluster's administrators add one"
+        raise Misuse(
+            f"the namespace {self.namespace!r} is of type {self.type}, but {calls} are for namespaces of "
+            f'type "exact": {remedy}'
+        )
 
     def base_slot(self, key: Key) -> bytes:
         """Return the slot of `key` itself, without a field, in a namespace of any type. Raises InvalidKey."""

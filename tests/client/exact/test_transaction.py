@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import AsyncIterator
 
 import pytest
@@ -92,3 +93,40 @@ async def test_rivals_and_plain_increments_lose_nothing(cluster: LocalCluster) -
 
     await asyncio.gather(*(job for c in clients for job in (c.transact(move), c.transact(move), c.incr("b", 100))))
     assert await clients[0].transact(lambda t: t.get_many(["a", "b"])) == {"a": -6, "b": 306}
+
+
+async def test_incr_and_keep_ttl_give_their_ttl_only_to_missing_keys(cluster: LocalCluster) -> None:
+    client = await client_of(cluster)
+    await client.set_many(dict.fromkeys(["counted", "kept", "replaced", "deleted"], 1), ttl=100)
+    await client.set("eternal", 1)
+    lives = {"counted": 100, "kept": 100, "replaced": 300, "deleted": 200, "new": 200, "eternal": math.inf}
+    async with client.transaction() as t:
+        assert (await t.ttl("new"), await t.ttl("eternal")) == (None, math.inf)
+        t.set("replaced", 5, ttl=300)
+        t.delete("deleted")
+        keys = ["counted", "replaced", "deleted", "new", "new", "eternal"]
+        assert [await t.incr(key, 2, ttl=200) for key in keys] == [3, 7, 2, 2, 4, 3]
+        assert [await t.ttl(key) for key in keys] == pytest.approx([lives[key] for key in keys], abs=20)
+        t.set("kept", "text", keep_ttl=True)
+    assert {key: await client.ttl(key) for key in lives} == pytest.approx(lives, abs=20)
+    assert await client.incr("new") == 5
+    with pytest.raises(InvalidValue, match="not an integer"):
+        await client.transact(lambda t: t.incr("kept"))
+    with pytest.raises(Misuse, match=r'client.namespace\("exact"\)'):
+        await client.namespace("plain").incr("new")
+
+
+@pytest.mark.parametrize("method", ["get", "get_many", "ttl", "incr"])
+async def test_a_call_that_nobody_awaits_fails_the_transaction(cluster: LocalCluster, method: str) -> None:
+    client, forgotten = await client_of(cluster), []
+    for value in range(2):
+        await client.set("a", value)
+
+    def forgetful(t: Transaction) -> None:
+        forgotten.append(getattr(t, method)("b"))
+        t.set("a", 7)
+
+    with pytest.raises(Misuse, match="await"):
+        await client.transact(forgetful)
+    forgotten[0].close()
+    assert await client.get("a") == 1
