@@ -13,6 +13,7 @@ import typer
 from typer.core import TyperGroup
 
 from quorumcache.cli import exit_codes, help_screens
+from quorumcache.cli.output import say, shown_lines
 from quorumcache.errors import QuorumCacheError
 from quorumcache.version import PROTOCOL, PROTOCOL_MIN, VERSION
 
@@ -94,7 +95,7 @@ class _Commands(TyperGroup):
             code = exit_codes.EXIT_INTERRUPTED
         except _USAGE_ERROR as error:
             # `--key $(cat FILE)` without quotes passes a key file's words as arguments. Do not print the secret.
-            error.message = _LONG_HEX.sub("(not shown)", error.message)
+            error.message = shown_lines(_LONG_HEX.sub("(not shown)", error.message))
             raise
         raise typer.Exit(code)
 
@@ -118,9 +119,9 @@ def _version(asked: bool) -> None:
     if asked:
         from quorumcache.storage.rows import DATABASE_FORMAT
 
-        typer.echo(f"quorumcache {VERSION}")
-        typer.echo(f"wire protocol {PROTOCOL} (speaks {PROTOCOL_MIN} to {PROTOCOL})")
-        typer.echo(f"storage format {DATABASE_FORMAT}")
+        say(f"quorumcache {VERSION}")
+        say(f"wire protocol {PROTOCOL} (speaks {PROTOCOL_MIN} to {PROTOCOL})")
+        say(f"storage format {DATABASE_FORMAT}")
         raise typer.Exit
 
 

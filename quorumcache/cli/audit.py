@@ -9,6 +9,7 @@ import typer
 
 from quorumcache.cli import exit_codes
 from quorumcache.cli.options import ClusterOption, KeyOption, bytes_of, cluster_path, follow_epochs
+from quorumcache.cli.output import console_of, escape, say
 from quorumcache.errors import InvalidProof, Misuse, Unavailable
 
 if TYPE_CHECKING:
@@ -125,7 +126,7 @@ def _write_all(out: Path, history: list[SignedConfiguration], findings: Findings
     for verdict, proof in findings.proofs:
         signed = by_digest.get(proof.configuration)
         if signed is None:
-            typer.echo(
+            say(
                 f"not written: the evidence against {verdict.key.hex()[:16]} is from an epoch before "
                 f"{history[0].configuration.epoch}. Put that earlier epoch's cluster-epoch-N.toml beside the cluster "
                 "file, and repeat the audit",
@@ -138,7 +139,7 @@ def _write_all(out: Path, history: list[SignedConfiguration], findings: Findings
             raise Misuse(f"an evidence file cannot be made with this cluster file: {fault}") from None
         path = out / check_evidence(data).file_name
         _write(path, data)
-        typer.echo(f"written: {path}")
+        say(f"written: {path}")
 
 
 def _remedy(configuration: Configuration, key: bytes) -> str:
@@ -151,12 +152,9 @@ def _remedy(configuration: Configuration, key: bytes) -> str:
 
 
 def _print(history: list[Configuration], findings: Findings) -> None:
-    from rich.console import Console
-    from rich.markup import escape
-
     from quorumcache.files.evidence import name_of
 
-    console = Console(highlight=False, soft_wrap=True)
+    console = console_of()
     configuration = history[0]
     for verdict, proof in findings.proofs:
         of_then = next((each for each in history if each.digest == proof.configuration), configuration)

@@ -11,6 +11,7 @@ import typer
 from quorumcache.cli import options
 from quorumcache.cli.formatting import bytes_text, time_text
 from quorumcache.cli.options import ClusterOption, DataKeysOption, KeyOption, TimeoutOption, names_in
+from quorumcache.cli.output import say
 from quorumcache.cli.progress import progress_line
 from quorumcache.errors import InvalidProof, Misuse, PermissionDenied, QuorumCacheError
 
@@ -68,9 +69,9 @@ def backup(
         contents = run_loop(
             back_up(signed, secret, names, writer, timeout_s=timeout, wait_s=wait, directory=file.parent, show=show)
         )
-    typer.echo(f"Wrote {file}, {bytes_text(file.stat().st_size)}. {_counts_text(contents)}")
+    say(f"Wrote {file}, {bytes_text(file.stat().st_size)}. {_counts_text(contents)}")
     for home in homes:
-        typer.echo(f"The backup includes {home}, because Redis gateways move maps and sets there.")
+        say(f"The backup includes {home}, because Redis gateways move maps and sets there.")
     advice = "Keys changed too fast, or too many nodes restarted. Repeat with a longer --wait, or at a quieter time"
     _fail_for(_faults_of(contents), "backup", advice if contents.uncut else "The cluster lacks these pages too")
 
@@ -131,13 +132,13 @@ def restore(
                 return await restorer.run(names, show, homes), restorer.excluded
 
         if not names:
-            typer.echo("The backup has no keys.")
+            say("The backup has no keys.")
             return
         results, excluded = run_loop(write())
-    typer.echo(f"Keys restored: {results['restored']:,}")
+    say(f"Keys restored: {results['restored']:,}")
     for result, reason in _SKIP_REASONS.items():
         if results[result]:
-            typer.echo(f"Keys left out because {reason}: {results[result]:,}")
+            say(f"Keys left out because {reason}: {results[result]:,}")
     faults = _faults_of(contents, [*names, *homes])
     if results["crowded"]:
         faults.append("keys with too many siblings were left out")
@@ -162,12 +163,12 @@ def verify_backup(file: Path, cluster: Path | None) -> None:
         contents = opened.verify(show)
     faults = _faults_of(contents)
     origin = f"cluster {opened.configuration.cluster_id}, epoch {opened.configuration.epoch}"
-    typer.echo(f"{'Incomplete' if faults else 'Valid'} backup of {origin}, begun at {time_text(opened.began_us)}.")
-    typer.echo(_counts_text(contents))
+    say(f"{'Incomplete' if faults else 'Valid'} backup of {origin}, begun at {time_text(opened.began_us)}.")
+    say(_counts_text(contents))
     if opened.is_first_format and opened.configuration.exact_prefixes:
-        typer.echo("An earlier version made this backup. A transaction that ran meanwhile may be there in part.")
+        say("An earlier version made this backup. A transaction that ran meanwhile may be there in part.")
     if cluster is None:
-        typer.echo("Anybody can create a cluster of that name. To check that it is yours, add --cluster.")
+        say("Anybody can create a cluster of that name. To check that it is yours, add --cluster.")
     _fail_for(faults, "backup", "The signatures are valid, and restore writes all whole keys")
 
 

@@ -14,8 +14,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-import typer
-
+from quorumcache.cli.output import say
 from quorumcache.errors import Misuse
 
 #: A child that ends within this time has failed. After START_FAILURES_MAX failures in a row, it is not started again.
@@ -95,12 +94,12 @@ class Children:
             how = f"was killed by {signal.Signals(-code).name}" if code < 0 else f"ended with exit code {code}"
             if failures >= START_FAILURES_MAX or code == 2:
                 # Exit code 2 means wrong usage, such as a missing key file. Another start would fail too.
-                typer.secho(f"{name} {how} and is not started again: {self.last_log_line(name)}", fg="red", err=True)
+                say(f"{name} {how} and is not started again: {self.last_log_line(name)}", fg="red", err=True)
                 self.given_up.append(name)
                 self.troubled.set()
                 return
             why = f": {self.last_log_line(name)}" if code > 0 else ""
-            typer.secho(f"{name} {how} and is started again{why}", fg="yellow", err=True)
+            say(f"{name} {how} and is started again{why}", fg="yellow", err=True)
             await asyncio.sleep(RESTART_PAUSE_S)
             await self._spawn(name, arguments)
 

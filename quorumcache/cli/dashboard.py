@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from quorumcache.cli.options import ClusterOption, cluster_path, read_key
+from quorumcache.cli.output import say
 from quorumcache.cli.status import EvidenceOption, NodeTimeoutOption, ReaderKeyOption, TrustWriterOption
 
 if TYPE_CHECKING:
@@ -58,7 +59,7 @@ async def _serve(server: Dashboard, watch_stdin: bool) -> None:
         await server.start()
     except OSError as problem:
         raise CannotListen(f"cannot serve {server.url}: {words_of(problem)}. Another port: --port") from None
-    typer.echo(f"The dashboard is at {server.url}", err=True)
+    say(f"The dashboard is at {server.url}", err=True)
     refreshing = asyncio.create_task(server.run(), name="examining the cluster")
     refreshing.add_done_callback(lambda _: end.set())
     await end.wait()

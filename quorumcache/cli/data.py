@@ -26,7 +26,7 @@ from quorumcache.cli.options import (
     read_data,
     read_key,
 )
-from quorumcache.cli.output import plain_warnings, write_whole
+from quorumcache.cli.output import plain_warnings, say, write_value
 
 if TYPE_CHECKING:
     from quorumcache.client import Client
@@ -61,7 +61,7 @@ def get(
     """Print the value of a key, unchanged. Exit status 1 if the key does not exist.
 
     A set, a map and siblings get a line for each member, name or value, with escapes for unprintable bytes. A
-    sibling's line begins with its writer and time.
+    sibling's line begins with its writer and time. A terminal gets such escapes for every value.
 
     You need a key file only if the namespace restricts reading. With --proof, you can show anybody that the value is
     genuine: quorumcache verify FILE.
@@ -73,16 +73,12 @@ def get(
     found = _run(_get(path, connect, bytes_of(key), proof is not None, strict, field))
     if found is None:
         named = "" if field is None else f" with the field {field!r}"
-        typer.echo(f"No value: there is no key {key!r}{named}, or it has expired.", err=True)
+        say(f"No value: there is no key {key!r}{named}, or it has expired.", err=True)
         raise typer.Exit(exit_codes.EXIT_NOT_FOUND)
     value, proof_bytes = found
     if proof is not None:
         _write(proof, proof_bytes)
-    out = sys.stdout.buffer
-    write_whole(out, value)
-    if sys.stdout.isatty() and not value.endswith(b"\n"):
-        out.write(b"\n")
-    out.flush()
+    write_value(value)
 
 
 def set_(
@@ -117,7 +113,7 @@ def set_(
     )
     if sys.stderr.isatty():
         until = f", for {ttl:g} s" if ttl is not None else ""
-        typer.secho(f"Set {key!r}: {len(data)} bytes{until}.", dim=True, err=True)
+        say(f"Set {key!r}: {len(data)} bytes{until}.", dim=True, err=True)
 
 
 def add(
@@ -184,11 +180,11 @@ def delete(
     if key is None:
         with plain_warnings():
             count = _run(_delete_all(path, connect, bytes_of(prefix or pattern or ""), is_pattern=prefix is None))
-        typer.echo(f"Deleted {count} key{'' if count == 1 else 's'}.", err=True)
+        say(f"Deleted {count} key{'' if count == 1 else 's'}.", err=True)
         return
     _run(_delete(path, connect, bytes_of(key), field))
     if sys.stderr.isatty():
-        typer.secho(f"Deleted {'' if field is None else f'{field!r} in '}{key!r}.", dim=True, err=True)
+        say(f"Deleted {'' if field is None else f'{field!r} in '}{key!r}.", dim=True, err=True)
 
 
 def _connecting(key: Path | None, namespace: str | None, data_keys: Path | None, timeout: float) -> dict[str, Any]:
@@ -261,7 +257,7 @@ async def _replace(client: Client, key: bytes, write: Callable[[], Awaitable[Non
         try:
             await client.sweep()
         except QuorumCacheError as error:
-            typer.echo(f"The key is written, but unused pages of other large values stay: {error}", err=True)
+            say(f"The key is written, but unused pages of other large values stay: {error}", err=True)
 
 
 async def _delete_all(cluster: Path, connect: dict[str, Any], text: bytes, *, is_pattern: bool) -> int:
@@ -281,7 +277,7 @@ async def _with_waiting_notice(operation: Any, words: str) -> Any:
     """Await the operation. If it takes longer than `QUIET_S`, print `words`."""
     import asyncio
 
-    saying = asyncio.get_running_loop().call_later(QUIET_S, lambda: typer.secho(words, dim=True, err=True))
+    saying = asyncio.get_running_loop().call_later(QUIET_S, lambda: say(words, dim=True, err=True))
     try:
         return await operation
     finally:

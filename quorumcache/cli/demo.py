@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import typer
-from rich.console import Console
 
 from quorumcache.cli.event_loops import run_loop
+from quorumcache.cli.output import console_of
 
 
 def demo(
@@ -20,7 +20,7 @@ def demo(
     from quorumcache.cli.demo_story import collide
 
     try:
-        clean = run_loop(collide(Console())) and run_loop(race(Console(), seconds, seed))
+        clean = run_loop(collide(console_of(wraps=True))) and run_loop(race(console_of(wraps=True), seconds, seed))
     except KeyboardInterrupt:
         raise typer.Exit(130) from None
     if not clean:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from quorumcache.cli.output import console_of, escape, say
 from quorumcache.cli.trust import Trust, trust_of
 from quorumcache.errors import InvalidProof, Misuse
 
@@ -45,7 +46,7 @@ def evidence(
     trust = trust_of(cluster)
     conviction = _read(file, trust)
     if action is Action.verify:
-        typer.echo(f"{conviction.role} {conviction.name} ({conviction.key.hex()}) {conviction.offence}")
+        say(f"{conviction.role} {conviction.name} ({conviction.key.hex()}) {conviction.offence}")
     else:
         _explain(conviction)
 
@@ -75,15 +76,13 @@ def _read(file: Path, trust: Trust) -> Conviction:
 
 
 def _explain(conviction: Conviction) -> None:
-    from rich.console import Console
-    from rich.markup import escape
     from rich.table import Table
 
     from quorumcache.cli.formatting import as_text, time_text
     from quorumcache.core.model import stamp_parts
     from quorumcache.files.evidence import is_retraction, signed_headers
 
-    console = Console(highlight=False)
+    console = console_of(wraps=True)
     name = f"{conviction.role} {escape(conviction.name)}"
     console.print(f"[bold red]{name}[/bold red] {escape(conviction.offence)}.\n")
     table = Table(show_header=False, box=None, padding=(0, 2, 0, 2))

@@ -7,9 +7,8 @@ from __future__ import annotations
 
 from typing import Final
 
-import typer
-
 from quorumcache import errors
+from quorumcache.cli.output import say
 
 EXIT_OK: Final = 0
 EXIT_NOT_FOUND: Final = 1
@@ -86,8 +85,8 @@ def report(error: errors.QuorumCacheError) -> int:
     """Print an error to standard error, and return its exit code."""
     _, code, headline, next_ = next(row for row in _TABLE if isinstance(error, row[0]))
     node = f" ({error.node})" if isinstance(error, errors.PeerMisbehaved) else ""
-    typer.secho(f"{headline}{node}: ", fg="red", bold=True, nl=False, err=True)
-    typer.echo(str(error), err=True)
+    say(f"{headline}{node}: ", fg="red", bold=True, nl=False, err=True)
+    say(str(error), err=True)
     if next_:
-        typer.secho(next_, dim=True, err=True)
+        say(next_, dim=True, err=True)
     return code

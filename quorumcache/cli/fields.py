@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from datetime import UTC, datetime
 
-from quorumcache.cli.watch import shown
+from quorumcache.cli.output import shown
 from quorumcache.client.collections.any_type import AnyHandle
 from quorumcache.client.collections.maps import MapHandle
 from quorumcache.client.collections.siblings import SiblingsHandle, Values

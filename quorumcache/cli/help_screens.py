@@ -12,6 +12,8 @@ from enum import Enum
 from functools import partial
 from typing import Any, Final
 
+from quorumcache.cli.output import console_of, escape
+
 _COLUMNS_MAX: Final = 100
 #: A longer name gets a line of its own.
 _NAME_COLUMNS_MAX: Final = 22
@@ -28,11 +30,9 @@ def use_for(command: Any) -> None:
 
 def print_help(command: Any, context: Any, _formatter: Any) -> None:
     """Print the help of `command`. Like Typer's own layout, this leaves the formatter empty."""
-    from rich.console import Console
-    from rich.markup import escape
     from rich.text import Text
 
-    console = Console(highlight=False)
+    console = console_of(wraps=True)
     width = max(min(console.width, _COLUMNS_MAX), 2 * _NAME_COLUMNS_MAX)
 
     def show(markup: str, name: str = "", indent: int = 0) -> None:

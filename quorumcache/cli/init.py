@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 
 from quorumcache.cli.options import each_once, names_in
+from quorumcache.cli.output import console_of, escape
 from quorumcache.core.config.rules import TYPES
 
 if TYPE_CHECKING:
@@ -236,8 +237,6 @@ def init(
 
     Example: [bold]quorumcache init my-cluster --f 1 --writers alice,bob[/bold]
     """
-    from rich.console import Console
-    from rich.markup import escape
 
     from quorumcache.core.config import NamespaceInfo, warnings_of
     from quorumcache.core.config.parts import ANYONE
@@ -299,7 +298,7 @@ def init(
     )
     file = founded.write(directory)
     configuration = founded.configuration
-    console = Console(highlight=False, soft_wrap=True)
+    console = console_of()
     at = escape(str(directory))
     count = len(configuration.nodes)
     console.print(

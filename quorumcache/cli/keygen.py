@@ -7,6 +7,8 @@ from typing import Annotated
 
 import typer
 
+from quorumcache.cli.output import say
+
 
 def keygen(
     path: Annotated[Path, typer.Argument(help="The new key file. It must not exist.", show_default=False)],
@@ -30,11 +32,11 @@ def keygen(
     if role == "data":
         keys = DataKeys.generate()
         write_data_keys(path, keys)
-        typer.echo(
+        say(
             f"Wrote a data key, and a key that hides the names of keys, to {path} (mode 0600). The data key's id:",
             err=True,
         )
-        typer.echo(keys.ids[0])
+        say(keys.ids[0])
         return
     if role not in KEY_ROLES:
         raise KeyFileError(f"--role {role[:40]}: there is no such role; one of {', '.join(KEY_ROLES)}, data")
@@ -42,9 +44,9 @@ def keygen(
     write_key_file(path, key, role=role)
     if role == "node":
         SealRecord(record_beside(path), key.public).begin(is_new=True)
-        typer.echo(
+        say(
             f"The node records its ended epochs in {record_beside(path)}. Always move that directory with the key.",
             err=True,
         )
-    typer.echo(f"Wrote {'an' if role == 'admin' else 'a'} {role} key to {path} (mode 0600). Its public key:", err=True)
-    typer.echo(key.public.hex())
+    say(f"Wrote {'an' if role == 'admin' else 'a'} {role} key to {path} (mode 0600). Its public key:", err=True)
+    say(key.public.hex())

@@ -23,7 +23,7 @@ from quorumcache.cli.options import (
     read_data,
     read_key,
 )
-from quorumcache.cli.output import plain_warnings
+from quorumcache.cli.output import plain_warnings, say, shown
 
 
 def keys(
@@ -63,7 +63,7 @@ def keys(
             _print(cluster_path(cluster), connect, bytes_of(prefix), glob, limit, b"\0" if null else b"\n")
         )
     if sys.stderr.isatty():
-        typer.secho(f"{count} key{'' if count == 1 else 's'}.", dim=True, err=True)
+        say(f"{count} key{'' if count == 1 else 's'}.", dim=True, err=True)
 
 
 async def _print(
@@ -82,16 +82,10 @@ async def _print(
             for key in page.keys:
                 assert isinstance(key, bytes)
                 is_escaped = is_terminal or (end == b"\n" and (b"\n" in key or b"\r" in key))
-                out.write((_harmless(key) if is_escaped else key) + end)
+                out.write((shown(key).encode() if is_escaped else key) + end)
             out.flush()
             count += len(page.keys)
             cursor = page.cursor
             if cursor is None:
                 break
     return count
-
-
-def _harmless(key: bytes) -> bytes:
-    """Return the key for a terminal. Bytes and characters that it cannot show are escaped as in Python."""
-    text = key.decode("utf-8", "backslashreplace")
-    return "".join(c if c.isprintable() else c.encode("unicode_escape").decode() for c in text).encode()

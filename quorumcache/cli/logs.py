@@ -10,6 +10,7 @@ from typing import Annotated, Literal
 import typer
 
 from quorumcache.cli import exit_codes
+from quorumcache.cli.output import say, shown_lines
 from quorumcache.errors import QuorumCacheError
 from quorumcache.telemetry.json_logs import JsonFormatter
 from quorumcache.telemetry.timings import SLOW_MS_DEFAULT, Timings
@@ -22,12 +23,17 @@ SlowOption = Annotated[
 ]
 
 
+class _TextFormatter(logging.Formatter):
+    def format(self, record: logging.LogRecord) -> str:
+        return shown_lines(super().format(record))
+
+
 @contextmanager
 def service_log(log_format: str, slow_ms: int = SLOW_MS_DEFAULT) -> Iterator[None]:
     """Log to standard error while the block runs. In JSON, an error that ends the service is a log line too."""
     handler, root = logging.StreamHandler(), logging.getLogger()
     is_json = log_format == "json"
-    handler.setFormatter(JsonFormatter() if is_json else logging.Formatter("%(asctime)s %(levelname)s %(message)s"))
+    handler.setFormatter(JsonFormatter() if is_json else _TextFormatter("%(asctime)s %(levelname)s %(message)s"))
     level, slow_s, Timings.slow_s = root.level, Timings.slow_s, slow_ms / 1000
     root.addHandler(handler)
     root.setLevel(logging.INFO)
@@ -49,4 +55,4 @@ def announce(log_format: str, message: str) -> None:
     if log_format == "json":
         logging.getLogger("quorumcache").info("%s", message, extra={"event": "started"})
     else:
-        typer.echo(message, err=True)
+        say(message, err=True)

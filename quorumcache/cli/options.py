@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Annotated, TypeAlias, TypeVar
 import typer
 
 from quorumcache.cli.exit_codes import CannotListen
+from quorumcache.cli.output import say
 from quorumcache.errors import Misuse
 
 if TYPE_CHECKING:
@@ -86,7 +87,7 @@ def follow_epochs(cluster: Path | None, timeout_s: float) -> list[SignedConfigur
 def note_epochs(of_file: int, of_cluster: int) -> None:
     """Tell the user if the cluster is in a later epoch than the cluster file."""
     if of_cluster > of_file:
-        typer.echo(
+        say(
             f"The cluster file has epoch {of_file}. The cluster is in epoch {of_cluster}, as its nodes have proven.",
             err=True,
         )

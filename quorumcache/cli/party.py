@@ -10,6 +10,7 @@ import typer
 
 from quorumcache.cli.admin.plan import show_configuration
 from quorumcache.cli.options import ClusterOption
+from quorumcache.cli.output import say
 from quorumcache.core.config import SignedConfiguration, warnings_of
 from quorumcache.core.config.parties import first_configuration, parties_in, risks_for_parties
 from quorumcache.core.config.succession import check_distinct
@@ -46,7 +47,7 @@ def new(
 
     directory = _directory(cluster)
     made = read_party(file := create_party(directory, name, address))
-    typer.echo(
+    say(
         f"Your secret keys are in {directory / 'keys'}. Their public keys begin with: node {made.node.hex()[:16]}, "
         f"administrator {made.admin.hex()[:16]}, writer {made.writer.hex()[:16]}.\n"
         f"Next, hand over only {file}, for quorumcache party assemble or quorumcache admin add-party."
@@ -81,7 +82,7 @@ def assemble(
     f = f or max(1, (len(parties) - 1) // 3)
     first = first_configuration(parties, cluster_id, f, NAMESPACES, shards or shards_for(len(parties), 3 * f + 1))
     _write_new(out, SignedConfiguration(first))
-    typer.echo(
+    say(
         f"{out}: {len(parties)} parties, of which {f} may be faulty.\nFingerprint: {first.fingerprint}\n"
         f"Next, each party: quorumcache party sign {shlex.quote(out.name)}"
     )
@@ -117,8 +118,8 @@ def sign(
         )
     show_configuration(first)
     for warning in (*warnings_of(first), *risks_for_parties(first)):
-        typer.secho(f"Warning: {warning}", fg="yellow")
-    typer.echo(f"\nFingerprint: {first.fingerprint}")
+        say(f"Warning: {warning}", fg="yellow")
+    say(f"\nFingerprint: {first.fingerprint}")
     if fingerprint is None:
         if not typer.confirm(f"Do you agree, and do all of {', '.join(parties_in(first))} see this fingerprint?"):
             raise Misuse("nothing was signed")
@@ -129,7 +130,7 @@ def sign(
     signature = key.sign(SignedConfiguration(first).signed_message)
     write_draft(out := directory / f"{own.name}.signed", SignedConfiguration(first, ((key.public, signature),)))
     start = shlex.join(["quorumcache", "node", "--cluster", str(directory), "--name", own.name])
-    typer.echo(f"Next, hand over {out}. Put the cluster.toml that comes back beside it, and run: {start}")
+    say(f"Next, hand over {out}. Put the cluster.toml that comes back beside it, and run: {start}")
 
 
 @party.command("finish")
@@ -158,7 +159,7 @@ def finish(
     if missing := [first.admin_text(key) for key in first.admins if key not in signatures]:
         raise Misuse(f"the signed copy of {', '.join(missing)} is missing. Every party has to sign the first epoch")
     _write_new(out, SignedConfiguration(first, tuple((key, signatures[key]) for key in first.admins)))
-    typer.echo(f"Fingerprint: {first.fingerprint}\nNext, give {out} to each party, which then starts its node.")
+    say(f"Fingerprint: {first.fingerprint}\nNext, give {out} to each party, which then starts its node.")
 
 
 def _directory(cluster: Path | None) -> Path:

@@ -8,6 +8,8 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Final
 
+from quorumcache.cli.output import clear_line, say, shown
+
 #: Nothing appears before this time, because most commands are faster.
 FIRST_S: Final = 1.0
 #: The time between two updates. A terminal gets one line that changes, and a log gets a line for each update.
@@ -24,10 +26,11 @@ def progress_line() -> Iterator[Callable[[str], None]]:
         nonlocal next_s, has_line
         if (now_s := time.monotonic()) >= next_s:
             next_s, has_line = now_s + (TERMINAL_S if is_terminal else LOG_S), is_terminal
-            print(f"\r\x1b[K{text}" if is_terminal else f"{text}\n", end="", file=sys.stderr, flush=True)
+            clear_line()
+            say(shown(text), err=True, nl=not is_terminal)
 
     try:
         yield show
     finally:
         if has_line:
-            print("\r\x1b[K", end="", file=sys.stderr, flush=True)
+            clear_line()

@@ -17,6 +17,7 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, T
 
 from quorumcache.cli.event_loops import run_loop
 from quorumcache.cli.options import read_key
+from quorumcache.cli.output import console_of, escape, say
 from quorumcache.cli.trace import VALUE_BYTES, Operation, Request, read_trace
 from quorumcache.errors import Misuse, PermissionDenied, QuorumCacheError
 
@@ -56,17 +57,17 @@ def replay(
 
     Example: [bold]quorumcache replay trace.xz --limit 100000[/bold]
     """
-    console = Console()
+    console = console_of(wraps=True)
     try:
         if cluster is not None and key is None:
             raise Misuse("--cluster needs a writer's key file too (--key), because a set follows each miss")
         if cluster is not None and memory_percent:
             raise Misuse("--memory-percent works only without --cluster, for the cluster that this command starts")
-        requests = read_trace(file, limit, columns, typer.echo)
+        requests = read_trace(file, limit, columns, say)
         main = _replay(console, requests, cluster, read_key(key), namespace, tasks, value_bytes_max, memory_percent)
         run_loop(main)
     except QuorumCacheError as fault:
-        typer.echo(f"quorumcache replay: {fault}", err=True)
+        say(f"quorumcache replay: {fault}", err=True)
         raise typer.Exit(2 if isinstance(fault, Misuse) else 1) from None
     except KeyboardInterrupt:
         raise typer.Exit(130) from None
@@ -150,13 +151,11 @@ async def _replay(
         bytes_max = max(1, int(data_bytes * memory_percent / 100))
         console.print(
             f"All keys together take {data_bytes:,} bytes of a node's memory. Each node gets {bytes_max:,}.",
-            highlight=False,
         )
     where = f"the cluster of {cluster}" if cluster is not None else "a new cluster of four node processes"
     kinds = ", ".join(f"{count:,} {operation.value}" for operation, count in operations.most_common())
     console.print(
-        f"{len(requests):,} requests for {keys_count:,} keys ({kinds}), {tasks} at once, against {where}.",
-        highlight=False,
+        f"{len(requests):,} requests for {keys_count:,} keys ({kinds}), {tasks} at once, against {escape(where)}.",
         soft_wrap=True,
     )
     async with _client(cluster, key, namespace, bytes_max) as client:
@@ -242,7 +241,7 @@ async def _show(console: Console, run: _Run, total: int, start_s: float) -> None
             bar.update(row, completed=run.ended, description=f"{rate:,.0f} per second, {ratio:.1%} hits")
             if not console.is_terminal and now_s >= told_s + 2:
                 told_s = now_s
-                console.print(f"{run.ended:,} of {total:,}, {rate:,.0f} per second, {ratio:.1%} hits", highlight=False)
+                console.print(f"{run.ended:,} of {total:,}, {rate:,.0f} per second, {ratio:.1%} hits")
 
 
 def _summarize(console: Console, run: _Run, took_s: float) -> None:
@@ -250,13 +249,12 @@ def _summarize(console: Console, run: _Run, took_s: float) -> None:
     ratio = f"{run.hits / gets:.2%} ({run.hits:,} hits, {gets - run.hits:,} misses)" if gets else "no gets"
     console.print(
         f"{run.ended:,} requests in {took_s:.1f} s: {run.ended / took_s:,.0f} per second\nhit ratio  {ratio}",
-        highlight=False,
     )
     for title, took in (("get", run.get_s), ("set", run.set_s)):
         if took:
             ordered = sorted(took)
             parts = [f"p{p:g} {1000 * ordered[int(len(ordered) * p / 100)]:.2f}" for p in (50, 90, 99, 99.9)]
-            console.print(f"{title}        {', '.join(parts)} ms ({len(took):,})", highlight=False)
+            console.print(f"{title}        {', '.join(parts)} ms ({len(took):,})")
     if run.capped:
         console.print(
             f"{run.capped:,} values were larger than --value-bytes-max, and were cut to that size.", highlight=False

@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Annotated, Any, Final, TypeAlias
 import typer
 
 from quorumcache.cli import exit_codes
-from quorumcache.cli.admin.plan import console_of
 from quorumcache.cli.formatting import bytes_text, count_text
 from quorumcache.cli.options import ClusterOption, cluster_path, note_epochs, read_key
+from quorumcache.cli.output import console_of, escape, say, shown
 from quorumcache.version import PROTOCOL
 
 if TYPE_CHECKING:
@@ -163,12 +163,10 @@ def _print_json(found: Examination) -> None:
             for x in found.disputed.keys
         ]
         told["disputed"] = {"keys": keys, "is_complete": found.disputed.is_complete}
-    typer.echo(json.dumps(told, indent=2))
+    say(json.dumps(told, indent=2))
 
 
 def _print_deep(configuration: Configuration, divergence: Divergence, sample: SpotCheck) -> None:
-    from rich.markup import escape
-
     console = console_of()
     name = {node.index: escape(node.name) for node in configuration.nodes}
     if divergence.missing:
@@ -200,8 +198,6 @@ def _print_deep(configuration: Configuration, divergence: Divergence, sample: Sp
 
 
 def _print_disputed(disputed: Disputed) -> None:
-    from rich.markup import escape
-
     from quorumcache.net.link import printable
 
     console = console_of()
@@ -211,7 +207,7 @@ def _print_disputed(disputed: Disputed) -> None:
         if left >= 0:
             state = f"[yellow]is blocked if {left + 1} more node{'s fail' if left else ' fails'}[/yellow]"
         sides = f"It is on {', '.join(each.holders)}, and not on {', '.join(each.refusers)}."
-        console.print(f"Key {name} {state}. {sides}", emoji=False)
+        console.print(f"Key {name} {state}. {sides}")
     if (more := len(disputed.keys) - KEYS_SHOWN_MAX) > 0:
         console.print(f"--json has {more} more such keys.")
     if disputed.keys:
@@ -228,12 +224,10 @@ def _text_of(key: bytes) -> str:
 
 
 def _print_table(found: Examination) -> None:
-    from rich.console import Console
-    from rich.markup import escape
     from rich.table import Table
 
     table = Table(box=None, padding=(0, 1, 0, 0), header_style="dim")
-    table.add_column("node", no_wrap=True)
+    table.add_column("node", overflow="fold")
     table.add_column("address", overflow="fold", min_width=15)
     table.add_column("state", overflow="fold")
     for title in ("epoch", "clock", "entries", "memory", "requests", "sessions"):
@@ -242,12 +236,10 @@ def _print_table(found: Examination) -> None:
         node = report.node
         state = _state(report, found.health)
         table.add_row(escape(node.name), escape(node.address or "-"), state, *_figures(report))
-    Console(highlight=False).print(table)
+    console_of(wraps=True).print(table)
 
 
 def _print_denials(reports: list[NodeReport]) -> None:
-    from rich.markup import escape
-
     from quorumcache.net.link import printable
     from quorumcache.ops.survey import number_of
 
@@ -265,8 +257,6 @@ def _print_denials(reports: list[NodeReport]) -> None:
 
 
 def _print_verdict(found: Examination) -> None:
-    from rich.markup import escape
-
     from quorumcache.core.config import warnings_of
     from quorumcache.net.link import printable
     from quorumcache.ops.durability import LOSS_REMEDY
@@ -278,9 +268,9 @@ def _print_verdict(found: Examination) -> None:
         for problem in problems:
             console.print(f"[red]{name}:[/red] {escape(printable(problem.detail[:300]))}")
         # Show only the remedy of the gravest problem, because remedies can contradict each other.
-        console.print(f"  {problems[0].remedy}")
+        say(f"  {problems[0].remedy}")
     for note in health.notes:
-        console.print(f"{note.node} (not counted as a failure): {note.detail}\n  {note.remedy}")
+        say(f"{note.node} (not counted as a failure): {shown(note.detail)}\n  {note.remedy}")
     for name in found.convicted_writers:
         console.print(f"[red]Writer {name} is convicted.[/red]\n  Revoke it: quorumcache admin revoke-writer {name}")
     answering = sum(report.status is not None for report in reports)
@@ -309,8 +299,6 @@ def _print_verdict(found: Examination) -> None:
 
 def _print_upgrade(reports: list[NodeReport]) -> None:
     """Name the nodes that report an earlier protocol. If there are none, name those that have older clients."""
-    from rich.markup import escape
-
     from quorumcache.net.statuses import number_of, table_of
 
     statuses = {escape(report.node.name): report.status for report in reports if report.status is not None}

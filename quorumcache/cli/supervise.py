@@ -18,6 +18,7 @@ from quorumcache.cli.event_loops import end_of_service, run_loop
 from quorumcache.cli.evidence import convictions_in
 from quorumcache.cli.logs import LogFormatOption, service_log
 from quorumcache.cli.options import ClusterOption
+from quorumcache.cli.output import say
 from quorumcache.errors import QuorumCacheError
 
 if TYPE_CHECKING:
@@ -62,7 +63,7 @@ def supervise(
             return
         show_spares(signed.plan, plan)
         decision = run_loop(supervisor.look(known))
-        typer.echo(f"\nEpoch {supervisor.configuration.epoch}: {decision.text}\nThis dry run changed nothing.")
+        say(f"\nEpoch {supervisor.configuration.epoch}: {decision.text}\nThis dry run changed nothing.")
         if decision.is_blocked:
             raise typer.Exit(exit_codes.EXIT_UNAVAILABLE)
 

@@ -18,7 +18,7 @@ import typer
 from quorumcache.cli import options
 from quorumcache.cli.gateway import DatabaseOption, PrefixOption, databases_in, prefixes_in
 from quorumcache.cli.options import ClusterOption, DataKeysOption, KeyOption, TimeoutOption, each_once, names_in
-from quorumcache.cli.output import write_whole
+from quorumcache.cli.output import clear_line, say, write_whole
 from quorumcache.cli.progress import progress_line
 from quorumcache.errors import DiskFailed, Misuse, QuorumCacheError
 
@@ -169,9 +169,9 @@ def export(
 
     with _output(file) as output, _reporting(names_all=True, is_error=True) as report:
         has_expiring_fields = run_loop(run(output, report))
-    typer.echo(f"Keys exported: {report.counts[EXPORTED]:,}", err=True)
+    say(f"Keys exported: {report.counts[EXPORTED]:,}", err=True)
     if has_expiring_fields:
-        typer.echo("Some fields of hashes expire. Loading them needs Redis 7.4 or Valkey 9, or later.", err=True)
+        say("Some fields of hashes expire. Loading them needs Redis 7.4 or Valkey 9, or later.", err=True)
     if count := report.counts[LEFT_OUT]:
         raise QuorumCacheError(f"the export is incomplete. The lines above say why. Keys left out: {count:,}")
 
@@ -192,7 +192,7 @@ def _origin(
         return Path(source)
     address = parse_url(source)
     if address.password and is_typed:
-        typer.echo("Other users of this machine can see a password in the address. Prefer --password-file.", err=True)
+        say("Other users of this machine can see a password in the address. Prefer --password-file.", err=True)
     if password_file or not address.password:
         address = replace(address, password=os.fsencode(read_password(password_file, _SOURCE_PASSWORD_VARIABLE) or ""))
     if address.tls is None:
@@ -273,13 +273,12 @@ def _reporting(*, names_all: bool, is_error: bool) -> Iterator[Report]:
     """Yield a report that prints its lines to standard output, or to standard error if `is_error`."""
     from quorumcache.ops.transfer.report import Report
 
-    def say(line: str) -> None:
-        if sys.stderr.isatty():
-            typer.echo("\r\x1b[K", nl=False, err=True)  # Remove the line of progress.
-        typer.echo(line, err=is_error)
+    def tell(line: str) -> None:
+        clear_line()
+        say(line, err=is_error)
 
     with progress_line() as show:
-        yield Report(say, show, names_all=names_all)
+        yield Report(tell, show, names_all=names_all)
 
 
 @contextlib.contextmanager

@@ -17,6 +17,8 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from quorumcache.cli.output import console_of, escape, say
+
 if TYPE_CHECKING:
     from quorumcache.cli.child_processes import Children
     from quorumcache.client import Client
@@ -158,11 +160,11 @@ def _cluster_in(
         raise Misuse(f"the cluster in {directory} has its first node on port {kept[0]}: leave --base-port out")
     if signed.configuration.tls != tls:
         stays = "TLS" if signed.configuration.tls else "no TLS"
-        typer.secho(f"The cluster in {directory} keeps its setting: {stays}.", err=True)
+        say(f"The cluster in {directory} keeps its setting: {stays}.", err=True)
     if size[0] is not None and len(signed.configuration.nodes) != size[0]:
-        typer.secho(f"The cluster in {directory} keeps its {len(signed.configuration.nodes)} nodes.", err=True)
+        say(f"The cluster in {directory} keeps its {len(signed.configuration.nodes)} nodes.", err=True)
     if signed.configuration.f != f:
-        typer.secho(f"The cluster in {directory} keeps its f = {signed.configuration.f}.", err=True)
+        say(f"The cluster in {directory} keeps its f = {signed.configuration.f}.", err=True)
     return signed
 
 
@@ -216,7 +218,7 @@ async def _up(
     end = end_of_service()
     signed = _cluster_in(directory, f, size, base_port, tls)
     for warning in warnings_of(signed.configuration):
-        typer.secho(f"Warning: {warning}", fg="yellow", err=True)
+        say(f"Warning: {warning}", fg="yellow", err=True)
     nodes = signed.configuration.nodes
     cluster = cluster_file_of(directory)
     writer = _writer_key(cluster, signed, key_file)
@@ -226,7 +228,7 @@ async def _up(
     writable = asyncio.create_task(_write_once(signed, writer, "gateway" in servers), name="first write")
     tasks = [told, troubled, writable]
     try:
-        typer.secho(f"Starting {len(nodes)} nodes ...", dim=True, err=True)
+        say(f"Starting {len(nodes)} nodes ...", dim=True, err=True)
         for node in nodes:
             place = ["--data-dir", str(directory / "data" / node.name)] if "sqlite" in kept else []
             await children.start(node.name, ["node", "--cluster", str(cluster), "--name", node.name, *kept, *place])
@@ -245,7 +247,7 @@ async def _up(
                 await _listening(port, children)
             _explain(directory, cluster, writer, signed, ports)
             await told
-        typer.echo("Stopping.", err=True)
+        say("Stopping.", err=True)
     finally:
         for task in tasks:
             task.cancel()
@@ -271,7 +273,7 @@ async def _write_once(signed: SignedConfiguration, writer: Path, with_redis: boo
         first = asyncio.create_task(_wait_for_compare_and_set(client.namespace(exact)), name="first compare-and-set")
         try:
             if not (await asyncio.wait([first], timeout=1))[0]:
-                typer.secho(
+                say(
                     f"Waiting until the namespace {exact}, which Redis clients need, accepts writes. After a restart "
                     "without stored entries, nodes refuse them for a while. --storage sqlite avoids that ...",
                     dim=True,
@@ -325,9 +327,6 @@ async def _listening(port: int, children: Children) -> None:
 
 
 def _explain(directory: Path, cluster: Path, writer: Path, signed: SignedConfiguration, ports: dict[str, int]) -> None:
-    from rich.console import Console
-    from rich.markup import escape
-
     from quorumcache.cli.options import CLUSTER_VARIABLE, KEY_VARIABLE
 
     configuration = signed.configuration
@@ -341,7 +340,7 @@ def _explain(directory: Path, cluster: Path, writer: Path, signed: SignedConfigu
     environment.write_text("".join(f"{line}\n" for line in lines), encoding="utf-8")
 
     # Do not break or colour these lines, because people copy them.
-    console = Console(highlight=False, soft_wrap=True)
+    console = console_of()
     console.print(
         f"[bold green]{len(configuration.nodes)} nodes are up[/bold green], and {configuration.f} of them may lie or "
         "fail. Ctrl-C stops them.\n"

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from quorumcache.cli.backup import verify_backup
+from quorumcache.cli.output import console_of, escape, say, write_value
 from quorumcache.cli.trust import trust_of
 
 if TYPE_CHECKING:
@@ -62,13 +63,13 @@ def verify(
             ) from None
         raise InvalidProof(f"{file}: {fault}") from None
     if is_orphan:
-        typer.echo(
+        say(
             "Warning: this proof rests on the keys of former nodes, with which anybody can back-date a write. Rely on "
             "it only if you had it before these nodes left, or if the cluster still returns the value.",
             err=True,
         )
     if value:
-        typer.get_binary_stream("stdout").write(_bare(proven.value or b""))
+        write_value(_bare(proven.value or b""))
         return
     _explain(proven)
 
@@ -99,14 +100,12 @@ def _bare(value: bytes) -> bytes:
 
 
 def _explain(proven: ProvenWrite) -> None:
-    from rich.console import Console
-    from rich.markup import escape
     from rich.table import Table
 
     from quorumcache.cli.formatting import as_text, time_text
 
     configuration = proven.configuration
-    console = Console(highlight=False)
+    console = console_of(wraps=True)
     console.print("[bold green]Valid.[/bold green] The signatures, hashes and rights in this proof are all in order.\n")
     table = Table(show_header=False, box=None, padding=(0, 2, 0, 2))
     table.add_column(style="dim")

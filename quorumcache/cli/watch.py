@@ -22,6 +22,7 @@ from quorumcache.cli.options import (
     read_data,
     read_key,
 )
+from quorumcache.cli.output import say, shown
 
 if TYPE_CHECKING:
     from quorumcache.client import Change, Gap
@@ -80,7 +81,7 @@ async def _watch(
     async with await Client.connect(cluster, **connect) as client, client.watch(prefix, **options) as watch:
         end = asyncio.create_task(end_of_service().wait())
         if sys.stderr.isatty():
-            typer.secho("Watching. Ctrl-C ends it.", dim=True, err=True)
+            say("Watching. Ctrl-C ends it.", dim=True, err=True)
         seen = 0
         try:
             while count is None or seen < count:
@@ -90,11 +91,11 @@ async def _watch(
                     following.cancel()
                     break
                 change = await following
-                print(json.dumps(_data_of(change)) if as_json else _line_of(change), flush=True)
+                say(json.dumps(_data_of(change)) if as_json else _line_of(change))
                 seen += 1
         finally:
             end.cancel()
-            typer.echo(f"to continue from here: --resume {watch.token}", err=True)
+            say(f"to continue from here: --resume {watch.token}", err=True)
 
 
 def _line_of(change: Change | Gap) -> str:
@@ -124,8 +125,3 @@ def _data_of(change: Change | Gap) -> dict[str, Any]:
 
 def _text(name: str | bytes) -> str:
     return name.decode("utf-8", "backslashreplace") if isinstance(name, bytes) else name
-
-
-def shown(name: str | bytes) -> str:
-    """Return a name for a terminal. Characters that it cannot show are escaped as in Python."""
-    return "".join(c if c.isprintable() else c.encode("unicode_escape").decode() for c in _text(name))

@@ -27,6 +27,7 @@ from quorumcache.cli.admin.spares import sign_spares
 from quorumcache.cli.admin.wait import wait as wait_command
 from quorumcache.cli.admin.withdraw import withdraw as withdraw_command
 from quorumcache.cli.options import ClusterOption, names_in
+from quorumcache.cli.output import say
 
 if TYPE_CHECKING:
     from quorumcache.core.config import Configuration
@@ -72,7 +73,7 @@ def show(
     show_configuration(config)
     found = file.with_name("next.toml") if draft is None else draft
     if draft is not None or found.exists():
-        typer.echo()
+        say()
         show_plan(read_draft(found), config, found, file)
 
 
@@ -193,7 +194,7 @@ def rotate_key(
     draft_change(file, config, after, out, apply_with)
     old = amend.earlier_keys(after, writer)[-1].name
     command = shlex.join(["quorumcache", "admin", "keep-data", old, "--cluster", str(file)])
-    typer.echo(f"If the old key has leaked, go on after admin apply with: {command}")
+    say(f"If the old key has leaked, go on after admin apply with: {command}")
 
 
 NeededOption: TypeAlias = Annotated[

@@ -12,9 +12,10 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from quorumcache.cli.admin.plan import check_not_edited, console_of
+from quorumcache.cli.admin.plan import check_not_edited
 from quorumcache.cli.exit_codes import EXIT_UNAVAILABLE
 from quorumcache.cli.options import ClusterOption, cluster_path
+from quorumcache.cli.output import clear_line, console_of, escape, say
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -63,7 +64,6 @@ def apply(
 
     Example: [bold]quorumcache admin apply --cluster my-cluster[/bold]
     """
-    from rich.markup import escape
 
     from quorumcache.cli.event_loops import run_loop
     from quorumcache.errors import Unavailable
@@ -113,7 +113,7 @@ def apply(
         kept = keep_ended(file, current)
         write_draft(file, signed)
         last = before
-        console.print(
+        say(
             f"Epoch {after.epoch} has begun at {len(progress.begun)} of {len(before.nodes)} nodes; operations waited "
             f"for about {progress.paused_s * 1000:.0f} ms. {file} has epoch {after.epoch} now, and {kept.name} has the "
             "previous epoch."
@@ -124,7 +124,7 @@ def apply(
                 why = escape(reasons.get(info.index, "it has not answered so far"))
                 console.print(f"  [yellow]{info.name} has not followed yet[/yellow] ({why}). It will as soon as it can")
     else:
-        console.print(f"{file} has this draft already: epoch {after.epoch}")
+        say(f"{file} has this draft already: epoch {after.epoch}")
     if found.exists() and found != file:
         found.unlink()
     if wait:
@@ -199,12 +199,13 @@ class _Shown:
         self._has_line = True
         count = len(self._before.nodes)
         text = f"ended epoch {self._before.epoch}: {len(progress.sealed)} of {count} nodes; begun the next: "
-        print(f"\r{text}{len(progress.begun)}   ", end="", file=sys.stderr, flush=True)
+        clear_line()
+        say(f"{text}{len(progress.begun)}", err=True, nl=False)
 
     def end(self) -> None:
         """End the line, if there is one."""
         if self._has_line:
-            print(file=sys.stderr)
+            say(err=True)
 
 
 def _check_versions(before: Configuration, needed: int) -> None:
@@ -304,8 +305,6 @@ def _has_moved(info: NodeInfo, before: Configuration) -> bool:
 
 def _refill(console: Console, before: Configuration, after: Configuration, timeout_s: float) -> None:
     """Wait until no node of the new epoch is recovering. Then say which nodes joined, and which may be stopped."""
-    from rich.markup import escape
-
     from quorumcache.cli.event_loops import run_loop
     from quorumcache.net.link import printable
     from quorumcache.net.reachability import quorum_margin
@@ -335,10 +334,10 @@ def _refill(console: Console, before: Configuration, after: Configuration, timeo
         time.sleep(_STATUS_POLL_S)
     for info in after.nodes:
         if before.node_by_key(info.key) is None:
-            console.print(f"{_who(info)} joined, and has all entries of its groups.")
+            say(f"{_who(info)} joined, and has all entries of its groups.")
     for info in before.nodes:
         if after.node_by_key(info.key) is None:
-            console.print(f"{_who(info)} left: it may be stopped now, if it still runs.")
+            say(f"{_who(info)} left: it may be stopped now, if it still runs.")
     if not waits:
         console.print(f"All {len(after.nodes)} nodes are in epoch {after.epoch}.")
 

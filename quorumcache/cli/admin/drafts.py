@@ -11,9 +11,10 @@ from typing import TYPE_CHECKING, Annotated, TypeAlias
 import typer
 
 from quorumcache.cli.admin.apply import apply, check_no_outage
-from quorumcache.cli.admin.plan import console_of, show_plan
+from quorumcache.cli.admin.plan import show_plan
 from quorumcache.cli.admin.revocation import show_losses
 from quorumcache.cli.admin.sign import add_signature
+from quorumcache.cli.output import console_of, escape
 from quorumcache.errors import ConfigurationError, Misuse
 
 if TYPE_CHECKING:
@@ -50,7 +51,6 @@ def draft_change(
     can never be completed is replaced. The writer's `key` is for counting what a revocation drops.
     With the administrator's key `apply_with`, also sign and apply the draft. A user at a terminal is asked first.
     """
-    from rich.markup import escape
 
     from quorumcache.core.config import SignedConfiguration
     from quorumcache.core.config.succession import check_distinct, check_successor

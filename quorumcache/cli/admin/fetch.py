@@ -9,8 +9,9 @@ from typing import Annotated
 
 import typer
 
-from quorumcache.cli.admin.plan import console_of, current
+from quorumcache.cli.admin.plan import current
 from quorumcache.cli.options import ClusterOption
+from quorumcache.cli.output import say
 
 
 def fetch(
@@ -57,4 +58,4 @@ def fetch(
                 f"since epoch {first}. Copy the cluster file from the machine on which it was changed"
             )
     what = "the nodes know no later one" if config.epoch == first else f"the file of epoch {first} is kept beside it"
-    console_of().print(f"{file} has epoch {config.epoch}; {what}.")
+    say(f"{file} has epoch {config.epoch}; {what}.")

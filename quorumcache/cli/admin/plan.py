@@ -10,20 +10,12 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from quorumcache.cli.options import cluster_path
+from quorumcache.cli.output import console_of, escape, say
 from quorumcache.errors import ConfigurationError
 
 if TYPE_CHECKING:
-    from rich.console import Console
-
     from quorumcache.core.config import Configuration, SignedConfiguration
     from quorumcache.core.config.spares import SparePlan
-
-
-def console_of() -> Console:
-    """Return a console that does not break lines."""
-    from rich.console import Console
-
-    return Console(highlight=False, soft_wrap=True)
 
 
 def current(cluster: Path | None) -> tuple[Path, Configuration]:
@@ -41,9 +33,6 @@ def short(config: Configuration, keys: tuple[bytes, ...]) -> str:
 
 def show_configuration(config: Configuration) -> None:
     """Print all that a configuration says."""
-    from rich.markup import escape
-    from rich.table import Table
-
     from quorumcache.cli.formatting import bytes_text, time_text
 
     console = console_of()
@@ -54,20 +43,18 @@ def show_configuration(config: Configuration) -> None:
         f"TLS is {'on' if config.tls else 'off'}; max_skew {config.max_skew_us / 1e6:g} s, op_time "
         f"{config.op_time_us / 1e6:g} s, grace {config.grace_us / 1e6:g} s; {end}\n"
     )
-    table = Table("what", "name", "key", "", box=None, padding=(0, 2, 0, 0), header_style="dim")
-    table.columns[2].min_width = 64  # Never shorten keys, even in a narrow terminal, because people copy them.
-    for admin_key in config.admins:
-        table.add_row("administrator", config.admin_name(admin_key), admin_key.hex(), "")
+    rows = [("what", "name", "key")]
+    rows += [("administrator", config.admin_name(key), key.hex()) for key in config.admins]
     for node in config.nodes:
         place = (
-            escape(node.address),
+            node.address,
             node.zone,
             f"weight {node.weight}" if node.weight != 1 else "",
             f"team {node.team}" if node.team else "",
         )
-        table.add_row("node", node.name, node.key.hex(), " ".join(filter(None, place)))
+        rows += [("node", node.name, node.key.hex()), ("", "", " ".join(filter(None, place)) or "no address")]
     for writer in config.writers:
-        table.add_row("writer", writer.name, writer.key.hex(), writer.status)
+        rows.append(("writer", writer.name, f"{writer.key.hex()}  {writer.status}"))
     for space in config.namespaces:
         quota = f", quota {bytes_text(space.quota_bytes)}" if space.quota_bytes else ""
         size = f", values up to {bytes_text(space.value_bytes_max)}" if space.value_bytes_max else ""
@@ -75,16 +62,17 @@ def show_configuration(config: Configuration) -> None:
         mode = f", mode {space.mode}, ack {space.ack}" if space.mode == "primary" else f", mode {space.mode}"
         sealed = ", encrypted by clients" if space.encryption == "client" else ""
         hidden = ", keys hidden" if space.hide_keys else ""
-        table.add_row("namespace", space.name, "", f"{space.type}{mode}{quota}{size}{ttl}{sealed}{hidden}")
-    console.print(table)
+        rows.append(("namespace", space.name, f"{space.type}{mode}{quota}{size}{ttl}{sealed}{hidden}"))
+    # A table of rich would shorten cells in a narrow terminal, and people sign what they read here.
+    name_columns = max(len(name) for _, name, _ in rows)
+    for what, name, details in rows:
+        say(f"{what:13}  {name:{name_columns}}  {details}")
     show_rights(config)
 
 
 def show_rights(config: Configuration) -> None:
     """Print the limits of writers, and who may do what. Names are never shortened."""
     import textwrap
-
-    from rich.markup import escape
 
     from quorumcache.core.config.permissions import limits_text, rights_text
 
@@ -101,7 +89,7 @@ def show_rights(config: Configuration) -> None:
                 break_long_words=False,
                 break_on_hyphens=False,
             )
-            console.print(escape(wrapped))
+            say(wrapped)
 
 
 def check_not_edited(draft: Configuration, config: Configuration, file: Path) -> None:
@@ -121,8 +109,6 @@ def check_not_edited(draft: Configuration, config: Configuration, file: Path) ->
 
 def show_plan(draft: SignedConfiguration, config: Configuration, file: Path, cluster_file: Path) -> None:
     """Print the changes in a draft, warnings about them, and who signed it. `file` has the draft."""
-    from rich.markup import escape
-
     from quorumcache.core.config import warnings_of
     from quorumcache.core.config.parties import parties_in, risks_for_parties
     from quorumcache.core.config.succession import changes, check_successor, shards_losing_quorum
@@ -165,7 +151,7 @@ def show_plan(draft: SignedConfiguration, config: Configuration, file: Path, clu
 def show_spares(plan: SparePlan, file: Path) -> None:
     """Print what the plan of spares in `file` allows."""
     head = f"{file}: spares for {plan.first.cluster_id} from epoch {plan.first.epoch} on, digest {plan.digest.hex()}"
-    console_of().print("\n  ".join([head, *plan.describe()]), markup=False)
+    say("\n  ".join([head, *plan.describe()]))
 
 
 def show_signatures(signed: SignedConfiguration, config: Configuration, cluster_file: Path) -> bool:
@@ -191,8 +177,6 @@ def _show_obstacles(
     signed: SignedConfiguration, signers: tuple[bytes, ...], config: Configuration, cluster_file: Path
 ) -> None:
     """Print who withdrew the draft or signed another one, as far as files beside the cluster file show it."""
-    from rich.markup import escape
-
     from quorumcache.core.config.succession import signatures_of
     from quorumcache.files.signing import drafts_beside
     from quorumcache.files.withdrawals import Withdrawals

@@ -15,6 +15,7 @@ import typer
 from quorumcache.cli import options
 from quorumcache.cli.backup import NamespacesOption, history_of
 from quorumcache.cli.options import ClusterOption, DataKeysOption, KeyOption, TimeoutOption, names_in
+from quorumcache.cli.output import say
 from quorumcache.cli.progress import progress_line
 from quorumcache.errors import InvalidProof, Misuse, OutcomeUnknown, PermissionDenied, QuorumCacheError, Unavailable
 
@@ -148,19 +149,17 @@ def _show_report(report: Report, name: str, cluster: Path, *, writes: bool) -> N
         counts = ", ".join(
             f"{results[result]:,} {words}" for result, words in _REVOCATION_WORDS.items() if results[result]
         )
-        typer.echo(f"{space}: " + ((counts if writes else f"{results.total():,} keys") if results else "no keys"))
+        say(f"{space}: " + ((counts if writes else f"{results.total():,} keys") if results else "no keys"))
     if report.epochs:
-        typer.echo(f"\nThe revocation will drop {report.epochs.total():,} keys of {name}. To keep them:")
+        say(f"\nThe revocation will drop {report.epochs.total():,} keys of {name}. To keep them:")
         kept = 0
         for epoch in sorted(report.epochs.keys() - {0}):
             kept += report.epochs[epoch]
-            typer.echo(
-                f"  --until-epoch {epoch} keeps {kept:,}. It trusts all that the key wrote up to that epoch's end"
-            )
+            say(f"  --until-epoch {epoch} keeps {kept:,}. It trusts all that the key wrote up to that epoch's end")
         if not writes or report.epochs[0]:
-            typer.echo("  --backup FILE keeps the keys in that backup. It has to be older than the leak")
+            say("  --backup FILE keeps the keys in that backup. It has to be older than the leak")
         if report.epochs[0]:
-            typer.echo(f"  {report.epochs[0]:,} keys are in mode primary, where only a backup proves their age")
+            say(f"  {report.epochs[0]:,} keys are in mode primary, where only a backup proves their age")
     if writes and (crowded := sum(results["crowded"] for results in report.results.values())):
         raise QuorumCacheError(f"{crowded:,} keys have too many siblings. Merge these siblings, and repeat the command")
     if report.raced_count:
@@ -170,7 +169,7 @@ def _show_report(report: Report, name: str, cluster: Path, *, writes: bool) -> N
         )
     if not writes and report.epochs:
         raise Misuse("nothing has changed: say with --until-epoch or --backup which data you trust")
-    typer.echo(f"\nNext: {shlex.join(['quorumcache', 'admin', 'revoke-writer', name, '--cluster', str(cluster)])}")
+    say(f"\nNext: {shlex.join(['quorumcache', 'admin', 'revoke-writer', name, '--cluster', str(cluster)])}")
 
 
 def show_losses(file: Path, config: Configuration, after: Configuration, key: Path | None) -> None:
@@ -186,15 +185,15 @@ def show_losses(file: Path, config: Configuration, after: Configuration, key: Pa
         with progress_line() as show:
             lines, lost = run_loop(_count(read_cluster_file(file), secret, {x.key for x in revoked}, show))
     except QuorumCacheError as error:
-        typer.secho(f"\nWarning: the keys that this revocation drops could not be counted: {error}", fg="yellow")
+        say(f"\nWarning: the keys that this revocation drops could not be counted: {error}", fg="yellow")
         lost = True
     else:
-        typer.echo("\n  ".join(["\nKeys that this revocation drops:", *lines]))
+        say("\n  ".join(["\nKeys that this revocation drops:", *lines]))
     for writer in revoked if lost else ():
         is_active = (before := config.writer_by_key(writer.key)) is not None and before.status == "active"
         step = f"rotate-key {writer.name} NEW_PUBLIC_KEY" if is_active else f"keep-data {writer.name}"
         undo = "delete this draft, and run" if is_active else "run this before you apply the draft"
-        typer.echo(f"To keep the data that you trust, {undo}: quorumcache admin {step}")
+        say(f"To keep the data that you trust, {undo}: quorumcache admin {step}")
 
 
 async def _count(

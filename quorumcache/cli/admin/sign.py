@@ -8,10 +8,11 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from quorumcache.cli.admin.plan import console_of, current, show_plan, show_signatures
+from quorumcache.cli.admin.plan import current, show_plan, show_signatures
 from quorumcache.cli.admin.records import SignedOption, record_at
 from quorumcache.cli.admin.withdraw import signed_another
 from quorumcache.cli.options import ClusterOption
+from quorumcache.cli.output import console_of, escape
 
 if TYPE_CHECKING:
     from quorumcache.core.config import SignedConfiguration
@@ -41,7 +42,6 @@ def sign(
 
     Example: [bold]quorumcache admin sign next.toml --cluster my-cluster --key admin.key[/bold]
     """
-    from rich.markup import escape
 
     from quorumcache.core.proofs.seals import check_movable
     from quorumcache.errors import ConfigurationError
@@ -73,8 +73,6 @@ def add_signature(
     unsigned: SignedConfiguration, found: Path, file: Path, key: Path, noted: Path | None, *, asks: bool
 ) -> SignedConfiguration:
     """Sign the draft `unsigned`, which the user has seen, and write it to `found`. `file` is the cluster file."""
-    from rich.markup import escape
-
     from quorumcache.core.proofs.withdrawals import SignedAnother
     from quorumcache.errors import Misuse
     from quorumcache.files.key_files import read_key_file

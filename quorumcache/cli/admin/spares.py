@@ -15,6 +15,7 @@ from quorumcache.cli.admin.plan import current, show_spares
 from quorumcache.cli.admin.records import SignedOption, record_at
 from quorumcache.cli.admin.withdraw import signed_another
 from quorumcache.cli.options import ClusterOption, names_in
+from quorumcache.cli.output import say
 from quorumcache.errors import Misuse
 
 if TYPE_CHECKING:
@@ -90,12 +91,12 @@ def sign_spares(
     except SignedAnother as problem:
         raise signed_another(problem.draft, file, key, noted, withdrawals) from None
     write_plan(plan, signed)
-    typer.echo(f"\nSigned by {secret.public.hex()[:16]}. Keep {plan} as secret as a key: move it, and leave no copy.")
+    say(f"\nSigned by {secret.public.hex()[:16]}. Keep {plan} as secret as a key: move it, and leave no copy.")
     if count := signed.missing_count:
-        typer.echo(f"Next, {count} more administrator(s): quorumcache admin sign-spares --key ADMIN_KEY_FILE")
+        say(f"Next, {count} more administrator(s): quorumcache admin sign-spares --key ADMIN_KEY_FILE")
     else:
         command = shlex.join(["quorumcache", "supervise", "--cluster", str(file), "--plan", str(plan), "--dry-run"])
-        typer.echo(f"Next: {command}")
+        say(f"Next: {command}")
 
 
 def _plan_of(config: Configuration, texts: list[str], only: list[str], down_s: int) -> SparePlan:

@@ -8,6 +8,7 @@ import typer
 
 from quorumcache.cli import exit_codes
 from quorumcache.cli.options import ClusterOption, follow_epochs
+from quorumcache.cli.output import say
 
 
 def wait(
@@ -30,18 +31,18 @@ def wait(
     from quorumcache.ops.survey import survey
 
     def tell(blockers: dict[str, str]) -> None:
-        typer.echo("Waiting: " + "; ".join(f"{name}: {why}" for name, why in blockers.items()), err=True)
+        say("Waiting: " + "; ".join(f"{name}: {why}" for name, why in blockers.items()), err=True)
 
     configuration = follow_epochs(cluster, 2.0)[0].configuration
     left = run_loop(wait_until_ready(configuration, timeout_s=timeout, on_change=tell))
     if left:
         tell(left)
-        typer.echo(f"Not ready after {timeout:g} s: stop no node now. quorumcache status shows more.", err=True)
+        say(f"Not ready after {timeout:g} s: stop no node now. quorumcache status shows more.", err=True)
         raise typer.Exit(exit_codes.EXIT_UNAVAILABLE)
     for name, count in shards_given_up(run_loop(survey(configuration, timeout_s=2.0))).items():
-        typer.echo(
+        say(
             f"Warning: {name} could not recover {count} shards, because too few nodes answered. If you restart a node "
             "without SQLite storage now, older keys of these shards are lost.",
             err=True,
         )
-    typer.echo("Ready: one node may be stopped.")
+    say("Ready: one node may be stopped.")

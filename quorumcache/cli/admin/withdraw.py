@@ -14,9 +14,10 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from quorumcache.cli.admin.plan import console_of, current, short, show_plan, show_spares
+from quorumcache.cli.admin.plan import current, short, show_plan, show_spares
 from quorumcache.cli.admin.records import SignedOption, record_at
 from quorumcache.cli.options import ClusterOption
+from quorumcache.cli.output import console_of, escape
 from quorumcache.errors import ConfigurationError, Misuse
 
 if TYPE_CHECKING:
@@ -103,7 +104,6 @@ def withdraw(
 
     Example: [bold]quorumcache admin withdraw bobs-draft.toml --cluster my-cluster --key admin.key[/bold]
     """
-    from rich.markup import escape
 
     from quorumcache.core.config import SignedConfiguration
     from quorumcache.files.key_files import read_key_file

@@ -283,8 +283,10 @@ class _Table:
         unknown = sorted(str(name) for name in self._fields if name not in self._asked)
         if unknown:
             allowed = ", ".join(sorted(self._asked))
+            name = unknown[0][:80]
             raise self.error(
-                unknown[0][:80], f"unknown field; allowed here: {allowed}. If a later version wrote it, upgrade"
+                name if name.isprintable() else repr(name),
+                f"unknown field; allowed here: {allowed}. If a later version wrote it, upgrade",
             )
 
 
