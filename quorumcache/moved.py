@@ -48,6 +48,7 @@ MOVED: Final = {
     "core.client.generations": "core.client.fields.generations",
     "core.client.range_read": "core.client.fields.range_read",
     "core.node.store.keys": "core.node.store.field_keys",
+    "core.node.store.own_floors": "core.node.store.floors",
     "core.node.upkeep.missed_entries": "core.node.upkeep.disputes",
     "gateway.redis.commands.counters": "gateway.redis.commands.strings",
     "gateway.redis.commands.field_expiry": "gateway.redis.commands.hashes",

@@ -2,9 +2,15 @@
 
 from __future__ import annotations
 
+import ast
+from pathlib import Path
+
 import grimp
 import networkx
 
+from quorumcache.core.node.store.held import Shard
+
+SOURCE = Path(__file__).parents[1] / "quorumcache"
 PACKAGES = ("quorumcache", "sim")
 
 
@@ -16,3 +22,15 @@ def test_files_import_each_other_only_in_known_pairs() -> None:
         ["quorumcache.gateway.redis.connection", "quorumcache.gateway.redis.server"],
         ["quorumcache.gateway.redis.state.session", "quorumcache.gateway.redis.state.shared"],
     ]
+
+
+def test_only_the_owner_changes_floors() -> None:
+    of_shard = {*Shard.__slots__} - {"number", "recovering", "slots", "sum"}
+    writers = set()
+    for path in (path for folder in ("core/node", "node", "storage") for path in (SOURCE / folder).rglob("*.py")):
+        for part in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
+            if isinstance(part, ast.Attribute | ast.Subscript) and not isinstance(part.ctx, ast.Load):
+                owner, _, name = ast.unparse(part.value if isinstance(part, ast.Subscript) else part).rpartition(".")
+                if owner.endswith("floors") or (name in of_shard and owner not in ("", "self")):
+                    writers.add(path.name)
+    assert writers == {"floors.py"}

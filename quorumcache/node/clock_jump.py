@@ -47,7 +47,7 @@ class ClockJump:
         slots = self._running.node.slots
         votes = [] if slots.instances is None else [stamp_time(each.promised) for _, each in slots.instances.items()]
         promises = [promise.header.time_us for promise in slots.promises]
-        return max(slots.floor_max_us, slots.register_barrier_us, *promises, *votes)
+        return max(slots.floors.max_us, slots.floors.register_barrier_us, *promises, *votes)
 
     def _floor_of_a_start_us(self) -> int:
         return self._running.configuration.first_floor_us(time.time_ns() // 1000)

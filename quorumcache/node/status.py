@@ -29,7 +29,7 @@ def status_of(
     nodes = configuration.nodes
     in_use = {x.key: x.name for x in configuration.writers if x.status != "revoked"} | {x.key: x.name for x in nodes}
     # A start sets the floor 2 `max_skew` ahead. Only a clock that was set back leaves it further ahead.
-    ahead_us = max(slots.floor_max_us, slots.register_barrier_us) - now_us
+    ahead_us = max(slots.floors.max_us, slots.floors.register_barrier_us) - now_us
     # A full node may never have room for all that its peers hold. A full quota holds up no comparison.
     only_quotas_evict = slots.memory.has_quotas and not (slots.memory.pools[0].evicted_us or slots.is_nearly_full())
     is_catching_up = lifecycle.resumed and (only_quotas_evict or not slots.evicted_count)
@@ -83,7 +83,7 @@ def status_of(
             nodes[peer].name: {"entries": count, "oldest_s": round(age_us / 1e6, 3)}
             for peer, (count, age_us) in sorted(lag.items())
         },
-        "floor_max_us": slots.floor_max_us,
+        "floor_max_us": slots.floors.max_us,
         "floor_ahead_s": ahead_us / 1e6 if ahead_us > 3 * configuration.max_skew_us else 0,
         "evidence": len(node.evidence),
         "convicted": sorted(in_use[key] for key in node.accused if key in in_use),

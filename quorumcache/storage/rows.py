@@ -21,6 +21,7 @@ from quorumcache.core.node.store.slots import Slots
 from quorumcache.core.proofs.certificate import Batch
 from quorumcache.storage.interface import Identity
 from quorumcache.storage.progress import Progress
+from quorumcache.storage.shard_rows import stored_shard
 
 #: Format 2 has the column `gone` in the table `shards`, and exact entries may share a batch (`granted_together`).
 #: In format 3, exact entries may be packed (`Held.packed`). Format 4 has checkpoints of keys with fields, separate
@@ -33,7 +34,7 @@ _SUM_MASK: Final = (1 << 63) - 1
 _INSTANCES: Final = "CREATE TABLE IF NOT EXISTS instances (slot BLOB PRIMARY KEY, instance BLOB, crc INTEGER)"
 #: The limits of departed_shards.py. The table is made when it is first needed. Its row counts in `Totals.prepares`.
 _LIMITS: Final = "CREATE TABLE IF NOT EXISTS limits (id INTEGER PRIMARY KEY, limits BLOB, crc INTEGER)"
-#: `Slots.horizon_us`. The table is made when it is first needed.
+#: `NodeFloors.horizon_us`. The table is made when it is first needed.
 _HORIZON: Final = "CREATE TABLE IF NOT EXISTS horizon (id INTEGER PRIMARY KEY, time_us INTEGER)"
 #: The row of progress.py. A database that lacks the table gets it when it is opened.
 _PROGRESS: Final = "CREATE TABLE progress (database_id INTEGER, number INTEGER)"
@@ -202,7 +203,7 @@ class Change:
         self._fresh: list[Held | Promise | Batch] = []
         released = dict.fromkeys(journal.released)
         self._released = [batch for batch in released if batch.row and not batch.held_count and batch not in kept]
-        self._shards = [_shard_row(number, *slots.to_store(shard)) for number, shard in journal.shards.items()]
+        self._shards = [_shard_row(number, *stored_shard(slots, shard)) for number, shard in journal.shards.items()]
         self._entries: list[tuple[Any, ...]] = []
         self._entries_gone: list[tuple[int]] = []
         self._batches: list[tuple[Any, ...]] = []
@@ -217,7 +218,7 @@ class Change:
             prepares_count += count
             prepares_sum += total
         self._slots, self._horizon_us = slots, slots.horizon_for(journal)
-        prepares_sum += self._horizon_us - slots.horizon_us
+        prepares_sum += self._horizon_us - slots.floors.horizon_us
         more = (entries, entries_sum, prepares_count, prepares_sum)
         self._totals_before = totals
         self.totals = totals.plus(*more)
@@ -321,7 +322,7 @@ class Change:
     def is_empty(self) -> bool:
         """Whether no row changes."""
         entries = self._entries or self._entries_gone or self._released
-        promises = self._changed or self._horizon_us != self._slots.horizon_us
+        promises = self._changed or self._horizon_us != self._slots.floors.horizon_us
         return not (entries or promises or self._instances or self._instances_gone or self._shards)
 
     @property
@@ -360,7 +361,7 @@ class Change:
             many("DELETE FROM instances WHERE slot = ?", self._instances_gone)
         if self._shards:
             many("INSERT OR REPLACE INTO shards VALUES (?, ?, ?, ?, ?)", self._shards)
-        if self._horizon_us != self._slots.horizon_us:
+        if self._horizon_us != self._slots.floors.horizon_us:
             database.execute(_HORIZON)
             database.execute("INSERT OR REPLACE INTO horizon VALUES (1, ?)", (self._horizon_us,))
         if self.totals != self._totals_before:
@@ -368,7 +369,7 @@ class Change:
 
     def settle(self) -> None:
         """Update the tables in memory after the transaction succeeded."""
-        self._slots.horizon_us = self._horizon_us
+        self._slots.floors.horizon_stored(self._horizon_us)
         for row, prepare in self._changed.items():
             if prepare.promises:
                 self._prepares[row] = prepare
@@ -532,7 +533,7 @@ def read_horizon(database: sqlite3.Connection) -> int:
 
 
 def read_shards(database: sqlite3.Connection) -> Iterator[tuple[int, int, int, dict[bytes, int]]]:
-    """Yield the number, floor, state (see `Slots.state_of`) and `gone` of each shard, in order. Raises Damaged."""
+    """Yield the number of each shard with its `StoredShard`, in order. Raises Damaged."""
     query = "SELECT number, gone, floor_us, recovering, crc FROM shards ORDER BY number"
     for number, gone, floor_us, state, crc in _checked(database, query, (None,)):
         if crc != _shard_crc((number, floor_us, state), gone):

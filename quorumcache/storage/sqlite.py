@@ -40,6 +40,7 @@ from quorumcache.storage.interface import DURABILITIES, Earlier, EmptyStart, Ide
 from quorumcache.storage.progress import Progress, ProgressNote, new_progress, outdate_databases, why_behind
 from quorumcache.storage.room import room_of
 from quorumcache.storage.rows import Damaged
+from quorumcache.storage.shard_rows import load_shard
 from quorumcache.storage.syncing import Syncer
 from quorumcache.storage.wal import committed_frames, is_damaged
 
@@ -305,15 +306,15 @@ class SqliteStorage:
         if [number for number, *_ in shards] != list(range(len(slots.shards))):
             raise Damaged("floors are missing")
         for shard in shards:
-            slots.put_back_shard(*shard)
+            load_shard(slots, *shard)
         crcs = [prepare.crc for prepare in self._prepares.values()] + ([rows.limits_crc(limits)] if limits else [])
         for slot, instance, crc in rows.read_instances(database):
             if slots.instances is None:
                 raise Damaged("it has votes, but the configuration has no exact namespace")
             slots.instances.put_back(slot, instance)
             crcs.append(crc)
-        slots.horizon_us = rows.read_horizon(database)
-        self._totals = rows.Totals().plus(count, total, len(crcs), sum(crcs) + slots.horizon_us)
+        slots.floors.horizon_stored(rows.read_horizon(database))
+        self._totals = rows.Totals().plus(count, total, len(crcs), sum(crcs) + slots.floors.horizon_us)
         if self._totals != rows.read_totals(database):
             raise Damaged("rows are missing")
         # Nothing else would ever delete void rows, or batches that no entry uses.

@@ -110,7 +110,7 @@ def _floors_left_behind(patches: Patches) -> None:
             carried = carry(old, new, *rest)
             for shard in new.shards:
                 if shard.number not in carried.joined:
-                    shard.floor_us = 0
+                    shard.floor_us = shard.plain_floor_us = 0
             return carried
 
         return mutant
@@ -223,7 +223,7 @@ def _joins_with_floor(patches: Patches, floor_us: Callable[[int], int]) -> None:
         def mutant(self: Lifecycle, now_us: int) -> Any:
             node, joining = start(self, now_us)
             for number in (number for _, numbers in joining for number in numbers):
-                node.slots.shards[number].floor_us = floor_us(now_us)
+                node.slots.shards[number].floor_us = node.slots.shards[number].plain_floor_us = floor_us(now_us)
             return node, joining
 
         return mutant
@@ -291,7 +291,7 @@ def _votes_in_old_ballots(patches: Patches) -> None:
         def mutant(old: Slots, new: Slots, *rest: Any) -> Any:
             carried = carry(old, new, *rest)
             for number in carried.joined:
-                new.shards[number].floor_us = 0
+                new.shards[number].floor_us = new.shards[number].plain_floor_us = 0
             return carried
 
         return mutant

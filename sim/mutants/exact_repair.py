@@ -6,9 +6,9 @@ from typing import Any
 
 from quorumcache.core import messages as m
 from quorumcache.core.node.store.comparisons import Comparisons
+from quorumcache.core.node.store.floors import NodeFloors
 from quorumcache.core.node.store.held import Shard
 from quorumcache.core.node.store.instances import NONE, Instances
-from quorumcache.core.node.store.promises import Promises
 from quorumcache.core.node.upkeep.disputes import Disputes
 from quorumcache.core.node.upkeep.entries_beside_locks import EntriesBesideLocks
 from quorumcache.core.node.upkeep.exact_repair import ExactRepair
@@ -98,13 +98,13 @@ def _lapsed_locks_ignore_absent_peers(patches: Patches) -> None:
 @add("17, a node's state: other namespaces do not raise the floor of exact entries", scenario="half_written")
 def _plain_keys_raise_the_exact_floor(patches: Patches) -> None:
     def make(raise_floor: Any) -> Any:
-        def mutant(self: Promises, shard: Shard, *args: Any, **options: Any) -> None:
+        def mutant(self: NodeFloors, shard: Shard, *args: Any, **options: Any) -> None:
             raise_floor(self, shard, *args, **options)
             shard.exact_floor_us = shard.floor_us
 
         return mutant
 
-    patches.wrap(Promises, "raise_floor", make)
+    patches.wrap(NodeFloors, "raise_promises", make)
 
 
 @add("17, what a node forgets: clients no longer see an ended entry that waits for peers", scenario="half_written")

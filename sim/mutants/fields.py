@@ -97,7 +97,7 @@ def _field_evicted_alone(patches: Patches) -> None:
             field = min(key.fields, key=lambda s: key.fields[s].time_us)
             gone = key.remove(field)
             self._forget_field(gone, slot)
-            self.raise_floor(self.shard(slot), gone.time_us)
+            self.floors.raise_plain(self.shard(slot), gone.time_us)
 
         return mutant
 

@@ -55,7 +55,7 @@ def _dropped_entries_not_noted(patches: Patches) -> None:
     def make(drop: Any) -> Any:
         def mutant(slots: Slots, slot: bytes, **options: Any) -> None:
             drop(slots, slot, **options)
-            slots.shard(slot).gone.pop(slot, None)
+            slots.shard(slot).slot_floors.pop(slot, None)
 
         return mutant
 

@@ -6,10 +6,11 @@ from typing import Any
 
 from quorumcache.core.client.fields import full_read, generations
 from quorumcache.core.client.pending_write import PendingWrite
-from quorumcache.core.model import DELETE
+from quorumcache.core.model import DELETE, TIME_US_MAX
 from quorumcache.core.node import fields
 from quorumcache.core.node.reports import time_at
-from quorumcache.core.node.store.own_floors import OwnFloors
+from quorumcache.core.node.store.floors import NodeFloors
+from quorumcache.core.node.store.held import Shard
 from quorumcache.core.node.store.slots import Slots
 from quorumcache.core.node.upkeep import adoption, catch_up, leftovers
 from quorumcache.core.node.upkeep.leftovers import Leftovers
@@ -17,6 +18,7 @@ from quorumcache.core.node.upkeep.recovery import Recovery
 from quorumcache.core.node.upkeep.stranded_keys import StrandedKeys
 from quorumcache.core.types.base import base_slot_of
 from sim.mutants.base import Catalogue, Patches
+from sim.world import disk
 
 catalogue = Catalogue()
 add = catalogue.add
@@ -34,8 +36,14 @@ def _catches_up_with_one_peer(patches: Patches) -> None:
 
 @add("7, floor 7: a dropped promise does not raise the plain floor", scenario="reaped_while_behind")
 def _promise_raises_plain_floor(patches: Patches) -> None:
-    raise_floor = Slots.raise_floor
-    patches.set(Slots, "raise_floor", lambda self, shard, time_us, plain=True: raise_floor(self, shard, time_us))
+    def make(raise_promises: Any) -> Any:
+        def mutant(self: NodeFloors, shard: Shard, time_us: int) -> None:
+            raise_promises(self, shard, time_us)
+            self.raise_plain(shard, time_us)
+
+        return mutant
+
+    patches.wrap(NodeFloors, "raise_promises", make)
 
 
 @add("7, recovery 8: a node asks until it has q reports", scenario="recovered_late")
@@ -136,13 +144,13 @@ def _stranded_key_denied(patches: Patches) -> None:
 @add("8, rule 12: storage keeps stranded keys", scenario="base_below_a_floor")
 def _stranded_key_forgotten(patches: Patches) -> None:
     def make(put_back: Any) -> Any:
-        def mutant(self: Slots, number: int, *state: Any) -> None:
-            put_back(self, number, *state)
-            self.shards[number].stranded = {}
+        def mutant(slots: Slots, number: int, *state: Any) -> None:
+            put_back(slots, number, *state)
+            slots.shards[number].stranded = {}
 
         return mutant
 
-    patches.wrap(Slots, "put_back_shard", make)
+    patches.wrap(disk, "load_shard", make)
 
 
 @add("7, floor 6: a node keeps the end of a key until 2f peers have it", scenario="deletion_at_one_node")
@@ -157,14 +165,14 @@ def _late_deletion_reaped_at_once(patches: Patches) -> None:
 
 @add("7, floor 8: a revocation raises the plain floor only after catching up", scenario="revoked_while_behind")
 def _revocation_raises_plain_floor(patches: Patches) -> None:
-    patches.set(OwnFloors, "_has_caught_up", lambda self, shard, time_us, is_exact: not is_exact)
+    patches.set(Slots, "caught_up_us", lambda self, shard, is_exact: 0 if is_exact else TIME_US_MAX)
 
 
 @add("7, floor 8: a revocation raises the exact floor only after catching up", scenario="revoked_while_behind_exact")
 def _revocation_raises_exact_floor(patches: Patches) -> None:
-    patches.set(OwnFloors, "_has_caught_up", lambda self, shard, time_us, is_exact: is_exact)
+    patches.set(Slots, "caught_up_us", lambda self, shard, is_exact: TIME_US_MAX if is_exact else 0)
 
 
 @add("7, floor 8: a quota raises only the floor of its own namespace", scenario="quota_while_behind")
 def _quota_raises_plain_floor(patches: Patches) -> None:
-    patches.set(Slots, "raise_namespace_floor", lambda self, slot, time_us: self.raise_floor(self.shard(slot), time_us))
+    patches.set(NodeFloors, "raise_namespace", lambda self, shard, slot, time_us: self.raise_plain(shard, time_us))

@@ -10,6 +10,7 @@ from quorumcache.core.config import Configuration
 from quorumcache.core.model import Certificate, Header, Malformed, header_expires_at, header_is_delete
 from quorumcache.core.node import commit, misbehaviour, prepare
 from quorumcache.core.node.node import Node
+from quorumcache.core.node.store.floors import NodeFloors
 from quorumcache.core.node.store.held import Held, Promise
 from quorumcache.core.node.store.promises import Promises
 from quorumcache.core.node.store.slots import Slots
@@ -42,10 +43,10 @@ def _drop_without_floor(patches: Patches, when: Callable[[Held, bool], bool]) ->
     def make(drop: Any) -> Any:
         def mutant(self: Slots, slot: bytes, *, evicted: bool = False) -> None:
             shard, silent = self.shard(slot), when(self.current[slot], evicted)
-            before = shard.floor_us
+            before = shard.floor_us, shard.plain_floor_us
             drop(self, slot, evicted=evicted)
             if silent:
-                shard.floor_us = before
+                shard.floor_us, shard.plain_floor_us = before
 
         return mutant
 
@@ -93,11 +94,12 @@ def _no_floor_on_promise_drop(patches: Patches) -> None:
 
 @add("7: the floor is never lowered")
 def _floor_goes_down(patches: Patches) -> None:
-    def mutant(self: Slots, shard: Any, time_us: int, **_: bool) -> None:
-        shard.floor_us = time_us
-        self.floor_max_us = max(self.floor_max_us, time_us)
+    def mutant(self: NodeFloors, shard: Any, time_us: int) -> None:
+        shard.floor_us = shard.plain_floor_us = time_us
+        self.max_us = max(self.max_us, time_us)
 
-    patches.set(Promises, "raise_floor", mutant)
+    patches.set(NodeFloors, "raise_promises", mutant)
+    patches.set(NodeFloors, "raise_plain", mutant)
 
 
 def _slots_with(patches: Patches, floor: Callable[[int, Configuration], int]) -> None:

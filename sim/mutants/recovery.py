@@ -140,8 +140,8 @@ def _restart_forgets_floors(patches: Patches) -> None:
         def mutant(self: Disk, slots: Slots) -> None:
             load(self, slots)
             for shard in slots.shards:
-                shard.floor_us = 0
-            slots.floor_max_us = 0
+                shard.floor_us = shard.plain_floor_us = 0
+            slots.floors.max_us = 0
 
         return mutant
 

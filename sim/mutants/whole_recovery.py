@@ -6,8 +6,8 @@ from typing import Any
 
 from quorumcache.core import messages as m
 from quorumcache.core.node import reports
+from quorumcache.core.node.store.floors import NodeFloors
 from quorumcache.core.node.store.memory import Memory
-from quorumcache.core.node.store.own_floors import OwnFloors
 from quorumcache.core.node.store.slots import Slots
 from quorumcache.core.node.upkeep.recovery import Recovery
 from quorumcache.core.node.upkeep.shard_reports import PeerReport, ReportCollector
@@ -54,7 +54,7 @@ def _siblings_only_in_order(patches: Patches) -> None:
 
 @add("7, recovery 3: a report names the own floors")
 def _own_floors_not_reported(patches: Patches) -> None:
-    patches.set(OwnFloors, "reported", lambda self, shard, is_exact: {})
+    patches.set(NodeFloors, "reported", lambda self, shard, is_exact: {})
 
 
 @add("7, recovery 5: an own floor casts no doubt on other namespaces and slots")

@@ -47,7 +47,7 @@ def pass_over_key(director: Director) -> None:
         slots = node.node.slots
         if slots.instances is not None and not (node.down or slots.frozen):
             slots.instances.note_nearly_full(cluster.now_us)
-            slots.raise_exact_floor(slots.shard(director.exact_slot), cluster.now_us - 3 * director.skew_us)
+            slots.floors.raise_exact(slots.shard(director.exact_slot), cluster.now_us - 3 * director.skew_us)
 
 
 def reboot(nodes: list[NodeProcess]) -> None:

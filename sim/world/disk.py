@@ -16,10 +16,11 @@ from quorumcache.core.node.node import Node
 from quorumcache.core.node.store.held import Held, Instance, Promise
 from quorumcache.core.node.store.instances import NONE
 from quorumcache.core.node.store.journal import Journal
-from quorumcache.core.node.store.slots import Slots, StoredShard
+from quorumcache.core.node.store.slots import Slots
 from quorumcache.core.node.store.values import Values
 from quorumcache.errors import DiskFailed
 from quorumcache.storage.progress import Progress
+from quorumcache.storage.shard_rows import StoredShard, load_shard, stored_shard
 
 #: A power failure loses at most this many of the last writes.
 LOST_MAX: Final = 32
@@ -42,7 +43,7 @@ class Disk:
         self._rows = self._horizon_us = 0
         self.promises: dict[bytes, tuple[Promise, ...]] = {}
         self.instances: dict[bytes, Instance | None] = {}
-        self.shards = {shard.number: slots.to_store(shard) for shard in slots.shards}
+        self.shards = {shard.number: stored_shard(slots, shard) for shard in slots.shards}
         self._before: deque[_Before] = deque(maxlen=LOST_MAX)
 
     def write(self, journal: Journal, slots: Slots) -> None:
@@ -63,11 +64,12 @@ class Disk:
             before = {held for entries, *_ in self._before for held in entries.values() if held is not None}
             kept = before.union(held for held in self.entries.values() if held is not None)
             self.values = {held: salted for held, salted in self.values.items() if held in kept}
-        self._horizon_us = slots.horizon_us = slots.horizon_for(journal)
+        self._horizon_us = slots.horizon_for(journal)
+        slots.floors.horizon_stored(self._horizon_us)
         for slot in journal.promises:
             self.promises[slot] = tuple(open_.get(slot, ()))
         for number, shard in journal.shards.items():
-            shards[number] = slots.to_store(shard)
+            shards[number] = stored_shard(slots, shard)
         for slot in journal.instances:
             instance = NONE if slots.instances is None else slots.instances.get(slot)
             self.instances[slot] = None if instance is NONE else instance
@@ -90,7 +92,7 @@ class Disk:
 
     def load(self, slots: Slots) -> None:
         """Put the stored state into new slots."""
-        slots.horizon_us = self._horizon_us
+        slots.floors.horizon_stored(self._horizon_us)
         for slot in sorted(self.entries):
             slots.put_back(slot, self.entries[slot])
         open_ = [
@@ -101,7 +103,7 @@ class Disk:
         # Sort promises by age, because nodes drop the oldest first.
         slots.promises = OrderedDict.fromkeys(sorted(slots.promises, key=lambda promise: promise.recorded_us))
         for number, stored in self.shards.items():
-            slots.put_back_shard(number, *stored)
+            load_shard(slots, number, *stored)
         for slot, instance in self.instances.items():
             if slots.instances is not None:
                 slots.instances.put_back(slot, instance)

@@ -185,7 +185,7 @@ def salt(t: Transcript) -> None:
     writer = t.client("w1", "w1")
     settled(t, writer)
     shard = t.world.nodes[2].slots.shards[0]
-    t.world.nodes[2].slots.raise_floor(shard, START_US + 500)
+    t.world.nodes[2].slots.floors.raise_plain(shard, START_US + 500)
     t.lie(lambda request, reply: _below_floor(request, reply, START_US + 500))
     t.say("C has a high floor, and Z claims one too")
     seen: list[m.Prepare] = []

@@ -14,7 +14,7 @@ from quorumcache.core import messages as m
 from quorumcache.core.client import full_read
 from quorumcache.core.client.outcome import Found, Written
 from quorumcache.core.model import Entry, stamp_parts
-from quorumcache.core.node.store.slots import Slots
+from quorumcache.core.node.store.floors import NodeFloors
 from tests.support.batches import SECOND_US, Draft, passed_on
 from tests.support.cluster import START_US, Client, Cluster, configuration_of, key_of, slot
 
@@ -269,7 +269,8 @@ def test_schedules_can_fail(rule: str, monkeypatch: pytest.MonkeyPatch) -> None:
     So the test above can fail.
     """
     if rule == "floors":
-        monkeypatch.setattr(Slots, "raise_floor", lambda self, shard, time_us, **_: None)
+        for method in ("raise_promises", "raise_plain"):
+            monkeypatch.setattr(NodeFloors, method, lambda self, shard, time_us, **_: None)
     else:
         good = full_read.good_entries
 

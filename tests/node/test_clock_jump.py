@@ -21,7 +21,7 @@ async def test_a_node_whose_time_stands_still_restarts_only_if_that_is_safe(tmp_
         if obstacle == "a peer is down":
             await peer.stop()
         elif obstacle == "a floor is ahead":
-            node.node.slots.raise_floor(node.node.slots.shards[0], node.clock_us())
+            node.node.slots.floors.raise_plain(node.node.slots.shards[0], node.clock_us())
         assert "stands still" in node.status()["not_ready"][0]
         end = asyncio.Event()
         asyncio.get_running_loop().call_later(4, end.set)

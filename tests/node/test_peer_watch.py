@@ -54,8 +54,8 @@ async def test_a_wrong_clock_and_a_mute_peer_are_noticed() -> None:
 async def test_a_floor_that_a_wrong_clock_left_in_the_future_is_a_failure() -> None:
     async with LocalCluster(f=0, tls=False) as cluster:
         node = cluster.node(0)
-        node.node.slots.floor_max_us = node.clock_us() + 2 * node.configuration.max_skew_us
+        node.node.slots.floors.max_us = node.clock_us() + 2 * node.configuration.max_skew_us
         assert node.status()["not_ready"] == []
-        node.node.slots.floor_max_us += 3_600_000_000
+        node.node.slots.floors.max_us += 3_600_000_000
         assert "its clock was ahead" in node.status()["not_ready"][0]
         assert [x.kind for x in judge(node.configuration, [NodeReport(node.info, node.status())]).problems] == ["floor"]

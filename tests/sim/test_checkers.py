@@ -193,9 +193,9 @@ def test_durability() -> None:
     checker.finished()
     assert not engine.record.violations
     for node in engine.nodes[:2]:
-        node.node.slots.shards[node.configuration.shard_of(op.slot)].floor_us = 0
+        node.node.slots.shards[node.configuration.shard_of(op.slot)].plain_floor_us = 0
     engine.nodes[2].node.slots.drop(op.slot)
-    engine.nodes[2].node.slots.shards[engine.configuration.shard_of(op.slot)].floor_us = 0
+    engine.nodes[2].node.slots.shards[engine.configuration.shard_of(op.slot)].plain_floor_us = 0
     checker.finished()
     assert "only nodes [3] still vouch" in engine.record.violations[0].text
 

@@ -606,4 +606,4 @@ def test_the_horizon_stands_in_for_promises_whatever_the_clock_says(tmp_path: Pa
     crashed.storage.close()
     assert found is not None
     found.node.slots.resume(0)
-    assert found.node.slots.register_barrier_us >= latest_us
+    assert found.node.slots.floors.register_barrier_us >= latest_us

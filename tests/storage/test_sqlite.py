@@ -336,8 +336,8 @@ def test_a_damaged_note_of_dropped_entries_is_noticed(tmp_path: Path) -> None:
     for name, damage in (("intact", "gone"), ("lost", "NULL"), ("changed", "x'80'"), ("a number", "7")):
         kept = Kept(tmp_path / name)
         shard = kept.slots.shards[0]
-        shard.recovering, shard.gone = True, {b"slot": 5}
-        kept.slots.raise_floor(shard, 5)
+        shard.recovering, shard.slot_floors = True, {b"slot": 5}
+        kept.slots.floors.raise_plain(shard, 5)
         kept.write()
         kept.storage.close()
         with closing(sqlite3.connect(tmp_path / name / FILES[0])) as database, database:

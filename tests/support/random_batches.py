@@ -126,7 +126,7 @@ def state_of(alone: Alone) -> list[Any]:
         [(slot, held.digest, held.salted, held.batch.held_count) for slot, held in slots.current.items()],
         [(shard.floor_us, shard.sum, list(shard.slots)) for shard in slots.shards],
         slots.feed.since(slots.feed.tail),
-        (slots.feed.head, slots.evicted_count, slots.floor_max_us),
+        (slots.feed.head, slots.evicted_count, slots.floors.max_us),
         sorted(slots._reap),
         slots.values and (slots.values.stored_bytes, [[held.digest for held in hot] for hot in slots.values._hot]),
         [(place.key, place.uses, place.cost) for place in slots.memory.places.values()],

@@ -44,7 +44,7 @@ def plant(cluster: Cluster, node: int, crafted: craft.Crafted) -> Entry:
 
 def raise_floor(cluster: Cluster, node: int, key: str, time_us: int) -> None:
     slots = cluster.nodes[node].slots
-    slots.raise_floor(slots.shard(slot(key)), time_us)
+    slots.floors.raise_plain(slots.shard(slot(key)), time_us)
 
 
 def current(cluster: Cluster, key: str) -> list[bytes | None]:

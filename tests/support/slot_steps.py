@@ -63,7 +63,7 @@ def apply(slots: Slots, steps: list[tuple[str, int, int]]) -> None:
         elif operation == "drop promise" and key in slots.open:
             slots.drop_promise(min(slots.open[key], key=_order))
         elif operation == "floor":
-            slots.raise_floor(slots.shard(key), time_us)
+            slots.floors.raise_plain(slots.shard(key), time_us)
         elif operation == "activate":
             slots.activate(slots.shard(key))
 
@@ -88,7 +88,7 @@ def picture(slots: Slots) -> dict[str, Any]:
             if slots.stores_promises(key)
         },
         "shards": [
-            (x.floor_us, x.recovering, x.gone.copy() if slots.state_of(x) else slots.own_floors.above_floors(x))
+            (x.floor_us, x.recovering, x.slot_floors.copy() if slots.lacks_state(x) else slots.floors.uncovered(x))
             for x in slots.shards
         ],
     }

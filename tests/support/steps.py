@@ -40,7 +40,7 @@ def is_quiet(client: Client) -> bool:
 
 def raise_floor(cluster: Cluster, node: int, key: str, time_us: int) -> None:
     slots = cluster.nodes[node].slots
-    slots.raise_floor(slots.shard(slot(key)), time_us)
+    slots.floors.raise_plain(slots.shard(slot(key)), time_us)
 
 
 def kinds(sent: list[tuple[int, m.Request]]) -> list[tuple[int, str]]:

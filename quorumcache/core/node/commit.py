@@ -83,7 +83,7 @@ def commit_bundle(
                     and promise is not None
                     and len(here) == 1
                     and (before is None or before.header[STAMP_AT] < header.stamp)
-                    and header.time_us > slots.floor_max_us
+                    and header.time_us > slots.floors.max_us
                     and not (types and slot[: 1 + slot[0]] in types)
                     and slot not in fast
                     and slot not in missed
@@ -136,7 +136,7 @@ def store(node: NodeState, header: Header, held: Held, now_us: int) -> int:
             if stamp == before.stamp:
                 misbehaviour.accuse_both_certified(node, before, held)
             return m.OK
-    elif header.time_us <= slots.floor_max_us:
+    elif header.time_us <= slots.floors.max_us:
         shard = slots.shard(slot)
         if header.time_us <= slots.floor_of(slot) and not any(
             p.header.digest == held.digest for p in slots.open.get(slot, ())

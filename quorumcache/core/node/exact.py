@@ -390,7 +390,7 @@ def report(node: NodeState, request: m.ExactReport, now_us: int) -> m.Reply:
             slots.value_of(held)  # Load the value only if the entry is on this page.
         items.append(m.ExactHeld(entry, locked))
     more = len(items) < len(names)
-    floors = floors_of(shard.exact_floor_us, {} if more else slots.own_floors.reported(shard, is_exact=True))
+    floors = floors_of(shard.exact_floor_us, {} if more else slots.floors.reported(shard, is_exact=True))
     return m.ExactReportReply(request.id, now_us, floors, items, more)
 
 

@@ -94,7 +94,7 @@ def _are_ordinary(node: NodeState, instances: Instances, headers: list[Header], 
         return False
     times_us = [header.time_us for header in headers]
     return (
-        min(times_us) > max(slots.floor_max_us, now_us - instances.life_us)
+        min(times_us) > max(slots.floors.max_us, now_us - instances.life_us)
         and max(times_us) <= now_us + configuration.max_skew_us
         and not any(map(configuration.is_revoked, {header.writer for header in headers}))
         and exact_room.has_room_beside(slots, ())

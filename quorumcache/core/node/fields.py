@@ -93,7 +93,7 @@ def refusal_of(node: NodeState, kind: FieldType, wanted: Promise, now_us: int) -
         refusal = _refusal_to_begin(node, wanted, key, now_us)
         if refusal is not None:
             return refusal
-    floor_us = max(shard.floor_us, slots.key_barrier_us, 0 if key is None else key.barrier_us)
+    floor_us = max(shard.floor_us, slots.floors.key_barrier_us, 0 if key is None else key.barrier_us)
     if header.time_us <= floor_us:
         return m.Refusal(position, m.BELOW_FLOOR, floor_us)
     if max(header.time_us, 0 if slot == base_slot else kind.seen_us(header)) > now_us + node.configuration.max_skew_us:

@@ -88,7 +88,7 @@ class RecoveryJob(Job):
 
     def peers(self) -> list[int]:
         node, asked = self._recovery.node, self.configuration
-        numbers = [shard.number for shard in node.slots.shards if node.slots.state_of(shard)]
+        numbers = [shard.number for shard in node.slots.shards if node.slots.lacks_state(shard)]
         members = {peer for number in numbers for peer in asked.shard_groups[number].members}
         return sorted(peer for peer in members if asked.nodes[peer].key != node.key)
 

@@ -85,7 +85,7 @@ def refusal_of(node: NodeState, wanted: Promise, now_us: int) -> m.Refusal | Non
     later = _later_promise_of_client(here, header)
     if later is not None:
         return m.Refusal(position, m.BELOW_FLOOR, later.header.time_us)
-    floor_us = max(slots.shard(header.slot).floor_us, slots.register_barrier_us)
+    floor_us = max(slots.shard(header.slot).floor_us, slots.floors.register_barrier_us)
     if header.time_us <= floor_us:
         return m.Refusal(position, m.BELOW_FLOOR, floor_us)
     if header.time_us > now_us + node.configuration.max_skew_us:
@@ -237,8 +237,8 @@ def promise(
             or (held is not None and header.stamp <= held.header[STAMP_AT])
             or not (is_fast or admission.admits(node, header, held, now_us))
             # Check the floor last, because making room may have raised floors.
-            or not slots.floor_max_us < header.time_us <= ahead_us
-            or header.time_us <= slots.register_barrier_us
+            or not slots.floors.max_us < header.time_us <= ahead_us
+            or header.time_us <= slots.floors.register_barrier_us
         ):
             bulk.promise_all(slots, fast)
             fast.clear()

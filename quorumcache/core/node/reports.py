@@ -84,7 +84,7 @@ def report(node: NodeState, request: m.Report, now_us: int) -> m.Reply:
     page, more, partial = page_of(
         node.slots, shard, request.after, m.REPORT_ENTRIES_MAX, m.REPLY_VALUES_BYTES_MAX, request.since_us, known
     )
-    floor_us, own = shard.plain_floor_us, {} if more else node.slots.own_floors.reported(shard, is_exact=False)
+    floor_us, own = shard.plain_floor_us, {} if more else node.slots.floors.reported(shard, is_exact=False)
     if request.since_us and not more:  # A node that joins also takes exact entries from its second report.
         own.update(dict.fromkeys(sorted(node.configuration.exact_prefixes), shard.floor_us))
     if shard.recovering:

@@ -19,6 +19,7 @@ from quorumcache.core.node.upkeep.exact_recovery import ExactRecovery
 from quorumcache.core.proofs import certificate
 from quorumcache.core.proofs.certificate import Verifier
 from quorumcache.core.proofs.seals import check_movable
+from quorumcache.storage.shard_rows import load_shard, stored_shard
 from quorumcache.wire.keys import verify
 from tests.support.batches import passed_on
 from tests.support.cluster import key_of
@@ -204,12 +205,11 @@ def test_a_joining_node_continues_to_join_after_a_restart_with_stored_state() ->
     world = moved()
     joining = Joining(world)
     slots, again = joining.node.slots, Node(REPLACED, 3, JOINER.sign, joining.node.verifier, started_us=None).slots
-    state = slots.state_of(slots.shards[0])
-    again.put_back_shard(0, slots.shards[0].floor_us, state)
+    load_shard(again, 0, *stored_shard(slots, slots.shards[0]))
     assert again.instances is not None
     assert (again.instances.joining, again.instances.silent, again.behind) == ({0}, {0}, [0])
     joining.hear([0, 1, 2, 3])
-    assert slots.state_of(slots.shards[0]) & 6 == 0
+    assert stored_shard(slots, slots.shards[0])[1] & 6 == 0
 
 
 def test_a_joining_node_answers_recovering_below_its_floor_until_it_has_its_reports() -> None:

@@ -61,7 +61,7 @@ def test_a_field_never_takes_a_stamp_twice() -> None:
     """
     cluster = cluster_of()
     for node in cluster.nodes.values():
-        node.slots.raise_floor(node.slots.shard(base_slot("map")), cluster.now_us + 900_000)
+        node.slots.floors.raise_plain(node.slots.shard(base_slot("map")), cluster.now_us + 900_000)
     client = cluster.client()
     assert isinstance(finish(client, put(client, "map", b"x", b"0")), Written)
     assert generation(client, "map")[:8] > cluster.now_us.to_bytes(8, "big")

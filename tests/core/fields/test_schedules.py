@@ -492,6 +492,7 @@ def test_schedules_can_fail(monkeypatch: pytest.MonkeyPatch) -> None:
 
     So the test above can fail.
     """
-    monkeypatch.setattr("quorumcache.core.node.store.slots.Slots.raise_floor", lambda *_, **__: None)
+    for name in ("raise_promises", "raise_plain"):
+        monkeypatch.setattr(f"quorumcache.core.node.store.floors.NodeFloors.{name}", lambda *_, **__: None)
     with pytest.raises(AssertionError, match="replay with"):
         run_many(range(20), "siblings", 1, True)

@@ -13,7 +13,7 @@ from tests.support.steps import finish
 def test_the_times_of_siblings_rise_while_their_generation_is_ahead_of_the_clock() -> None:
     cluster, base, times_us = cluster_of(), base_slot("siblings"), []
     for node in cluster.nodes.values():
-        node.slots.raise_floor(node.slots.shard(base), cluster.now_us + 900_000)
+        node.slots.floors.raise_plain(node.slots.shard(base), cluster.now_us + 900_000)
     client = cluster.client()
     for number in range(3):
         client.core.write(field_slot(base, key_of("w1").public + bytes([number]) * 8), PUT, b"v", 0, number)

@@ -14,7 +14,7 @@ from tests.support.cluster import START_US, configuration_of, key_of, slot
 
 
 def raise_floor(alone: Alone, floor_us: int, key: str = "k") -> None:
-    alone.node.slots.raise_floor(alone.node.slots.shard(slot(key)), floor_us)
+    alone.node.slots.floors.raise_plain(alone.node.slots.shard(slot(key)), floor_us)
 
 
 # --- the rules ---

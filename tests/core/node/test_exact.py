@@ -129,14 +129,14 @@ def test_below_floor_tells_whether_the_header_or_the_ballot_is_too_low() -> None
     """Vote rules 2 and 3: The refusal BELOW_FLOOR tells whether the header or the ballot is too low."""
     cluster = cluster_of()
     slots = cluster.nodes[0].slots
-    slots.raise_floor(slots.shards[0], START_US + 10)
+    slots.floors.raise_plain(slots.shards[0], START_US + 10)
     low = Hand(cluster.configuration, START_US + 10)
     reply = cluster.answer(0, low.vote(low.ballot(START_US + 20)))
     assert isinstance(reply, m.BallotReply)
     assert (reply.code, reply.time_us, reply.ballot) == (m.BELOW_FLOOR, START_US + 10, b"")
     open_ = Hand(cluster.configuration, START_US + 11)
     assert code_of(cluster, open_.lock()) == "OK"
-    slots.raise_floor(slots.shards[0], START_US + 15)
+    slots.floors.raise_plain(slots.shards[0], START_US + 15)
     # The header is locked here, so the floor does not matter.
     assert code_of(cluster, open_.vote(open_.ballot(START_US + 16))) == "OK"
     reply = cluster.answer(0, open_.vote(open_.ballot(START_US + 14)))
@@ -264,7 +264,7 @@ def test_a_commit_below_the_floor_is_stored_by_the_node_that_has_locked_its_head
     assert code_of(cluster, hand.lock(), 1) == "OK"
     for node in (0, 1):
         slots = cluster.nodes[node].slots
-        slots.raise_exact_floor(slots.shards[0], START_US + 10)
+        slots.floors.raise_exact(slots.shards[0], START_US + 10)
     assert code_of(cluster, hand.commit(), 0) == "EVICTED"
     assert code_of(cluster, hand.commit(), 1) == "OK"
 
@@ -392,7 +392,7 @@ def test_a_slot_is_doubtful_if_a_reporter_may_have_forgotten_it() -> None:
     for node in (1, 2, 3):
         assert code_of(cluster, clear.commit(), node) == "OK"
     slots = cluster.nodes[3].slots
-    slots.raise_exact_floor(slots.shards[0], START_US + S)
+    slots.floors.raise_exact(slots.shards[0], START_US + S)
     recovery = restart(cluster, 0)
     cluster.now_us += GAP_US + LIFE_US + 3 * S
     assert not recover(cluster, recovery)
@@ -413,7 +413,7 @@ def test_a_recovered_node_stays_silent_if_a_reporter_may_have_forgotten_a_lock()
     hand = Hand(cluster.configuration, START_US)
     assert code_of(cluster, hand.lock(), 1) == "OK"
     slots = cluster.nodes[3].slots
-    slots.raise_exact_floor(slots.shards[0], START_US + S)
+    slots.floors.raise_exact(slots.shards[0], START_US + S)
     recovery = restart(cluster, 0)
     cluster.now_us += GAP_US + LIFE_US + 3 * S
     assert not recover(cluster, recovery)

@@ -80,7 +80,7 @@ def state_after(node: Node, request: m.Request, trouble: int, now_us: int) -> li
         some if trouble == number else set() for number in (2, 3, 4)
     )
     if trouble == 5:
-        slots.raise_floor(slots.shards[0], now_us, plain=False)
+        slots.floors.raise_promises(slots.shards[0], now_us)
     if trouble == 6:
         slots.bury(now_us, 10)
     return [

@@ -51,7 +51,7 @@ def open_count(node: Node) -> int:
 
 
 def raise_floor(node: Node, time_us: int) -> None:
-    node.slots.raise_floor(node.slots.shard(slot("a")), time_us)
+    node.slots.floors.raise_plain(node.slots.shard(slot("a")), time_us)
 
 
 def test_commit_rule_4_drops_promises_up_to_the_stamp() -> None:

@@ -255,7 +255,7 @@ def test_rule_5_below_floor(present: bool) -> None:
     alone = Alone()
     if present:
         holding(alone, START_US - 50)
-    alone.node.slots.raise_floor(alone.node.slots.shard(slot("k")), START_US)
+    alone.node.slots.floors.raise_plain(alone.node.slots.shard(slot("k")), START_US)
     refusal = alone.refusal(alone.draft().put(at_us=START_US))
     assert (refusal.code, refusal.time_us) == (m.BELOW_FLOOR, START_US)
     assert alone.grants(alone.draft().put(at_us=START_US + 1))
@@ -266,7 +266,7 @@ def test_rule_5_a_floor_holds_for_its_shard_only() -> None:
     alone = Alone()
     shard_of = alone.configuration.shard_of
     other = next(k for k in map(str, range(99)) if shard_of(slot(k)) != shard_of(slot("k")))
-    alone.node.slots.raise_floor(alone.node.slots.shard(slot("k")), START_US)
+    alone.node.slots.floors.raise_plain(alone.node.slots.shard(slot("k")), START_US)
     assert alone.grants(alone.draft().put(other))
 
 
@@ -338,7 +338,7 @@ def world(rules: set[int]) -> tuple[Alone, Draft]:
     if 4 in rules and 2 in rules:
         slots.add_promise(next(iter(trusting.node.slots.promises)))
     if 5 in rules:
-        slots.raise_floor(slots.shard(slot("k")), at_us)
+        slots.floors.raise_plain(slots.shard(slot("k")), at_us)
     if late:
         alone.now_us = START_US
     return alone, draft
@@ -379,7 +379,7 @@ def test_rule_3_comes_before_rules_5_to_7(second: int) -> None:
     draft = alone.draft().put()
     assert alone.grants(draft)
     if second == 5:
-        alone.node.slots.raise_floor(alone.node.slots.shard(slot("k")), START_US + 9)
+        alone.node.slots.floors.raise_plain(alone.node.slots.shard(slot("k")), START_US + 9)
     elif second == 6:
         alone.now_us -= 5 * SECOND_US
     else:

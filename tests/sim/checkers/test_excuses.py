@@ -74,7 +74,7 @@ def test_small_nodes_excuse_only_the_keys_that_they_have_evicted() -> None:
     engine.wait_for_all(writes := [engine.clients[0].start("write", slot, phase="final") for slot in engine.slots])
     (evicted, kept), time_us, slots = engine.slots, writes[0].start_us - S, engine.nodes[0].node.slots
     engine.world.run_until(engine.now_us + S)
-    slots.raise_floor(slots.shards[0], time_us)
+    slots.floors.raise_plain(slots.shards[0], time_us)
     assert not engine.excuse_for_loss(evicted, time_us)
     with engine.room.watched():
         assert slots.make_room(kept, slots.memory.bytes_max - slots.memory.bytes_used + 1, engine.now_us)
@@ -90,7 +90,7 @@ def test_lost_state_excuses_no_key_that_is_written_after_the_recovery() -> None:
         node.restart(wipe=True)
     engine.world.run_until(lost_us + 5 * S)
     slots = engine.nodes[0].node.slots
-    slots.raise_floor(slots.shards[0], engine.now_us)
+    slots.floors.raise_plain(slots.shards[0], engine.now_us)
     assert [engine.excuse_for_loss(SLOT, time_us) for time_us in (lost_us, engine.now_us)] == [BEYOND_F, ""]
 
 

@@ -34,7 +34,7 @@ def run(
             slots = cluster.nodes[2].node.slots
             slots.instances.note_nearly_full(stage.world.now_us)
             slot = slot_of(b"exact", b"key")
-            slots.raise_exact_floor(slots.shard(slot), cluster.nodes[0].node.slots.current[slot].time_us)
+            slots.floors.raise_exact(slots.shard(slot), cluster.nodes[0].node.slots.current[slot].time_us)
         await cluster.stop([1], 1000, Machine.wipe)
         after_loss(cluster)
         await asyncio.sleep(20)

@@ -49,7 +49,7 @@ def test_a_clone_shares_nothing_that_changes_and_looks_the_same() -> None:
     copy = clone(node)
     assert fingerprint(copy) == fingerprint(node)
     assert isinstance(copy.slots, Slots)
-    copy.slots.raise_floor(copy.slots.shards[0], 5)
+    copy.slots.floors.raise_plain(copy.slots.shards[0], 5)
     assert node.slots.shards[0].floor_us == 0
     assert fingerprint(copy) != fingerprint(node)
 

@@ -174,37 +174,33 @@ class Promise(msgspec.Struct, eq=False, gc=False):
 
 
 class Shard:
-    """A shard's floor (microseconds, never decreasing), whether it is recovering, and which slots it has."""
+    """A shard's slots, whether it is recovering, and its floors. floors.py describes and changes the floors."""
 
     __slots__ = (
         "caught_up_us",
         "exact_floor_us",
         "floor_us",
-        "gone",
-        "lag_us",
         "namespace_floors",
         "number",
+        "plain_floor_us",
         "recovering",
+        "slot_floors",
         "slots",
         "stranded",
         "sum",
     )
 
     def __init__(self, number: int, floor_us: int, recovering: bool) -> None:
-        #: Empty exact slots store no entry up to this time (§17). It is never above `floor_us`, which applies to votes.
-        self.exact_floor_us = floor_us
         self.number = number
-        self.floor_us = floor_us
-        #: How far `plain_floor_us` is below `floor_us`.
-        self.lag_us = 0
-        #: The node has fetched all complete writes with stamps up to this time. Without peers, there are none to fetch.
+        self.floor_us = self.plain_floor_us = self.exact_floor_us = floor_us
+        #: The node has fetched all complete writes with stamps up to this time. See `is_compared`.
         self.caught_up_us = TIME_US_MAX
         self.recovering = recovering
         # A dict keeps its order. The order of a set would depend on the interpreter's hash seed.
         self.slots: dict[bytes, None] = {}
         #: Slot -> its own floor: the time of an entry that an epoch dropped before the node had recovered or caught up.
-        #: The node may have confirmed that entry, so it takes nothing older. Storage keeps this with the shard's floor.
-        self.gone: dict[bytes, int] = {}
+        #: The node may have confirmed that entry, so it takes nothing older.
+        self.slot_floors: dict[bytes, int] = {}
         #: The first bytes of a slot -> the own floor of that namespace (§7, rule 8), which is never above `floor_us`.
         #: A change replaces the mapping, because the journal keeps the previous one.
         self.namespace_floors = _NO_FLOORS
@@ -215,9 +211,9 @@ class Shard:
         self.sum = b""
 
     @property
-    def plain_floor_us(self) -> int:
-        """The floor for entries outside exact namespaces. Dropped promises and exact entries do not raise it (§7)."""
-        return self.floor_us - self.lag_us
+    def is_compared(self) -> bool:
+        """Whether anti-entropy has begun for this shard. If not, `caught_up_us` holds back nothing."""
+        return self.caught_up_us < TIME_US_MAX
 
     def namespace_floor_of(self, slot: bytes) -> int:
         """Return the own floor of the slot's namespace, or 0."""

@@ -43,10 +43,6 @@ _VOTE_BYTES: Final = 180 + PROOF_BYTES_MAX
 SPLIT_SLOTS_MAX: Final = 4096
 #: The most forgotten ends that a node remembers for peers that may have missed them. Each takes about 200 bytes.
 ENDS_MAX: Final = 16_384
-#: Storage keeps these two notes among the `gone` slots of a shard. No slot begins with a zero.
-EXACT_FLOOR_NOTE: Final = b"\0floor"
-LOST_NOTE: Final = b"\0lost"
-
 
 NONE: Final = Instance()
 #: The instances of the shards that a node leaves, by slot, and the numbers of all shards that it was unsure about.
@@ -120,13 +116,6 @@ class Instances:
         """Return the time up to which the empty `slot` takes no entry from a peer."""
         open_from_us = self.get(slot).open_from_us
         return open_from_us - 1 if open_from_us else self._slots.exact_floor_of(slot)
-
-    def notes_of(self, shard: Shard) -> dict[bytes, int]:
-        """Return what storage has to keep about the exact slots of `shard`, beside its floor and state."""
-        notes = {LOST_NOTE: 1} if shard.number in self.lost else {}
-        if shard.exact_floor_us < shard.floor_us:
-            notes[EXACT_FLOOR_NOTE] = shard.exact_floor_us
-        return notes
 
     def is_silent(self, slot: bytes) -> bool:
         """Return whether the node may have forgotten a vote or lock in `slot`."""
@@ -391,9 +380,9 @@ class Instances:
         """Raise the exact floor of the slot's shard. With a quota and without agreement, only that of its namespace."""
         slots, shard = self._slots, self._slots.shard(slot)
         if slots.memory.pool_of(slot).bytes_max and time_us > self.agreed_us(shard):
-            slots.raise_namespace_floor(slot, time_us)
+            slots.floors.raise_namespace(shard, slot, time_us)
         else:
-            slots.raise_exact_floor(shard, time_us)
+            slots.floors.raise_exact(shard, time_us)
 
     def retry_us(self, slot: bytes, now_us: int) -> int:
         """Return when to call `may_forget` again, after it returned False."""
@@ -409,7 +398,7 @@ class Instances:
         self.raise_floor_of(slot, self._latest_ballot_us(slot))
         self.put(slot, self._lapsed_lock(slot))
         self.forgotten_count += 1
-        self._slots.raise_floor(shard, now_us - self.life_us, plain=False)
+        self._slots.floors.raise_promises(shard, now_us - self.life_us)
 
     def _note_end(self, slot: bytes, held: Held, now_us: int) -> None:
         is_over = ended_at_us(held) + 2 * self._slots.configuration.max_skew_us < now_us

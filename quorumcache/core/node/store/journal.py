@@ -15,8 +15,8 @@ class Journal:
     """The changes since the last `clear`. The new state is in the slots.
 
     - `entries`, `promises`, `instances`: slot -> its previous content.
-    - `shards`: the shards whose floor, state or `gone` changed.
-    - `floors`: shard -> its previous `floor_us`, `lag_us`, `exact_floor_us` and `namespace_floors`.
+    - `shards`: the shards whose floors or state changed.
+    - `floors`: shard -> its previous `floor_us`, `plain_floor_us`, `exact_floor_us` and `namespace_floors`.
     - `released`: batches that had no entry left at some moment.
     - `left`: shard -> stored entries that have left the slots with it. Storage keeps their rows for joining nodes.
     - `reported_bytes`: the memory of recovered values that can leave it once they are written.

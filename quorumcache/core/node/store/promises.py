@@ -1,4 +1,4 @@
-"""A node's open promises, and the floors that replace dropped ones (§3 and §7).
+"""A node's open promises. Floors replace dropped ones (§3 and §7).
 
 node/prepare.py has the rules.
 """
@@ -13,6 +13,7 @@ from quorumcache.core.config import Configuration
 from quorumcache.core.model import DELETE, Header, stamp_time
 from quorumcache.core.node.store.allowance import Allowances
 from quorumcache.core.node.store.field_keys import Key
+from quorumcache.core.node.store.floors import NodeFloors
 from quorumcache.core.node.store.held import Held, Promise, Shard
 from quorumcache.core.node.store.journal import Journal
 from quorumcache.core.node.store.memory import Memory, Pool
@@ -29,7 +30,7 @@ _RENEWALS_MAX: Final = 4096
 
 
 class Promises:
-    """The tables of one node, and the operations on its promises and floors.
+    """The tables of one node, and the operations on its promises.
 
     `Slots` adds the operations on entries, and describes the arguments.
     """
@@ -66,12 +67,7 @@ class Promises:
         # The oldest first. In a plain dict, finding the first item is slow after many deletions.
         self.promises: OrderedDict[Promise, None] = OrderedDict()
         self.shards = [Shard(i, floor_us, recovering) for i in range(configuration.shards)]
-        #: No shard's floor is above this time. Most stamps are above it, so their shard need not be looked up.
-        self.floor_max_us = floor_us
-        #: The stored horizon: no promise that storage has left out is later. Only storage sets it.
-        self.horizon_us = 0
-        #: The horizon at the node's start. Registers get no promise at or below this time.
-        self.register_barrier_us = 0
+        self.floors = NodeFloors(self)
         self.promise_age_us = 2 * configuration.max_skew_us + configuration.op_time_us
 
     @property
@@ -93,7 +89,7 @@ class Promises:
 
     def horizon_for(self, journal: Journal) -> int:
         """Return the horizon that storage has to write with the changes in `journal`."""
-        horizon_us, open_ = self.horizon_us, self.open
+        horizon_us, open_ = self.floors.horizon_us, self.open
         for slot in journal.promises:
             for promise in open_.get(slot, ()):
                 if promise.header.time_us > horizon_us and not self.stores_promises(slot):
@@ -107,7 +103,7 @@ class Promises:
     def exact_floor_of(self, slot: bytes) -> int:
         """Return the exact floor of the slot's shard, or the own floor of the slot or its namespace if higher."""
         shard = self.shard(slot)
-        floor_us = max(shard.exact_floor_us, shard.gone.get(slot, 0))
+        floor_us = max(shard.exact_floor_us, shard.slot_floors.get(slot, 0))
         return max(floor_us, shard.namespace_floor_of(slot)) if shard.namespace_floors else floor_us
 
     def limiting_pool(self, slot: bytes) -> Pool | None:
@@ -122,56 +118,6 @@ class Promises:
     def is_nearly_full(self) -> bool:
         """Return whether entries that cannot be evicted fill three quarters of the node's memory."""
         return 4 * sum(pool.exact_bytes for pool in self.memory.pools) > 3 * self.memory.bytes_max
-
-    def _note_floors(self, shard: Shard) -> None:
-        if self.journal is not None:
-            self.journal.shards[shard.number] = shard
-            floors = shard.floor_us, shard.lag_us, shard.exact_floor_us, shard.namespace_floors
-            self.journal.floors.setdefault(shard.number, floors)
-
-    def raise_floor(self, shard: Shard, time_us: int, *, plain: bool = True) -> None:
-        """Raise a shard's floor to `time_us`, and with `plain` its plain floor too. Neither ever goes down."""
-        plain_us = shard.plain_floor_us
-        if time_us > (plain_us if plain else shard.floor_us):
-            self._note_floors(shard)
-            shard.floor_us = max(shard.floor_us, time_us)
-            shard.lag_us = shard.floor_us - (time_us if plain else plain_us)
-            if time_us > self.floor_max_us:
-                self.floor_max_us = time_us
-
-    def raise_exact_floor(self, shard: Shard, time_us: int) -> None:
-        """Let the shard's empty exact slots refuse entries and votes up to `time_us`."""
-        if time_us > shard.exact_floor_us:
-            self._note_floors(shard)
-            shard.exact_floor_us = time_us
-            self.raise_floor(shard, time_us, plain=False)
-
-    def raise_namespace_floor(self, slot: bytes, time_us: int) -> None:
-        """Let the empty slots of one namespace, in the shard of `slot`, refuse entries up to `time_us`."""
-        shard = self.shard(slot)
-        if time_us > shard.namespace_floor_of(slot):
-            self._note_floors(shard)
-            shard.namespace_floors = {**shard.namespace_floors, slot[: 1 + slot[0]]: time_us}
-            self.raise_floor(shard, time_us, plain=False)
-
-    def merge_namespace_floors(self, shard: Shard, plain_us: int, exact_us: int) -> None:
-        """Raise the plain and the exact floor towards those of namespaces, but at most to these times."""
-        above = {}
-        for prefix, time_us in shard.namespace_floors.items():
-            is_exact = prefix in self.configuration.exact_prefixes
-            reached_us = min(time_us, exact_us if is_exact else plain_us)
-            (self.raise_exact_floor if is_exact else self.raise_floor)(shard, reached_us)
-            if reached_us < time_us:
-                above[prefix] = time_us
-        if above != shard.namespace_floors:
-            self._note_floors(shard)
-            shard.namespace_floors = above
-
-    def activate(self, shard: Shard) -> None:
-        """End a shard's recovery."""
-        shard.recovering = False
-        if self.journal is not None:
-            self.journal.shards[shard.number] = shard
 
     def add_promise(self, promise: Promise) -> None:
         """Record a promise; the caller has checked the bounds."""
@@ -227,7 +173,7 @@ class Promises:
     def drop_promise(self, promise: Promise) -> None:
         """Drop a promise whose entry did not come, and raise the floor to its stamp's time (§3)."""
         self._take_promise(promise)
-        self.raise_floor(self.shard(promise.header.slot), promise.header.time_us, plain=False)
+        self.floors.raise_promises(self.shard(promise.header.slot), promise.header.time_us)
 
     def supersede_promise(self, promise: Promise) -> None:
         """Drop a promise because a later one of the same client object takes its place.

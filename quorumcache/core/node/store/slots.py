@@ -2,7 +2,7 @@
 
 To reap means to remove an expired entry or a tombstone.
 
-Promises and floors are in promises.py. The rules are in node/prepare.py and node/commit.py.
+Promises are in promises.py, and floors in floors.py. The rules are in node/prepare.py and node/commit.py.
 """
 
 from __future__ import annotations
@@ -20,7 +20,6 @@ from quorumcache.core.model import (
     HEADER_BYTES_MAX,
     KIND_AT,
     NO_EXPIRY,
-    TIME_US_MAX,
     Entry,
     header_expires_at,
     header_is_delete,
@@ -32,7 +31,7 @@ from quorumcache.core.node.store.feed import Feed
 from quorumcache.core.node.store.field_keys import Key, digest_of_range
 from quorumcache.core.node.store.graveyard import Graveyard
 from quorumcache.core.node.store.held import PACKED, Held, Promise, Shard
-from quorumcache.core.node.store.instances import EXACT_FLOOR_NOTE, LOST_NOTE, Instances
+from quorumcache.core.node.store.instances import Instances
 from quorumcache.core.node.store.journal import Journal
 from quorumcache.core.node.store.memory import (
     ENTRY_OVERHEAD_BYTES,
@@ -42,7 +41,6 @@ from quorumcache.core.node.store.memory import (
     Pool,
     unpacked_cost,
 )
-from quorumcache.core.node.store.own_floors import OwnFloors
 from quorumcache.core.node.store.paths import share_path
 from quorumcache.core.node.store.promises import Promises
 from quorumcache.core.node.store.tombstones import BURIED_BYTES, Buried, graves_of
@@ -65,18 +63,6 @@ _EVICT_LOOKS_MAX: Final = 64
 _EVICT_PAUSE_US: Final = 10_000
 #: A full node hands over keys of shards that it has left, this many at a time, before it evicts any.
 _ROOM_KEYS: Final = 16
-
-#: In storage, a shard's `lag_us` stands above this many bits for the flags of `Slots.state_of`.
-_FLAG_BITS: Final = 3
-#: Storage keeps the floor of a namespace among the `gone` slots, under these bytes and the namespace's prefix.
-_NAMESPACE_NOTE: Final = b"\0:"
-#: The same for a stranded key and its slot.
-_STRANDED_NOTE: Final = b"\0?"
-#: The most stranded keys of one shard.
-STRANDED_MAX: Final = 256
-
-#: A shard's floor, its state with its `lag_us`, and its `gone`.
-StoredShard = tuple[int, int, dict[bytes, int]]
 
 
 class Slots(Promises):
@@ -111,7 +97,6 @@ class Slots(Promises):
         self.instances: Instances | None = None
         if configuration.exact_prefixes:
             self.instances = Instances(self, configuration.exact_prefixes, silent=recovering)
-        self.own_floors = OwnFloors(self, self.instances)
         #: None unless some keys belong to shards that the node has left. No shard in `shards` lists these keys.
         self.departure: Departure | None = None
         #: The shards that were recovering when an epoch accepted a loss. Their recovery may end without q reports.
@@ -122,8 +107,6 @@ class Slots(Promises):
         self.end_recovery: Callable[[Shard], bool] | None = None
         self.evicted_count = 0
         self.reaped_count = 0
-        #: Keys with fields get no promise at or below this time. A start with stored state sets it.
-        self.key_barrier_us = 0
         #: The base slots of the keys that have a `Wear`, and of some that no longer do.
         self.worn: dict[bytes, None] = {}
         self.rounds = Rounds(configuration)
@@ -388,19 +371,20 @@ class Slots(Promises):
         shard = self.shard(slot)
         if self.instances is not None and self.instances.of(slot):
             self.instances.raise_floor_of(slot, time_us)
-        # A node that is starting has not set `caught_up_us` yet.
-        elif self.memory.pool_of(slot).bytes_max and not time_us <= shard.caught_up_us < TIME_US_MAX:
-            self.raise_namespace_floor(slot, time_us)
+        elif self.memory.pool_of(slot).bytes_max and not (shard.is_compared and time_us <= shard.caught_up_us):
+            self.floors.raise_namespace(shard, slot, time_us)
         else:
-            self.raise_floor(shard, time_us)
+            self.floors.raise_plain(shard, time_us)
 
     def floor_of(self, slot: bytes) -> int:
         """Return the time up to which the node may have forgotten an entry of `slot`."""
         if self.instances is not None and self.instances.of(slot):
             return min(self.exact_floor_of(slot), self.instances.floor_in(slot))
         shard = self.shard(slot)
-        if shard.gone or shard.namespace_floors:
-            return max(shard.plain_floor_us, shard.gone.get(self.place_of(slot), 0), shard.namespace_floor_of(slot))
+        if shard.slot_floors or shard.namespace_floors:
+            return max(
+                shard.plain_floor_us, shard.slot_floors.get(self.place_of(slot), 0), shard.namespace_floor_of(slot)
+            )
         return shard.plain_floor_us
 
     def is_nearly_full(self) -> bool:
@@ -414,22 +398,6 @@ class Slots(Promises):
         if (key := self.keys.get(slot)) is not None:
             key.is_given_up = True
         self.schedule_reap(slot, self.current[slot].stamp, self.newest_us(slot))
-
-    def strand(self, slot: bytes, time_us: int) -> bool:
-        """Note that peers hold the key up to `time_us`, and that the node cannot take it. Return False without room."""
-        shard = self.shard(slot)
-        if slot not in shard.stranded and len(shard.stranded) >= STRANDED_MAX:
-            return False
-        if time_us > shard.stranded.get(slot, 0):
-            # Storage writes this together with the shard's next floor or state. Only then does it matter.
-            shard.stranded = {**shard.stranded, slot: time_us}
-        return True
-
-    def unstrand(self, slot: bytes) -> None:
-        """Undo `strand`."""
-        shard = self.shard(slot)
-        shard.stranded = {each: time_us for each, time_us in shard.stranded.items() if each != slot}
-        self.accepted_keys.discard(slot)
 
     def is_stranded(self, slot: bytes) -> bool:
         """Return whether the node lacks the key of `slot` without having dropped it, whatever its floor says."""
@@ -510,7 +478,6 @@ class Slots(Promises):
     def undo(self, journal: Journal) -> None:
         """Take back the changes in `journal`, which storage could not write.
 
-        Only this method may lower a floor. No peer has heard of the higher floor, and a restart would forget it.
         The end of a shard's recovery is not taken back. So if the journal `has_recovered`, the node has to stop.
         Its next start recovers the shard again.
         """
@@ -522,12 +489,7 @@ class Slots(Promises):
         for slot, instance in journal.instances.items():
             if self.instances is not None:
                 self.instances.put_back(slot, instance)
-        for number, floors in journal.floors.items():
-            # A key that was put back has lost its barrier. The raised floor covers that barrier, but is about to go
-            # back down. So keep its time in `key_barrier_us`, which applies to all keys with fields.
-            self.key_barrier_us = max(self.key_barrier_us, self.shards[number].floor_us if self.types else 0)
-            shard = self.shards[number]
-            shard.floor_us, shard.lag_us, shard.exact_floor_us, shard.namespace_floors = floors
+        self.floors.undo(journal)
         journal.clear_undone()
 
     def put_back(self, slot: bytes, held: Held | None) -> None:
@@ -558,7 +520,7 @@ class Slots(Promises):
             self.shard(slot).slots[slot] = None
             if keyed:
                 self.keys[slot] = key = Key(held)
-                key.barrier_us = barrier_us
+                key.raise_barrier(barrier_us)
             self._place(slot, held)
 
     def _put_field_back(self, slot: bytes, base_slot: bytes, held: Held | None) -> None:
@@ -579,27 +541,9 @@ class Slots(Promises):
             key.put(slot, held)
             self._enter(slot, held)
 
-    def state_of(self, shard: Shard) -> int:
-        """Return the state of a shard as storage keeps it, a sum of flags.
-
-        1: the shard is recovering. 2: the node does not vote there. 4: it joined, and still lacks the earlier votes.
-        """
-        instances, number = self.instances, shard.number
-        if instances is None:
-            return int(shard.recovering)
-        return shard.recovering + 2 * instances.is_unsure(number) + 4 * (number in instances.joining)
-
-    def to_store(self, shard: Shard) -> StoredShard:
-        """Return all that storage keeps of a shard beside its entries. `put_back_shard` takes it again."""
-        state = self.state_of(shard)
-        gone = shard.gone.copy() if state or not shard.gone else self.own_floors.above_floors(shard)
-        if self.instances is not None:
-            gone.update(self.instances.notes_of(shard))
-        for prefix, time_us in shard.namespace_floors.items():
-            gone[_NAMESPACE_NOTE + prefix] = time_us
-        for slot, time_us in shard.stranded.items():
-            gone[_STRANDED_NOTE + slot] = time_us
-        return shard.floor_us, state | shard.lag_us << _FLAG_BITS, gone
+    def lacks_state(self, shard: Shard) -> bool:
+        """Return whether the node still has to recover entries, votes or locks in any slot of `shard`."""
+        return shard.recovering or (self.instances is not None and self.instances.is_unsure(shard.number))
 
     def is_behind(self, number: int) -> bool:
         """Return whether the node still has to recover a shard's entries, or the earlier votes of a joined shard."""
@@ -607,9 +551,11 @@ class Slots(Promises):
 
     def activate(self, shard: Shard) -> None:
         """End a shard's recovery."""
-        super().activate(shard)
+        shard.recovering = False
+        if self.journal is not None:
+            self.journal.shards[shard.number] = shard
         if not self.is_behind(shard.number):
-            shard.gone = self.own_floors.above_floors(shard)
+            self.floors.recovered(shard)
 
     @property
     def behind(self) -> list[int]:
@@ -618,9 +564,7 @@ class Slots(Promises):
 
     def resume(self, now_us: int) -> None:
         """Continue with the stored state after a start. The node may have missed messages."""
-        self.register_barrier_us = self.horizon_us
-        # This barrier stands in for those of all keys, which are not stored.
-        self.key_barrier_us = now_us + 2 * self.configuration.max_skew_us
+        self.floors.resume(now_us)
         # Promises start to age again, so that the node has time to ask other nodes about them.
         for promise in self.promises:
             promise.recorded_us = now_us
@@ -639,8 +583,8 @@ class Slots(Promises):
         assert (self.values is None) == (old.values is None), "both have their values in the same place"
         self.current, self.keys, self.journal, self.frozen = old.current, old.keys, old.journal, old.frozen
         self.open, self.promises, self.promised_in_key = old.open, old.promises, old.promised_in_key
-        self._reap, self._reap_max, self.key_barrier_us = old._reap, old._reap_max, old.key_barrier_us
-        self.worn, self.horizon_us, self.register_barrier_us = old.worn, old.horizon_us, old.register_barrier_us
+        self._reap, self._reap_max, self.worn = old._reap, old._reap_max, old.worn
+        self.floors.take_over(old.floors)
         for key in map(self.keys.get, self.worn) if self.rounds.length_us != old.rounds.length_us else ():
             if key is not None and key.wear is not None:
                 key.wear.forget_until(key.newest_us)
@@ -667,26 +611,6 @@ class Slots(Promises):
                 self.allowances.entered(slot, held.header, 1)
             for promise in self.promises:
                 self.allowances.promised(promise.header, 1)
-
-    def put_back_shard(self, number: int, floor_us: int, state: int, gone: Mapping[bytes, int] | None = None) -> None:
-        """Raise a shard's floor to `floor_us`, and set its state and `gone`, in the form that `to_store` returns."""
-        shard = self.shards[number]
-        shard.gone.update(gone or {})
-        shard.namespace_floors = _take_notes(shard.gone, _NAMESPACE_NOTE) or shard.namespace_floors
-        shard.stranded = _take_notes(shard.gone, _STRANDED_NOTE) or shard.stranded
-        plain_us = max(shard.plain_floor_us, floor_us - (state >> _FLAG_BITS))
-        shard.exact_floor_us = max(shard.exact_floor_us, shard.gone.pop(EXACT_FLOOR_NOTE, floor_us))
-        if shard.gone.pop(LOST_NOTE, 0) and self.instances is not None:
-            self.instances.lost.add(number)
-        shard.floor_us = max(shard.floor_us, floor_us)
-        shard.lag_us = shard.floor_us - plain_us
-        shard.recovering = bool(state & 1)
-        if state & 2 and self.instances is not None:
-            self.instances.silent.add(number)
-            if state & 4:
-                self.instances.joining.add(number)
-        self.floor_max_us = max(self.floor_max_us, floor_us)
-        self.own_floors.follow(shard)
 
     def _release(self, held: Held, slot: bytes) -> None:
         """Stop counting an entry that is no longer current."""
@@ -836,12 +760,18 @@ class Slots(Promises):
     def catch_up(self, shard: Shard, time_us: int) -> None:
         """Note that the node has all complete writes of `shard` up to `time_us`. It may reap up to that time."""
         if time_us > shard.caught_up_us:
-            shard.caught_up_us = time_us
+            self.floors.catch_up(shard, time_us)
             for pool in self.memory.pools:
                 pool.unseen_count = len(pool.overdue)
         if shard.namespace_floors and not self.frozen:
             exact_us = 0 if self.instances is None else self.instances.agreed_us(shard)
-            self.merge_namespace_floors(shard, time_us, exact_us)
+            self.floors.merge_namespaces(shard, time_us, exact_us)
+
+    def caught_up_us(self, shard: Shard, is_exact: bool) -> int:
+        """Return how far the plain or exact floor of `shard` can rise without passing a key that the node missed."""
+        if is_exact and self.instances is not None and self.instances.isolation.has_peers:
+            return self.instances.agreed_us(shard)
+        return shard.caught_up_us
 
     def _has_caught_up(self, slot: bytes, due_us: int) -> bool:
         """Return whether the node has caught up to the end of a key. It may have missed a longer time to live."""
@@ -853,7 +783,7 @@ class Slots(Promises):
         A peer that missed the deletion may hold these, and needs evidence against them (§8, rule 11).
         """
         key = self.keys.get(slot)
-        if key is None or not key.is_deleted or self.shard(slot).caught_up_us == TIME_US_MAX:
+        if key is None or not key.is_deleted or not self.shard(slot).is_compared:
             return self.newest_us(slot)
         return max(self.newest_us(slot), key.base.time_us + self.promise_age_us)
 
@@ -881,7 +811,7 @@ class Slots(Promises):
         waiting: list[tuple[int, bytes, bytes]] = []
         if self.frozen:
             return 0
-        self.own_floors.tick()
+        self.floors.merge_slots(self.caught_up_us)
         self.bury(now_us, 2 * count_max)
         self._review_overdue(4 * count_max)
         while reaped < count_max and looks < 4 * count_max and self._reap and self._reap[0][0] < now_us:
@@ -954,11 +884,6 @@ class Slots(Promises):
         if values is not None and values.is_large(held):
             cost += USES_OVERHEAD_BYTES + (HOT_OVERHEAD_BYTES if held.salted else 0)
         return cost
-
-
-def _take_notes(gone: dict[bytes, int], prefix: bytes) -> dict[bytes, int]:
-    """Remove the notes that begin with `prefix` from `gone`, and return them without that prefix."""
-    return {note.removeprefix(prefix): gone.pop(note) for note in list(gone) if note.startswith(prefix)}
 
 
 def _packed_bytes(held: Held) -> int:

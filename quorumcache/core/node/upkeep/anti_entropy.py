@@ -421,7 +421,7 @@ class AntiEntropy:
         if generation_us > slots.floor_of(slot):
             return False
         if not slots.frozen:  # The holders of a leftover need a floor above its fields.
-            slots.raise_floor(shard, min(shard.caught_up_us, now_us - slots.promise_age_us))
+            slots.floors.raise_plain(shard, min(shard.caught_up_us, now_us - slots.promise_age_us))
         return self._note_missed(slot, generation_us, now_us) and not slots.is_stranded(slot)
 
     def _note_missed(self, slot: bytes, time_us: int, now_us: int) -> bool:

@@ -29,9 +29,7 @@ class CatchUp:
         self._unspread_us: dict[int, int] = {}
         self.stranded = StrandedKeys(node)
         for number in self._compared_us:
-            shard = node.slots.shards[number]
-            if shard.caught_up_us == TIME_US_MAX:
-                shard.caught_up_us = 0
+            node.slots.floors.begin_comparing(node.slots.shards[number])
 
     def begin_round(self) -> None:
         """Forget what the previous peer has shown."""

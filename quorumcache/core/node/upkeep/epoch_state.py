@@ -206,17 +206,17 @@ def carry(old: Slots, new: Slots, key: bytes, now_us: int, counting: Container[b
     new.departure, old.departure = old.departure, None
     for number in stays:
         new.shards[number] = old.shards[number]
-        new.own_floors.follow(new.shards[number])
+        new.floors.follow(new.shards[number])
     if after.loss_accepted_epoch == after.epoch:
         new.loss_accepted = frozenset(new.recovering)
         new.accepted_keys = {slot for shard in new.shards for slot in shard.stranded}
     for number in joined:
-        new.put_back_shard(number, after.first_floor_us(now_us), int(after.n > 1))
+        new.shards[number] = Shard(number, after.first_floor_us(now_us), recovering=after.n > 1)
+        new.floors.follow(new.shards[number])
     if new.instances is not None:
         new.instances.join(joined)
         if after.loss_accepted_epoch == after.epoch:
             new.instances.accept_loss()
-    new.floor_max_us = max(shard.floor_us for shard in new.shards)
     if new.journal is not None:
         for number in range(max(len(old.shards), len(new.shards))):
             if number not in stays:
@@ -305,14 +305,23 @@ def _drop(slots: Slots, slot: bytes, *, evicted: bool = False) -> None:
         # In an exact namespace, the floor also has to cover every ballot up to the entry's own.
         time_us = stamp_time(held.ballot)
     if slots.is_behind(shard.number):
-        shard.gone[slot] = time_us
-        if slots.journal is not None:
-            slots.journal.shards[shard.number] = shard
+        slots.floors.raise_slot(shard, slot, time_us)
     slots.leave(slot, evicted=evicted)
     if evicted:
         slots.raise_floor_of(slot, time_us)
     else:
-        slots.own_floors.add(slot, time_us)
+        _cover(slots, slot, time_us)
+
+
+def _cover(slots: Slots, slot: bytes, time_us: int) -> None:
+    """Raise a floor over a dropped entry or lock. Use the slot's own, if the shard's could pass a missed key."""
+    shard, floors, is_exact = slots.shard(slot), slots.floors, slots.configuration.is_exact(slot)
+    is_covered = time_us <= (shard.exact_floor_us if is_exact else shard.plain_floor_us)
+    has_caught_up = shard.is_compared and time_us <= slots.caught_up_us(shard, is_exact)
+    if slots.is_behind(shard.number) or is_covered or has_caught_up:
+        (floors.raise_exact if is_exact else floors.raise_plain)(shard, time_us)
+    else:
+        floors.raise_slot(shard, slot, time_us)
 
 
 def _drop_locks(instances: Instances, old: Slots, after: Configuration) -> None:
@@ -323,7 +332,7 @@ def _drop_locks(instances: Instances, old: Slots, after: Configuration) -> None:
         if not after.is_exact(slot):
             instances.put(slot, NONE)
         elif locked is not None and after.is_revoked(header_writer(locked.header)):
-            old.own_floors.add(slot, max(header_time(locked.header), stamp_time(locked.ballot)))
+            _cover(old, slot, max(header_time(locked.header), stamp_time(locked.ballot)))
             instances.put(slot, Instance(instance.promised, instance.voted))
 
 
@@ -337,7 +346,7 @@ def _renew_promises(old: Slots, after: Configuration, stays: Collection[int]) ->
         kept = []
         for x in promises if shard.number in stays else ():
             if after.is_revoked(x.header.writer):
-                old.raise_floor(shard, x.header.time_us, plain=False)
+                old.floors.raise_promises(shard, x.header.time_us)
             else:
                 kept.append(Promise(x.header, x.recorded_us, x.group, b"", x.leaves, x.position, 0, x.is_withdrawn))
         old.put_back_promises(slot, kept)

@@ -262,7 +262,7 @@ class ExactRecovery(ReportCollector[_PeerReport, m.ExactReportReply]):
             if was_silent:
                 # This floor covers every ballot older than the start, and those that peers have forgotten since.
                 floor_us = now_us - instances.life_us + node.configuration.max_skew_us
-                node.slots.raise_floor(shard, floor_us, plain=False)
+                node.slots.floors.raise_promises(shard, floor_us)
             self._rely_on_changes()
             instances.recovered(shard, doubtful)
             if self._before is not None:
@@ -289,7 +289,7 @@ class ExactRecovery(ReportCollector[_PeerReport, m.ExactReportReply]):
         assert self._instances is not None
         own = self.node.slots.current.get(slot)
         shard = self.node.slots.shard(slot)
-        gone_us, is_accepted = shard.gone.get(slot, 0), self._is_loss_accepted(shard)
+        gone_us, is_accepted = shard.slot_floors.get(slot, 0), self._is_loss_accepted(shard)
         found = [(each.found.get(slot, _NOTHING), 0 if is_accepted else each.floor_of(slot)) for each in reports]
         obsolete_us, refused_us = self._instances.ruled_out.get(slot, (0, 0))
         ruled_out_us = refused_us if is_accepted else obsolete_us

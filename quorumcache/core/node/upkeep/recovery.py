@@ -387,7 +387,7 @@ class Recovery(ReportCollector[EntryReport, m.ReportReply]):
         """Strand a key that f+1 `reports` show, if the other reports did not count for it (§8, rule 12)."""
         slots, count = self.node.slots, sum(slot in report.entries for report in reports)
         if self._asked.f < count <= len(reports) < self._q and not self._asked.is_exact(slot):
-            slots.strand(slot, slots.floor_of(slot))
+            slots.floors.strand(slots.shard(slot), slot, slots.floor_of(slot))
 
     def _recover_primary(self, found: list[tuple[Header, Entry]], now_us: int) -> None:
         """Store the highest of the entries that the rules of mode primary accept (§10).
@@ -412,7 +412,7 @@ class Recovery(ReportCollector[EntryReport, m.ReportReply]):
     def _is_doubtful(self, slot: bytes, time_us: int, reports: list[EntryReport]) -> bool:
         """Return whether the slot may have had an entry after `time_us` that no report shows."""
         shard = self.node.slots.shard(slot)
-        if time_us < self._since_us(shard) or time_us <= shard.gone.get(slot, 0):
+        if time_us < self._since_us(shard) or time_us <= shard.slot_floors.get(slot, 0):
             return True
         # Any q reports are enough, so reports whose floor causes doubt may be left out.
         return len(reports) - _doubts_count(slot, time_us, reports) < self._q

@@ -65,7 +65,9 @@ class StrandedKeys:
         """Stop following a key. A full node may do so at any time, as if it evicted the key."""
         self._verdicts.pop(slot, None)
         self._found.discard(slot)
-        self._node.slots.unstrand(slot)
+        slots = self._node.slots
+        slots.floors.unstrand(slots.shard(slot), slot)
+        slots.accepted_keys.discard(slot)
 
     def shown(self, header: Header) -> bool:
         """Strand the key of a verified entry that the node had to refuse. Return False if there is no room for that."""
@@ -86,7 +88,7 @@ class StrandedKeys:
     def _strand(self, slot: bytes, time_us: int, late: bytes = b"") -> bool:
         slots = self._node.slots
         is_new = slot not in slots.shard(slot).stranded
-        if not slots.strand(slot, time_us):
+        if not slots.floors.strand(slots.shard(slot), slot, time_us):
             return False
         if is_new:
             self._found.add(slot)

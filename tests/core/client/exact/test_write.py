@@ -233,7 +233,7 @@ def test_a_replayed_lock_does_not_hold_up_a_write(exists: bool) -> None:
     locked = m.Locked(old.header, old.salted, old.signature, old.stamp, old.signed(old.stamp, (0, 1, 2)))
     cluster.advance(LIFE_US)
     for node in cluster.nodes.values():
-        node.slots.raise_floor(node.slots.shard(lock_slot()), header_time(old.header))
+        node.slots.floors.raise_plain(node.slots.shard(lock_slot()), header_time(old.header))
     if exists:
         ask(client, put(b"first"))
         client.run()
@@ -329,7 +329,7 @@ def test_a_header_below_the_floor_is_given_up_for_a_later_one() -> None:
     for node, request in client.take():
         client.deliver(node, request)
     for node in cluster.nodes.values():
-        node.slots.raise_floor(node.slots.shard(lock_slot()), cluster.now_us + 500_000)
+        node.slots.floors.raise_plain(node.slots.shard(lock_slot()), cluster.now_us + 500_000)
     cluster.advance(3_000_000)
     assert isinstance(client.outcomes[token], Decided)
 
@@ -475,7 +475,7 @@ def test_a_read_counts_evicted_as_a_confirmation_only_for_an_entry_that_is_gone(
     for node in (0, 1):
         cluster.answer(node, hand.commit())
     slots = cluster.nodes[2].slots
-    slots.raise_exact_floor(slots.shard(lock_slot()), START_US - 5)
+    slots.floors.raise_exact(slots.shard(lock_slot()), START_US - 5)
     client = cluster.client()
     client.core.read(lock_slot(), "read", full=True)
     while sent := client.take():
@@ -493,7 +493,7 @@ def test_a_write_that_only_2f_nodes_store_is_not_confirmed_by_evicted() -> None:
     """§17, commit: Nodes 0, 1 and 3 decide a header. Node 3 then fails, and the floor of node 2 refuses it."""
     cluster = cluster_of()
     slots = cluster.nodes[2].slots
-    slots.raise_exact_floor(slots.shard(lock_slot()), START_US + LIFE_US)
+    slots.floors.raise_exact(slots.shard(lock_slot()), START_US + LIFE_US)
     client = cluster.client()
     # A rival in the slot makes the header go alone, so that node 2 gets a `Commit` that it can answer with EVICTED.
     client.core._exact._apart_us[lock_slot()] = START_US + LIFE_US

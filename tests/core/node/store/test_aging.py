@@ -252,7 +252,7 @@ def test_a_floor_never_goes_down() -> None:
     """§7: The floor rises and never falls."""
     alone = Alone()
     shard = alone.node.slots.shards[0]
-    alone.node.slots.raise_floor(shard, START_US)
-    alone.node.slots.raise_floor(shard, START_US - 1)
+    alone.node.slots.floors.raise_plain(shard, START_US)
+    alone.node.slots.floors.raise_plain(shard, START_US - 1)
     assert shard.floor_us == START_US
-    assert alone.node.slots.floor_max_us == START_US
+    assert alone.node.slots.floors.max_us == START_US

@@ -127,7 +127,7 @@ def test_the_fast_path_checks_a_header_against_the_floor_that_its_eviction_raise
     assert node.commit(old) == ["OK"]
     node.now_us = START_US + 10 * S
     late = Draft(configuration, nonce=1).put("new", at_us=START_US + S - 1)
-    assert node.node.slots.floor_max_us < START_US
+    assert node.node.slots.floors.max_us < START_US
     refusal = node.refusal(late)
     assert node.node.slots.evicted_count == 1, "nothing was evicted, so this test shows nothing"
     assert (refusal.code, refusal.time_us) == (m.BELOW_FLOOR, START_US + S)

@@ -40,7 +40,7 @@ def test_undo_restores_entries_and_floors(before: list[Any], after: list[Any]) -
     slots.undo(journal)
     assert _held(slots) == held
     assert [shard.floor_us for shard in slots.shards] == [floor_us for floor_us, _ in bounds]
-    assert slots.floor_max_us >= max(floor_us for floor_us, _ in bounds)
+    assert slots.floors.max_us >= max(floor_us for floor_us, _ in bounds)
     # A shard that became active stays active. This is stored as soon as storage works again.
     assert [shard.recovering for shard in slots.shards] == active
     assert all(shard.number in journal.shards for shard in slots.shards if bounds[shard.number][1] != shard.recovering)

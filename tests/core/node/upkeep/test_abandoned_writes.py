@@ -11,6 +11,7 @@ from quorumcache.core.node.store.agreement import Agreement
 from quorumcache.core.node.store.held import Instance
 from quorumcache.core.node.store.slots import Slots
 from quorumcache.core.node.upkeep.entries_beside_locks import slot_before
+from quorumcache.storage.shard_rows import load_shard, stored_shard
 from tests.core.node.upkeep.test_obsolete_entries import A, B, C, Group, Z, calls_all_obsolete, missed_write
 from tests.support.exact import Hand, add, delete, lock_slot, put
 
@@ -77,10 +78,14 @@ def test_the_exact_floor_and_a_loss_of_state_outlast_a_reboot() -> None:
     group.wipe(A)
     slots = group.nodes[A].slots
     shard = slots.shards[0]
-    slots.raise_floor(shard, shard.floor_us + 5)
+    slots.floors.raise_plain(shard, shard.floor_us + 5)
     again = Slots(group.configuration, floor_us=0, recovering=False, bytes_max=1 << 20, promises_max=10)
-    again.put_back_shard(0, *slots.to_store(shard))
-    assert (again.shards[0].exact_floor_us, again.instances.lost, again.shards[0].gone) == (shard.floor_us - 5, {0}, {})
+    load_shard(again, 0, *stored_shard(slots, shard))
+    assert (again.shards[0].exact_floor_us, again.instances.lost, again.shards[0].slot_floors) == (
+        shard.floor_us - 5,
+        {0},
+        {},
+    )
 
 
 def test_a_node_that_missed_a_write_forgets_nothing_later_so_one_lost_disk_blocks_no_key() -> None:

@@ -8,6 +8,7 @@ from quorumcache.core import messages as m
 from quorumcache.core.client.outcome import Failed, Written
 from quorumcache.core.node.state import NodeLimits
 from quorumcache.core.node.store.journal import Journal
+from quorumcache.storage.shard_rows import load_shard, stored_shard
 from tests.support.cluster import slot
 from tests.support.fields import base_slot, delete_key, evict_at, put, value_of
 from tests.support.group import Group
@@ -121,11 +122,11 @@ def test_only_full_nodes_give_up_a_key_that_one_peer_has_dropped(are_full: bool)
 def test_the_plain_floor_is_stored_and_undone_with_the_floor() -> None:
     slots, restarted = (Group().nodes[0].slots for _ in range(2))
     shard = slots.shards[0]
-    slots.raise_floor(shard, 100)
-    slots.raise_floor(shard, 300, plain=False)
+    slots.floors.raise_plain(shard, 100)
+    slots.floors.raise_promises(shard, 300)
     slots.journal = Journal()
-    slots.raise_floor(shard, 200)
-    restarted.put_back_shard(0, *slots.to_store(shard))
+    slots.floors.raise_plain(shard, 200)
+    load_shard(restarted, 0, *stored_shard(slots, shard))
     slots.undo(slots.journal)
     assert [(each.plain_floor_us, each.floor_us) for each in (shard, restarted.shards[0])] == [(100, 300), (200, 300)]
 

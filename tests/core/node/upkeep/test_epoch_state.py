@@ -14,6 +14,7 @@ from quorumcache.core.config.parts import Limits
 from quorumcache.core.node.state import NodeLimits
 from quorumcache.core.node.store.journal import Journal
 from quorumcache.core.node.upkeep.epoch_state import Carried, all_nodes_rejoin, carry, stays_in
+from quorumcache.storage.shard_rows import load_shard, stored_shard
 from tests.support.batches import Alone, passed_on
 from tests.support.cluster import START_US, configuration_of, key_of, slot
 from tests.support.fields import base_slot, cluster_of, put
@@ -42,7 +43,7 @@ def test_a_node_that_stays_keeps_entries_promises_and_floors() -> None:
     alone.prepare(stored)
     alone.commit(stored)
     assert alone.grants(open_)
-    alone.node.slots.raise_floor(alone.node.slots.shard(slot("b")), START_US + 100)
+    alone.node.slots.floors.raise_plain(alone.node.slots.shard(slot("b")), START_US + 100)
     after = amend.retire_writer(FIRST, "w1")
     moved, carried = activate(alone, after)
     assert carried == Carried(kept=1, gone=0, promises=1, joined=())
@@ -82,18 +83,18 @@ def test_a_dropped_entry_has_its_own_floor_until_the_shards_floor_is_stored() ->
     alone.node.slots.shards[0].caught_up_us = 0
     moved, _ = activate(alone, amend.revoke_writer(alone.configuration, "w1"))
     slots = Alone(moved.configuration).node.slots
-    slots.put_back_shard(0, *moved.node.slots.to_store(moved.node.slots.shards[0]))
+    load_shard(slots, 0, *stored_shard(moved.node.slots, moved.node.slots.shards[0]))
     shard, slots.journal = slots.shards[0], Journal()
-    slots.own_floors.tick()
+    slots.floors.merge_slots(slots.caught_up_us)
     assert slots.floor_of(slot("b")) == START_US
     slots.undo(slots.journal)
     assert (slots.floor_of(slot("a")), slots.floor_of(slot("b"))) == (START_US, 0)
-    assert slots.own_floors.reported(shard, is_exact=False) == {slot("a"): START_US}
-    slots.own_floors.tick()
-    assert slots.to_store(shard) == (START_US, 0, {})
+    assert slots.floors.reported(shard, is_exact=False) == {slot("a"): START_US}
+    slots.floors.merge_slots(slots.caught_up_us)
+    assert stored_shard(slots, shard) == (START_US, 0, {})
     slots.journal.clear()
-    slots.own_floors.tick()
-    assert not shard.gone
+    slots.floors.merge_slots(slots.caught_up_us)
+    assert not shard.slot_floors
 
 
 def test_entries_certified_before_the_oldest_epoch_are_evicted() -> None:

@@ -219,7 +219,7 @@ def test_nothing_older_replaces_a_revoked_writers_entry(restarts: bool, tmp_path
     assert node.slots.recovering
     move.recover(node, still_joining([(BEFORE, (0,))], node.slots))
     assert not node.slots.current
-    assert not node.slots.shards[0].gone, "the recovery is over, so the record of dropped keys must be empty"
+    assert not node.slots.shards[0].slot_floors, "the recovery is over, so the record of dropped keys must be empty"
 
 
 @pytest.mark.parametrize("has_served", [False, True])

@@ -279,7 +279,7 @@ def test_a_fence_stays_below_a_header_that_the_node_would_still_store() -> None:
     group.answer(A, locked.lock(locked.ballot(group.now_us)))
     group.answer(A, voted.vote(voted.ballot(group.now_us)))
     slots = group.nodes[A].slots
-    slots.raise_exact_floor(slots.shards[0], group.now_us - 5 * S)
+    slots.floors.raise_exact(slots.shards[0], group.now_us - 5 * S)
     below_us = group.now_us - 30 * S - 1
     assert group.fence(A).fence_us == below_us < group.fence(A, "voted").fence_us
     assert group.answer(A, m.Fences(1, group.configuration.digest, [0], [])).shards == [below_us]
@@ -378,7 +378,7 @@ def stored_by_two(monkeypatch: pytest.MonkeyPatch, full: set[int]) -> Group:
     for index in (A, B, C):
         assert group.answer(index, write.lock()).code == m.OK
     assert [group.answer(index, write.commit()).codes[0] for index in (A, B, C)] == [m.OK, m.OK, m.COMMIT_FULL]
-    group.nodes[Z].slots.raise_exact_floor(group.nodes[Z].slots.shards[0], group.now_us)
+    group.nodes[Z].slots.floors.raise_exact(group.nodes[Z].slots.shards[0], group.now_us)
     group.live(45)
     return group
 
@@ -469,7 +469,7 @@ def test_a_node_that_confirmed_a_deletion_does_not_store_the_deleted_entry(step:
     deletion = Hand(group.configuration, group.now_us + 1, after=old.header, value=b"", kind=DELETE)
     assert group.answer(C, getattr(old, step)()).code == m.OK
     slots = group.nodes[C].slots
-    slots.raise_exact_floor(slots.shards[0], group.now_us + S)
+    slots.floors.raise_exact(slots.shards[0], group.now_us + S)
     assert group.answer(C, deletion.commit()).codes[0] in (m.OK, m.EVICTED)
     group.answer(C, old.commit())
     assert slots.digest_at(lock_slot()) != old.digest
@@ -489,10 +489,10 @@ def test_a_comparison_covers_nothing_above_the_nodes_own_fence_at_that_time() ->
     group = Group()
     for index in (A, B, Z):
         slots = group.nodes[index].slots
-        slots.raise_exact_floor(slots.shards[0], group.now_us)
+        slots.floors.raise_exact(slots.shards[0], group.now_us)
     group.live(40)
     slots = group.nodes[C].slots
-    slots.raise_exact_floor(slots.shards[0], group.now_us - 30 * S)
+    slots.floors.raise_exact(slots.shards[0], group.now_us - 30 * S)
     assert group.fence(C).fence_us
     assert group.fence(C).obsolete_us <= 1
 

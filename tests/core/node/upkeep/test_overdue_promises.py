@@ -96,7 +96,7 @@ def test_the_floor_keeps_an_overdue_entry_out_if_the_node_does_not_ask_for_it(mo
     late.write("k")
     late.run(10)
     late.node.slots.memory.pools[0].evicted_us = late.cluster.now_us
-    late.node.slots.raise_floor(late.node.slots.shard(slot("k")), late.cluster.now_us)
+    late.node.slots.floors.raise_plain(late.node.slots.shard(slot("k")), late.cluster.now_us)
     late.run(30, rounds=True)
     assert slot("k") not in late.node.slots.current
     assert not agree(late.node, late.cluster.nodes[0])

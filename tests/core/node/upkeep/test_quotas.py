@@ -9,6 +9,7 @@ from quorumcache.core.config import NamespaceInfo
 from quorumcache.core.model import parse_header, slot_of
 from quorumcache.core.node import commit
 from quorumcache.core.node.store.journal import Journal
+from quorumcache.storage.shard_rows import load_shard, stored_shard
 from tests.core.node.upkeep.test_obsolete_entries import C
 from tests.core.node.upkeep.test_obsolete_entries import Group as ExactGroup
 from tests.support.cluster import configuration_of, slot
@@ -62,10 +63,10 @@ def test_the_floor_of_a_namespace_is_enforced_reported_stored_and_undone(is_exac
     slots.drop(key)
     assert (shard.plain_floor_us, shard.exact_floor_us, shard.floor_us) == (0, 0, held.time_us)
     assert commit.store(node, parse_header(held.header), held, group.now_us) == m.EVICTED
-    assert slots.own_floors.reported(shard, is_exact=is_exact) == {key[: 1 + key[0]]: held.time_us}
-    restarted.put_back_shard(0, *slots.to_store(shard))
+    assert slots.floors.reported(shard, is_exact=is_exact) == {key[: 1 + key[0]]: held.time_us}
+    load_shard(restarted, 0, *stored_shard(slots, shard))
     slots.undo(slots.journal)
-    assert (slots.floor_of(key), restarted.floor_of(key), restarted.shards[0].gone) == (0, held.time_us, {})
+    assert (slots.floor_of(key), restarted.floor_of(key), restarted.shards[0].slot_floors) == (0, held.time_us, {})
 
 
 def test_an_entry_that_exceeds_a_quota_does_not_delay_catching_up() -> None:

@@ -40,7 +40,7 @@ def raised(node: int, floor_us: int) -> Callable[[Cluster], None]:
     def fill(cluster: Cluster) -> None:
         slots = cluster.nodes[node].slots
         for shard in slots.shards:
-            slots.raise_floor(shard, floor_us)
+            slots.floors.raise_plain(shard, floor_us)
 
     return fill
 

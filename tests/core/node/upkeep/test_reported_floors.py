@@ -28,10 +28,10 @@ def test_an_own_floor_casts_doubt_only_on_its_plain_keys(is_own: bool, of_namesp
     lost = Restart(fill=both(put(1, 2), *later_pages))
     slots = lost.cluster.nodes[3].slots
     if of_namespace:
-        slots.raise_namespace_floor(slot("x") if is_own else SMALL, START_US)
+        slots.floors.raise_namespace(slots.shard(key := slot("x") if is_own else SMALL), key, START_US)
     else:
-        slots.own_floors.add(slot("k" if is_own else "x"), START_US)
-        slots.own_floors.follow(slots.shards[0])
+        slots.floors.raise_slot(slots.shards[0], slot("k" if is_own else "x"), START_US)
+        slots.floors.follow(slots.shards[0])
     lost.run()
     assert lost.value() == (None if is_own else b"v")
 
@@ -42,7 +42,9 @@ def test_an_own_floor_casts_doubt_only_on_its_exact_keys(is_own: bool) -> None:
     group.down = {C}
     assert group.change(exact.put(b"v"))
     group.down = set()
-    group.nodes[C].slots.raise_namespace_floor(exact.lock_slot() if is_own else SMALL, group.now_us + 1_000_000)
+    group.nodes[C].slots.floors.raise_namespace(
+        group.nodes[C].slots.shard(key := exact.lock_slot() if is_own else SMALL), key, group.now_us + 1_000_000
+    )
     recovery = restart(group, Z)
     group.now_us = recovery.deadline_us
     recovery.wake(group.now_us)
@@ -69,7 +71,9 @@ async def test_only_a_node_of_an_earlier_protocol_gets_the_highest_floor(
     async with LocalCluster(shards=1, namespaces=spaces, tls=False, op_time=1) as cluster:
         far_us = 1 << 61
         for name in (b"a", b"b"):
-            cluster.node(0).node.slots.raise_namespace_floor(slot_of(name, b"k"), far_us)
+            cluster.node(0).node.slots.floors.raise_namespace(
+                cluster.node(0).node.slots.shard(key := slot_of(name, b"k")), key, far_us
+            )
         await cluster.restart(3)
         await asyncio.sleep(15)
     assert named.count(far_us) == (2 if protocols == "1-4" else 0)

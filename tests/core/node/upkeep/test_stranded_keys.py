@@ -10,7 +10,6 @@ import pytest
 from quorumcache.core import messages as m
 from quorumcache.core.client.outcome import Failed, Missed, Written
 from quorumcache.core.model import PUT
-from quorumcache.core.node.store import slots as store
 from quorumcache.core.node.store.held import Shard
 from quorumcache.core.node.upkeep.anti_entropy import AntiEntropy
 from quorumcache.core.node.upkeep.recovery import Recovery
@@ -192,7 +191,7 @@ def test_a_node_that_evicts_releases_a_stranded_key() -> None:
 
 
 def test_a_floor_stays_below_a_key_that_cannot_be_noted(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(store, "STRANDED_MAX", 0)
+    monkeypatch.setattr("quorumcache.core.node.store.floors.STRANDED_MAX", 0)
     group = _below_the_floor()
     _side_with_c(group)
     group.live(60)
