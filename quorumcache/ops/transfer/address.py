@@ -28,6 +28,10 @@ class Address:
     tls: ssl.SSLContext | None = None
     #: The database that a URL names.
     database: int | None = None
+    #: The name that the certificate must have, if that is not `host`.
+    tls_name: str | None = None
+    #: A replica in a Redis Cluster answers reads only after READONLY.
+    is_cluster_replica: bool = False
 
     def __str__(self) -> str:
         return self.host if self.port is None else f"{self.host}:{self.port}"

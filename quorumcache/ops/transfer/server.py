@@ -39,6 +39,10 @@ class Disturbed(QuorumCacheError):
     """A fault that may pass. Commands that were sent may have taken effect."""
 
 
+class Untrusted(Misuse):
+    """The check of a server's certificate has failed."""
+
+
 class Server(contextlib.AbstractContextManager["Server"]):
     """One connection, for one task at a time. Messages call the server `name`."""
 
@@ -103,9 +107,11 @@ class Server(contextlib.AbstractContextManager["Server"]):
                 if address.port is None:
                     self._streams = await asyncio.open_unix_connection(address.host)
                 else:
-                    self._streams = await asyncio.open_connection(address.host, address.port, ssl=address.tls)
+                    self._streams = await asyncio.open_connection(
+                        address.host, address.port, ssl=address.tls, server_hostname=address.tls_name
+                    )
         except ssl.SSLCertVerificationError as problem:
-            raise Misuse(
+            raise Untrusted(
                 f"the certificate of {self.name} is not trusted: {problem.verify_message}. "
                 "Use the host's name from the certificate, and name its authority with --tls-ca"
             ) from None
@@ -124,6 +130,9 @@ class Server(contextlib.AbstractContextManager["Server"]):
                 f"{self.name} refuses the login: {str(first)[:200]}\n"
                 "Give the password with --password-file, and a user as in redis://USER@HOST"
             )
+        if address.is_cluster_replica and isinstance(reply := (await self._exchange([("READONLY",)]))[0], Refusal):
+            self.close()
+            raise Misuse(f"the replica {self.name} refuses READONLY: {reply}. Allow that command, or name a primary")
         if self.facts and not self.is_gateway and (self.has_info or self.connection_count > 1):
             (text,) = await self._exchange([("INFO", "server")])
             if not self.has_info:

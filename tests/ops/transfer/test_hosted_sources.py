@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import re
+import shutil
+import ssl
+import subprocess
 import tempfile
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, aclosing
@@ -80,18 +83,11 @@ async def test_a_user_without_dangerous_commands_can_import(source: Peer, target
 
 @pytest.mark.thorough
 async def test_all_primaries_of_a_redis_cluster_are_copied_and_followed(target: Peer) -> None:
-    ports, keys = free_ports(4), [b"a", b"b", b"{a}x", b"{b}x", b"{}b", b"x{b", b"}{c}"]
+    keys = [b"a", b"b", b"{a}x", b"{b}x", b"{}b", b"x{b", b"}{c}"]
     async with AsyncExitStack() as stack:
-        peers = []
-        for at in range(2):
-            options = ("--bind", "127.0.0.1", "--port", ports[at], "--cluster-port", ports[at + 2])
-            stack.enter_context(real_redis("--cluster-enabled", "yes", *map(str, options)))
-            peers.append(peer := await stack.enter_async_context(aclosing(Peer(ports[at]))))
-            await peer("CLUSTER", "ADDSLOTSRANGE", 8192 * at, 8192 * at + 8191)
-            await peer("CLUSTER", "MEET", "127.0.0.1", ports[0], ports[2])
-        async with asyncio.timeout(60):
-            while not all([b"state:ok" in await each("CLUSTER", "INFO") for each in peers]):  # noqa: ASYNC110
-                await asyncio.sleep(0.05)
+        first, peer = peers = await two_shards(stack, (), ())
+        await first("FLUSHALL")
+        await peer("FLUSHALL")
 
         async def increment_all() -> None:
             for key in keys:
@@ -104,6 +100,78 @@ async def test_all_primaries_of_a_redis_cluster_are_copied_and_followed(target: 
             await increment_all()
             await follower.catch_up(is_thorough=True)
     assert await target("MGET", *keys) == [b"2"] * len(keys)
+
+
+async def cluster_node(stack: AsyncExitStack, *more: object) -> tuple[Peer, int]:
+    """Start a node of a Redis Cluster, and return it with the port of its bus."""
+    port, bus = free_ports(2)
+    options = ("--bind", "127.0.0.1", "--port", port, "--cluster-port", bus, "--repl-diskless-sync-delay", 0, *more)
+    stack.enter_context(real_redis("--cluster-enabled", "yes", *map(str, options)))
+    return await stack.enter_async_context(aclosing(Peer(port))), bus
+
+
+async def until_shown(peer: Peer, text: bytes, *command: str) -> None:
+    async with asyncio.timeout(60):
+        while text not in await peer(*command):  # noqa: ASYNC110
+            await asyncio.sleep(0.05)
+
+
+async def two_shards(stack: AsyncExitStack, *options: tuple[object, ...]) -> list[Peer]:
+    """Start a cluster whose first node has the key b, and whose second has the key a."""
+    (first, bus), (second, _) = [await cluster_node(stack, *each) for each in options]
+    for at, peer in enumerate((first, second)):
+        await peer("CLUSTER", "ADDSLOTSRANGE", 8192 * at, 8192 * at + 8191)
+    await second("CLUSTER", "MEET", "127.0.0.1", first.address.port, bus)
+    for peer, key in ((first, "b"), (second, "a")):
+        await until_shown(peer, b"state:ok", "CLUSTER", "INFO")
+        await peer("SET", key, key)
+    return [first, second]
+
+
+@pytest.mark.thorough
+async def test_only_the_named_node_may_be_behind_a_forwarded_port(target: Peer) -> None:
+    """Another Redis answers at the port that the node lists, as on a developer's machine."""
+    async with AsyncExitStack() as stack:
+        stranger, _ = await cluster_node(stack)
+        forwarded, other = await two_shards(stack, ("--cluster-announce-port", stranger.address.port), ())
+        with pytest.raises(QuorumCacheError, match=r"another server answers .* reaches all shards"):
+            await run_import(other.address, target.address)
+        await run_import(forwarded.address, target.address)
+    assert await target("MGET", "a", "b") == [b"a", b"b"]
+
+
+@pytest.mark.thorough
+@pytest.mark.skipif(not shutil.which("openssl"), reason="needs openssl")
+async def test_all_nodes_may_have_the_certificate_of_the_named_host(target: Peer, tmp_path: Path) -> None:
+    make = "openssl req -x509 -newkey ed25519 -nodes -keyout key -out crt -subj /CN=x"
+    make += " -addext subjectAltName=DNS:localhost"
+    await asyncio.to_thread(subprocess.run, make.split(), cwd=tmp_path, check=True, capture_output=True)
+    ports, crt = free_ports(2), tmp_path / "crt"
+    files = ("--tls-cert-file", crt, "--tls-ca-cert-file", crt, "--tls-key-file", tmp_path / "key")
+    options = (*files, "--tls-cluster", "yes", "--tls-auth-clients", "no")
+    async with AsyncExitStack() as stack:
+        peer, _ = await two_shards(stack, *((*options, "--tls-port", port) for port in ports))
+        address = replace(peer.address, port=ports[0], tls=ssl.create_default_context(cafile=crt))
+        with pytest.raises(QuorumCacheError, match="not trusted"):
+            await run_import(address, target.address)
+        await run_import(replace(address, host="localhost"), target.address)
+    assert await target("MGET", "a", "b") == [b"a", b"b"]
+
+
+@pytest.mark.thorough
+async def test_a_named_replica_is_read_and_followed_in_place_of_its_primary(target: Peer) -> None:
+    async with AsyncExitStack() as stack:
+        (primary, _), (replica, bus) = await two_shards(stack, (), ()), await cluster_node(stack)
+        await primary("CLUSTER", "MEET", "127.0.0.1", replica.address.port, bus)
+        await until_shown(replica, b"state:ok", "CLUSTER", "INFO")
+        await replica("CLUSTER", "REPLICATE", await primary("CLUSTER", "MYID"))
+        await until_shown(replica, b"master_link_status:up", "INFO")
+        async with paired(replica.address, target.address, []) as pair, Follower(pair) as follower:
+            await follower.copier.copy_all()
+            await primary.run([("SET", "b", "late"), ("WAIT", 1, 60_000)])
+            await follower.catch_up(is_thorough=True)
+        assert b"cmdstat_scan" not in await primary("INFO", "commandstats")
+    assert await target("MGET", "a", "b") == [b"a", b"late"]
 
 
 def note(when: int) -> bytes:
