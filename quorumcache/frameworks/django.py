@@ -9,7 +9,7 @@ import asyncio
 import inspect
 import math
 import re
-from collections.abc import Coroutine, Iterable, Iterator, Mapping
+from collections.abc import Collection, Coroutine, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Any, Final, NoReturn
@@ -82,12 +82,12 @@ class QuorumCache(Backend, BaseCache):  # type: ignore[misc]
 
     def has_key(self, key: Any, version: int | None = None) -> bool:
         with self._guard(is_read=True):
-            return self._live.client.exists(self._key(key, version))
+            return self._live.run(self._left_s(self._key(key, version))) is not None
         return False
 
     async def ahas_key(self, key: Any, version: int | None = None) -> bool:
         with self._guard(is_read=True):
-            return await self._live.wait_for(self._entries.twin.exists(self._key(key, version)))
+            return await self._live.wait_for(self._left_s(self._key(key, version))) is not None
         return False
 
     def get_or_set(self, key: Any, default: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> Any:
@@ -145,12 +145,23 @@ class QuorumCache(Backend, BaseCache):  # type: ignore[misc]
 
     # --- writing ---
 
-    def set(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> None:
+    def set(
+        self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None, *, nx: bool = False
+    ) -> bool | None:
+        """With `nx`, do `add` and return its result, as in django-redis."""
+        if nx:
+            return self.add(key, value, timeout, version)
         with self._guard():
             self._live.set(self._key(key, version), self.serializer.dumps(value), self._ttl(timeout))
+        return None
 
-    async def aset(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> None:
+    async def aset(
+        self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None, *, nx: bool = False
+    ) -> bool | None:
+        if nx:
+            return await self.aadd(key, value, timeout, version)
         await self.aset_many({key: value}, timeout, version)
+        return None
 
     def set_many(
         self, data: Mapping[Any, Any], timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
@@ -206,30 +217,30 @@ class QuorumCache(Backend, BaseCache):  # type: ignore[misc]
 
     def delete(self, key: Any, version: int | None = None) -> bool:
         with self._guard():
-            return self._live.run(self._entries.delete(self._key(key, version)))
+            return self._live.run(self._delete(self._key(key, version)))
         return False
 
     async def adelete(self, key: Any, version: int | None = None) -> bool:
         with self._guard():
-            return await self._live.wait_for(self._entries.delete(self._key(key, version)))
+            return await self._live.wait_for(self._delete(self._key(key, version)))
         return False
 
     def delete_many(self, keys: Iterable[Any], version: int | None = None) -> None:
         with self._guard():
-            self._live.client.delete_many(self._keys(keys, version))
+            self._live.run(self._delete_many(self._keys(keys, version)))
 
     async def adelete_many(self, keys: Iterable[Any], version: int | None = None) -> None:
         with self._guard():
-            await self._live.wait_for(self._entries.twin.delete_many(self._keys(keys, version)))
+            await self._live.wait_for(self._delete_many(self._keys(keys, version)))
 
     def clear(self) -> None:
         """Delete the keys with this cache's KEY_PREFIX. With a KEY_FUNCTION, delete all of Django's keys."""
         with self._guard():
-            self._live.run(self._entries.clear(self._prefix, self._is_own))
+            self._live.run(self._clear())
 
     async def aclear(self) -> None:
         with self._guard():
-            await self._live.wait_for(self._entries.clear(self._prefix, self._is_own))
+            await self._live.wait_for(self._clear())
 
     # --- as in django-redis ---
 
@@ -253,9 +264,17 @@ class QuorumCache(Backend, BaseCache):  # type: ignore[misc]
     def ttl(self, key: Any, version: int | None = None) -> int | None:
         """Return the seconds until the key expires, None if it never does, or 0 if it does not exist."""
         with self._guard(is_read=True):
-            left_s = self._live.client.ttl(self._key(key, version))
+            left_s = self._live.run(self._left_s(self._key(key, version)))
             return None if left_s == math.inf else math.ceil(left_s or 0)
         return 0
+
+    def expire(self, key: Any, timeout: Any, version: int | None = None) -> bool:
+        """Give the key a new timeout, and return whether it has a value."""
+        return self.touch(key, timeout, version)
+
+    def persist(self, key: Any, version: int | None = None) -> bool:
+        """Let the key live for ever, and return whether it had a timeout."""
+        return bool(self.ttl(key, version)) and self.touch(key, None, version)
 
     def lock(
         self,
@@ -269,8 +288,27 @@ class QuorumCache(Backend, BaseCache):  # type: ignore[misc]
         thread_local: bool = True,
     ) -> CacheLock:
         """Return a lock that ends after `timeout` seconds, or with its process. `sleep` is ignored."""
-        name = self._key(key, version)
-        return CacheLock(self._entries, name, timeout, blocking_timeout, blocking=blocking, thread_local=thread_local)
+        name, label = self._key(key, version), self._entries.lock_keys.label_of(self._prefix)
+        return CacheLock(
+            self._entries, name, timeout, blocking_timeout, blocking=blocking, thread_local=thread_local, label=label
+        )
+
+    # --- calls for which a lock is a key too ---
+
+    async def _left_s(self, name: bytes) -> float | None:
+        return await self._entries.twin.ttl(name) or await self._entries.lock_keys.left_s(name)
+
+    async def _delete(self, name: bytes) -> bool:
+        had_value = await self._entries.delete(name)
+        return await self._entries.lock_keys.free([name]) or had_value
+
+    async def _delete_many(self, names: Collection[bytes]) -> None:
+        await self._entries.twin.delete_many(names)
+        await self._entries.lock_keys.free(names)
+
+    async def _clear(self) -> None:
+        await self._entries.clear(self._prefix, self._is_own)
+        await self._entries.lock_keys.free_all(self._prefix)
 
     # --- internals ---
 

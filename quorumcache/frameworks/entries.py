@@ -37,7 +37,8 @@ from quorumcache.driver.values import envelope
 from quorumcache.driver.values.arguments import seconds_of
 from quorumcache.driver.values.interrupts import is_interrupt
 from quorumcache.errors import Misuse, OutcomeUnknown, PermissionDenied, Unavailable
-from quorumcache.frameworks.claims import Claim, Claims, claim_s, may_claim, name_for, too_busy
+from quorumcache.frameworks.claims import Claim, Claims, claim_s, may_claim, too_busy
+from quorumcache.frameworks.lock_keys import LockKeys
 from quorumcache.frameworks.outage import NodesSilent, Outage
 
 T = TypeVar("T")
@@ -112,6 +113,7 @@ class Entries:
         if lock is not None:
             check_lock(operations, lock, claim_s(operations))
         self._locks = None if lock is None else operations.with_settings(name=lock)
+        self.lock_keys = LockKeys(operations, self._locks)
         self._claims: Claims | None = None
         self.outage = Outage(operations)
 
@@ -127,7 +129,7 @@ class Entries:
 
     def place_of_lock(self, key: bytes) -> tuple[SyncClient, bytes]:
         """Return the client and the key for a program's lock. Raises Misuse."""
-        return self.client.namespace(self._lock_space().namespace), name_for(b"lock ", self._operations.slot(key))
+        return self.client.namespace(self._lock_space().namespace), self.lock_keys.name_of(key)
 
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Block until `coroutine` has run in the client's loop, and return its result."""

@@ -3,17 +3,50 @@
 from __future__ import annotations
 
 import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+from importlib import import_module
 from types import SimpleNamespace, TracebackType
-from typing import Final, Self
+from typing import Any, Final, Self
 
 from quorumcache.client.sync.handles import SyncLock
 from quorumcache.driver.exact.locks import LockBusy
 from quorumcache.driver.values.arguments import seconds_of
+from quorumcache.driver.values.envelope import parse
 from quorumcache.errors import LockLost, Misuse
 from quorumcache.frameworks.entries import Entries
 
 #: A lock without a timeout is renewed while its process lives, and ends this long after that.
 RENEWED_LOCK_S: Final = 30.0
+_ENDED: Final = "the lock has ended, so others may have held it: give it a longer timeout, and do not delete its key"
+
+
+def _of_redis(name: str) -> Any:
+    """Return an error class of redis-py, which sites catch. That package need not be installed."""
+    try:
+        return getattr(import_module("redis.exceptions"), name)
+    except ImportError:
+        return ValueError
+
+
+class CacheLockBusy(LockBusy, _of_redis("LockError")):  # type: ignore[misc]
+    """Others hold the lock."""
+
+
+class CacheLockNotAcquired(Misuse, _of_redis("LockError")):  # type: ignore[misc]
+    """The caller has not acquired the lock."""
+
+
+class CacheLockLost(LockLost, _of_redis("LockNotOwnedError")):  # type: ignore[misc]
+    """The lock has expired, or its key was deleted."""
+
+
+@contextmanager
+def _as_in_redis() -> Iterator[None]:
+    try:
+        yield
+    except LockLost:
+        raise CacheLockLost(_ENDED) from None
 
 
 class CacheLock:
@@ -28,9 +61,10 @@ class CacheLock:
         *,
         blocking: bool,
         thread_local: bool,
+        label: bytes = b"",
     ) -> None:
         """Raises Misuse if the cluster has no exact namespace."""
-        self._entries = entries
+        self._entries, self._label = entries, label
         self._client, self._name = entries.place_of_lock(key)
         self._is_renewed = not timeout
         # The holder can rely on a lock only for its time minus this.
@@ -51,6 +85,7 @@ class CacheLock:
         if not (self._blocking if blocking is None else blocking):
             wait = 0
         lock = self._client.lock(self._name, self._ttl_s, wait=wait, renew=self._is_renewed)
+        lock._twin._label = self._label
         try:
             lock.acquire()
         except LockBusy:
@@ -62,13 +97,15 @@ class CacheLock:
         """Give the lock up. Raises LockLost if its time was over."""
         lock, self._local.lock = self._taken(), None
         if not lock.release():
-            raise LockLost("the lock ended before its release, so others may have held it: give it a longer timeout")
+            raise CacheLockLost(_ENDED)
 
+    @_as_in_redis()
     def extend(self, additional_time: float, replace_ttl: bool = False) -> bool:
         """Hold the lock for longer, or with `replace_ttl` for `additional_time` from now on. Raises LockLost."""
         lock = self._taken()
         return bool(lock.extend(additional_time + self._skew_s + (0 if replace_ttl else lock.left)))
 
+    @_as_in_redis()
     def reacquire(self) -> bool:
         """Hold the lock for its whole timeout again. Raises LockLost."""
         return bool(self._taken().extend())
@@ -79,13 +116,17 @@ class CacheLock:
 
     def owned(self) -> bool:
         """Return whether this object holds the lock."""
-        return getattr(self._local, "lock", None) is not None and self._taken().left > 0
+        if getattr(self._local, "lock", None) is None or not self._taken().left:
+            return False
+        # Others may have deleted the lock's key.
+        return bool(self._client.get(self._name, strict=True) == parse(self._taken()._hold().data).data)
 
     def __enter__(self) -> Self:
         if not self.acquire():
-            raise LockBusy("others hold the lock: try again, or give a longer blocking_timeout")
+            raise CacheLockBusy("others hold the lock: try again, or give a longer blocking_timeout")
         return self
 
+    @_as_in_redis()
     def __exit__(
         self, kind: type[BaseException] | None, value: BaseException | None, trace: TracebackType | None
     ) -> None:
@@ -95,5 +136,5 @@ class CacheLock:
     def _taken(self) -> SyncLock:
         lock: SyncLock | None = getattr(self._local, "lock", None)
         if lock is None:
-            raise Misuse("this lock was not acquired, or another thread did that: see thread_local")
+            raise CacheLockNotAcquired("this lock was not acquired, or another thread did that: see thread_local")
         return lock

@@ -15,10 +15,11 @@ import flask
 import flask_caching
 import pytest
 from django.core.exceptions import ImproperlyConfigured
+from redis.exceptions import LockError, LockNotOwnedError
 
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.driver.listing import scan
-from quorumcache.errors import Misuse, Unavailable
+from quorumcache.errors import LockLost, Misuse, Unavailable
 from quorumcache.frameworks.clients import close_all
 from quorumcache.frameworks.django import QuorumCache
 from quorumcache.testing import LocalCluster
@@ -259,3 +260,39 @@ def test_bad_settings_say_what_to_do(tmp_path: Path, monkeypatch: pytest.MonkeyP
         cache = QuorumCache(location, {})
         with pytest.raises(Misuse, match=told):
             cache.get("k")
+
+
+async def test_a_lock_is_a_key_and_raises_the_errors_of_redis(options: dict[str, Any]) -> None:
+    cache, other = (QuorumCache("", {"OPTIONS": options, "KEY_PREFIX": prefix}) for prefix in ("s", "s:eu"))
+
+    def work() -> None:
+        assert other.lock("job", timeout=600).acquire()
+        for free in (lambda: cache.delete("job"), lambda: cache.delete_many(["job"]), cache.clear):
+            lock = cache.lock("job", timeout=600)
+            assert lock.acquire(blocking=False)
+            assert (cache.has_key("job"), cache.ttl("job") > 300) == (True, True)
+            with pytest.raises(LockError, match="others hold") as busy, cache.lock("job", blocking=False):
+                pass
+            assert free() is not False
+            assert (cache.has_key("job"), lock.owned(), other.has_key("job")) == (False, False, True)
+        for call in (lock.reacquire, lock.release):
+            with pytest.raises(LockNotOwnedError) as lost:
+                call()
+        with pytest.raises(LockError, match="not acquired"):
+            lock.release()
+        assert isinstance(busy.value, Unavailable)
+        assert isinstance(pickle.loads(pickle.dumps(lost.value)), LockLost)
+
+    await asyncio.to_thread(work)
+
+
+async def test_nx_expire_and_persist(options: dict[str, Any]) -> None:
+    cache = QuorumCache("", {"OPTIONS": options})
+
+    def work() -> None:
+        assert (cache.expire("k", 5), cache.persist("k")) == (False, False)
+        assert (cache.set("k", 1, nx=True), cache.set("k", 2, nx=True)) == (True, False)
+        assert (cache.persist("k"), cache.persist("k"), cache.ttl("k")) == (True, False, None)
+        assert (cache.expire("k", timedelta(hours=1)), cache.ttl("k") > 3000, cache.get("k")) == (True, True, 1)
+
+    await asyncio.to_thread(work)

@@ -94,6 +94,8 @@ class Lock:
         self._wait = None if wait is None else seconds_of(wait, "wait", or_zero=True)
         self._renew = renew
         self._hold = Hold(None)
+        #: Follows the random number in the value of the key.
+        self._label = b""
         skew_s = 2 * operations.configuration.max_skew_us / 1e6
         if ttl_s <= skew_s:
             raise InvalidValue(
@@ -183,6 +185,7 @@ class Lock:
     def _begin(self, hold: Hold) -> None:
         """Make `hold` the present acquisition. Raises Misuse while the previous one lasts."""
         before = self._hold
+        hold.data += self._label
         if before.process == hold.process:
             if before.is_acquiring or self._left_s(before):
                 if hold.owner is not None and hold.owner is not before.owner:
