@@ -821,8 +821,8 @@ class Client(Generic[V]):
     def counter(self, key: Key, *, ttl: Duration | None = None) -> CounterHandle:
         """Return the counter with this key. `ttl`: how long the counter lives after its creation.
 
-        It is in this client's namespace if that has the type "counter", or else in the only namespace of that type.
-        Raises Misuse if the cluster has no such namespace, or several.
+        It is in this client's namespace if that has the type "counter", or else in the first namespace of that type.
+        Raises Misuse if the cluster has no such namespace.
         """
         return CounterHandle(self._operations, key, ttl)
 

@@ -240,10 +240,11 @@ class Watch:
     async def _ask(self, watching: Watching) -> None:
         engine = await self._operations.open()
         began_us = now_us()
-        future = await engine.place()
-        engine.core.changes(watching, future, began_us)
-        engine.kick()
-        outcome = await future
+        async with self._operations.deadline():
+            future = await engine.place()
+            engine.core.changes(watching, future, began_us)
+            engine.kick()
+            outcome = await future
         if type(outcome) is not Heard:
             raise error_of(outcome)
         watching.take(outcome.replies, began_us, now_us())

@@ -184,15 +184,16 @@ async def _list(
     """Return a part of the keys of the group that `configuration` has at `start`. Ask again if the epoch ends."""
     while True:
         engine = await operations.open()
-        future = await engine.place()
-        present = engine.configuration
-        if present.shards != configuration.shards:
-            future.cancel()
-            engine.window.leave(1)
-            raise Unavailable("the cluster has another number of shards now: list again, from the start")
-        engine.core.scan(operations.namespace.encode(), prefix, start, count, future)
-        engine.kick()
-        outcome = await future
+        async with operations.deadline():
+            future = await engine.place()
+            present = engine.configuration
+            if present.shards != configuration.shards:
+                future.cancel()
+                engine.window.leave(1)
+                raise Unavailable("the cluster has another number of shards now: list again, from the start")
+            engine.core.scan(operations.namespace.encode(), prefix, start, count, future)
+            engine.kick()
+            outcome = await future
         if type(outcome) is Listed:
             break
         if engine.configuration is present:

@@ -4,9 +4,11 @@ import asyncio
 
 import pytest
 
-from quorumcache import Misuse
+from quorumcache import Client, Misuse
 from quorumcache.client import Gap, expiries
+from quorumcache.core.config import NamespaceInfo, amend
 from quorumcache.testing import LocalCluster
+from tests.support.changing_cluster import live
 
 
 async def expired_in(watch, quiet_s=3):
@@ -70,6 +72,20 @@ async def test_too_many_expiring_keys_are_refused(client, monkeypatch):
     await client.set_many(dict.fromkeys("abc", b""), ttl=60)
     with pytest.raises(Misuse, match="longer prefix"):
         await anext(client.watch(expired=True))
+
+
+async def test_a_key_whose_write_fell_into_a_gap_is_followed_too(tmp_path):
+    async with (
+        live(tmp_path) as cluster,
+        Client(cluster.signed, key=cluster.founded.writers["alice"]) as client,
+        client.watch(expired=True) as watch,
+    ):
+        await cluster.change(amend.add_namespace(cluster.configuration, NamespaceInfo("other")))
+        await client.set("k", b"", ttl=2)
+        assert isinstance(await anext(watch), Gap)
+        while isinstance(change := await watch.next(30), Gap) or not change.expired:
+            pass
+        assert change.key == "k"
 
 
 def test_the_blocking_client_reports_expiries(sync_client):

@@ -110,3 +110,45 @@ def test_check_merge_names_the_broken_law(rule, law):
     check_merge(max, [1, 2, 4])
     with pytest.raises(AssertionError, match=f"depends on {law}"):
         check_merge(rule, [1, 2, 4])
+
+
+async def test_the_context_of_another_key_is_refused(site):
+    ada = await site.client("ada")
+    await ada.siblings("b").write(b"milk")
+    await ada.siblings("a").write(b"tea")
+    context = pickle.loads(pickle.dumps((await ada.siblings("a").read()).context))
+    with pytest.raises(Misuse, match="another key"):
+        await ada.siblings("b").write(b"jam", context)
+    await (await site.client("bob")).siblings(b"a").write(b"jam", context)
+    assert [await ada.siblings(key).values() for key in "ab"] == [[b"jam"], [b"milk"]]
+
+
+async def test_a_value_that_the_rule_cannot_take_names_its_writer_and_can_be_replaced(site):
+    ada, bob = [(await site.client(name, serializer="json")).siblings("cart", merge=union) for name in ("ada", "bob")]
+    for cart, value in ((ada, ["tea"]), (bob, 7), (ada, ["jam"])):
+        await cart.write(value)
+    for call in (ada.value, ada.resolve, lambda: ada.update(list)):
+        with pytest.raises(TypeError, match=r"writer bob\. .*skip_unreadable"):
+            await call()
+    with pytest.raises(InvalidValue, match="no value"):
+        await ada.resolve(lambda carts: 1 / 0, skip_unreadable=True)
+    assert await ada.resolve(skip_unreadable=True) == await bob.value() == ["jam", "tea"]
+    await bob.write([7])  # Each value is fine alone, so none may be dropped.
+    with pytest.raises(TypeError, match="from ada, bob"):
+        await ada.resolve(skip_unreadable=True)
+
+
+async def test_update_tries_again_if_others_have_filled_the_key_with_bytes(site, monkeypatch):
+    monkeypatch.setattr("quorumcache.core.node.fields.KEY_SIZE_MAX", 25_000)
+    other, merged = (await site.client("bob")).siblings("page"), []
+
+    async def overtaken(values):
+        for _ in range(0 if merged else 2):
+            await other.write(bytes(10_000))
+        merged.append(values)
+        return max(values)
+
+    for value in (b"a", b"b"):
+        await other.write(value)
+    await (await site.client("ada")).siblings("page", merge=overtaken).update(lambda old: old * 10_000)
+    assert (len(merged), await other.values()) == (2, [b"b" * 10_000])

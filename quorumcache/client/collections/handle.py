@@ -74,7 +74,8 @@ class Handle:
         self._key = key
         self._ttl = ttl
         self._base = operations.base_slot(key)
-        operations.lifetime_us(ttl)  # Raises now, not at the first write.
+        if ttl is not None:
+            operations.lifetime_us(ttl)  # Raises now, not at the first write.
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self._key!r}>"
@@ -182,13 +183,17 @@ class Handle:
             return
         if len(changes) > FIELDS_IN_CALL_MAX:
             raise Misuse(f"{len(changes)} fields in one call; at most {FIELDS_IN_CALL_MAX} are allowed: split it")
-        outcomes = await self._write(changes, 0, await self._operations.expiry(self._ttl))
+        outcomes = await self._write(changes, 0, await self._expiry_for(changes))
         if any(type(outcome) is not Written for outcome in outcomes):
             outcomes = await self._after_refusals(changes, list(outcomes))
         if len(outcomes) == 1:
             check_written(outcomes[0])
         else:
             check_all_written(list(names), outcomes)
+
+    async def _expiry_for(self, changes: Sequence[FieldChange]) -> int:
+        """Return the key's expiry time if `changes` create it. A removal creates no key, so it needs no `ttl`."""
+        return await self._operations.expiry(self._ttl) if any(kind == PUT for _, kind, _, _ in changes) else 0
 
     async def _remove(self, names: Sequence[Name]) -> None:
         slots = [field_slot(self._base, name_field(self._name(name))) for name in names]
@@ -208,7 +213,7 @@ class Handle:
                 outcomes[i] = Missed(0) if field is None else outcomes[i]
         while (refused := _denied(outcomes, ROOM_COMES)) and now_us() + 1e6 * _ROOM_PAUSE_S < end_us:
             await asyncio.sleep(_ROOM_PAUSE_S)
-            again = await self._write([changes[i] for i in refused], 0, await operations.expiry(self._ttl))
+            again = await self._write([changes[i] for i in refused], 0, await self._expiry_for(changes))
             for i, outcome in zip(refused, again, strict=True):
                 outcomes[i] = outcome
         return [Written(b"") if type(outcome) is Missed else outcome for outcome in outcomes]
@@ -266,16 +271,14 @@ def generation_text(found: Found) -> str:
 def _of_type(operations: Operations, kind: str) -> Operations:
     """Return the `Operations` of a namespace of type `kind`: `operations` itself, if it has that type.
 
-    Otherwise the cluster must have exactly one such namespace, or this raises Misuse.
+    Otherwise it is the first such namespace, so that adding another one changes nothing. Raises Misuse.
     """
     if operations.type == kind:
         return operations
-    names = [info.name for info in operations.configuration.namespaces if info.type == kind]
-    if len(names) != 1:
-        have = f"has several: {', '.join(names)}" if names else "has none"
-        raise Misuse(
-            f"the namespace {operations.namespace!r} is of type {operations.type}, and the cluster "
-            f"{have} of type {kind}"
-            + (": choose one with client.within(name)" if names else ": have its administrators add one")
-        )
-    return operations.with_settings(name=names[0])
+    for info in operations.configuration.namespaces:
+        if info.type == kind:
+            return operations.with_settings(name=info.name)
+    raise Misuse(
+        f"the namespace {operations.namespace!r} is of type {operations.type}, and the cluster has none of type "
+        f"{kind}: have its administrators add one"
+    )

@@ -5,22 +5,35 @@ from __future__ import annotations
 import asyncio
 import inspect
 import os
-from collections.abc import Callable, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable
+from contextlib import asynccontextmanager
+from copy import deepcopy
+from hashlib import blake2b
 from typing import Any, ClassVar, Final, NamedTuple, cast
 
 from quorumcache.client.collections.handle import Handle, Snapshot, generation_text
 from quorumcache.client.collections.strictness import always_strict
 from quorumcache.core.model import PUT, header_slot, header_time, header_writer
 from quorumcache.core.types import FIELD_TYPES
-from quorumcache.core.types.base import FieldEntry, field_slot, highest
+from quorumcache.core.types.base import KEY_IS_FULL, FieldEntry, field_slot, highest
 from quorumcache.core.types.siblings import SIBLING_FIELD_BYTES, Siblings, encode_seen, visible, with_predecessors
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.values.arguments import Duration, Key
-from quorumcache.errors import InvalidValue, Misuse, PermissionDenied
+from quorumcache.driver.values.interrupts import is_interrupt
+from quorumcache.errors import InvalidValue, Misuse, PermissionDenied, Unavailable
 
 _SIBLINGS: Final = cast(Siblings, FIELD_TYPES["siblings"])
 #: How often `update` reads again because concurrent writes have filled the key.
 _FULL_TRIES: Final = 16
+KEY_TAG_BYTES: Final = 12
+
+
+class SeenInKey(dict[bytes, int]):
+    """The vector of a context, with a hash of its key. In another key, it would cover values that nobody has read."""
+
+    def __init__(self, seen: dict[bytes, int], key_tag: bytes = b"") -> None:
+        super().__init__(seen)
+        self.key_tag = key_tag
 
 
 class Context(NamedTuple):
@@ -77,6 +90,7 @@ class SiblingsHandle(Handle):
         if merge is not None and not callable(merge):
             raise Misuse(f"merge has to be a function that takes a list of values, not a {type(merge).__name__}")
         self._merge = merge
+        self._key_tag = blake2b(self._base, digest_size=KEY_TAG_BYTES).digest()
 
     async def value(self, default: Any = None) -> Any:
         """Return the merged value, or `default` if the key has none. This writes nothing, so it needs no key."""
@@ -91,7 +105,7 @@ class SiblingsHandle(Handle):
         `function` must not be async. It is called again if other clients have filled the key meanwhile.
         """
         merge, tries = self._rule(), 0
-        async with await self._turn():
+        async with self._turn():
             while True:
                 values, context = await self.read()
                 new = function(await _merged(merge, values) if values else None)
@@ -102,7 +116,8 @@ class SiblingsHandle(Handle):
                     await self._add(self._operations.serialize(new), context)
                 except PermissionDenied as denied:
                     tries += 1
-                    if tries == _FULL_TRIES or _SIBLINGS.full_detail not in str(denied):
+                    is_full = KEY_IS_FULL in str(denied) or _SIBLINGS.full_detail in str(denied)
+                    if tries == _FULL_TRIES or not is_full:
                         raise
                 else:
                     return new
@@ -120,9 +135,8 @@ class SiblingsHandle(Handle):
         fields = found.fields or []
         if found.entry is not None and (again := await self._found()) is not None:  # The nodes have differed.
             fields = with_predecessors(fields, again.fields or [])
-        return Found(
-            self._value_of(fields, skip_unreadable), Context(_SIBLINGS.seen_in(fields), generation_text(found))
-        )
+        seen = SeenInKey(_SIBLINGS.seen_in(fields), self._key_tag)
+        return Found(self._value_of(fields, skip_unreadable), Context(seen, generation_text(found)))
 
     @always_strict
     async def values(self, *, strict: bool = True) -> Values:
@@ -136,9 +150,15 @@ class SiblingsHandle(Handle):
         return Snapshot(found.values, found.context.generation) if found.context.generation else None
 
     async def write(self, value: Any, context: Context | None = None) -> None:
-        """Add `value` to the current values. With the `context` of a read, replace the values of that read."""
+        """Add `value` to the current values. With the `context` of a read, replace the values of that read.
+
+        Raises Misuse for the context of another key.
+        """
+        seen = None if context is None else context.seen
+        if isinstance(seen, SeenInKey) and seen.key_tag not in (b"", self._key_tag):
+            raise Misuse(f"nothing was written, because the context is from another key: read {self._key!r} first")
         data = self._operations.serialize(value)
-        async with await self._turn():
+        async with self._turn():
             await self._add(data, context)
 
     async def resolve(self, merge: Merge | None = None, *, skip_unreadable: bool = False) -> Any:
@@ -146,13 +166,18 @@ class SiblingsHandle(Handle):
         for no value.
 
         `merge` is the handle's rule by default. With `skip_unreadable`, the result also replaces the values that cannot
-        be decoded. If no value can be decoded, this raises InvalidValue.
+        be decoded, and those that `merge` cannot merge even with themselves. If no value is left, this raises
+        InvalidValue.
         """
         merge = merge or self._rule()
         values, context = await self.read(skip_unreadable=skip_unreadable)
+        if skip_unreadable:
+            values = Values([each for each in values.siblings if await _takes(merge, each)])
         if not values:
             if context.seen:
-                raise InvalidValue(f"no value of {self._key!r} can be read: use another serializer, or delete the key")
+                raise InvalidValue(
+                    f"no value of {self._key!r} can be read: use another serializer or rule, or delete the key"
+                )
             return None
         merged = await _merged(merge, values)
         if len(values) > 1 or skip_unreadable:
@@ -180,10 +205,17 @@ class SiblingsHandle(Handle):
                 siblings.append(Sibling(value, writer, header_time(raw)))
         return Values(siblings)
 
-    async def _turn(self) -> asyncio.Lock:
-        """Return the lock for this client's writes of the key. No reader may see a later one without the earlier."""
+    @asynccontextmanager
+    async def _turn(self) -> AsyncIterator[None]:
+        """Wait for this client's earlier writes of the key. No reader may see a later one without the earlier."""
         await self._operations.open()
-        return self._operations.connection.sibling_locks.setdefault(self._base, asyncio.Lock())
+        lock = self._operations.connection.sibling_locks.setdefault(self._base, asyncio.Lock())
+        async with self._operations.deadline("this client's earlier writes of the key still run"):
+            await lock.acquire()
+        try:
+            yield
+        finally:
+            lock.release()
 
     async def _add(self, data: bytes, context: Context | None) -> None:
         own = (self._operations.writer or bytes(32)) + os.urandom(SIBLING_FIELD_BYTES - 32)
@@ -192,5 +224,46 @@ class SiblingsHandle(Handle):
 
 
 async def _merged(merge: Merge, values: Values) -> Any:
+    """Return the merged value. An error of the rule keeps its class, and gets a note that names the writers."""
+    try:
+        return await _apply(merge, values)
+    except Exception as fault:
+        if _may_be_of_value(fault):
+            fault.add_note(await _blame(merge, values))
+        raise
+
+
+async def _blame(merge: Merge, values: Values) -> str:
+    refused = [each for each in values.siblings if not await _takes(merge, each)]
+    writers = ", ".join(sorted({each.writer for each in refused or values.siblings}))
+    if 0 < len(refused) < len(values):
+        return (
+            f"The merge rule cannot take a value from the writer {writers}. "
+            "resolve(skip_unreadable=True) replaces it by the merge of the others."
+        )
+    return f"The merge rule fails on the values from {writers}. Look at values(), and call resolve with another rule."
+
+
+async def _takes(merge: Merge, sibling: Sibling) -> bool:
+    """Return whether the rule can merge a value with itself, as every rule must."""
+    try:
+        twice = [deepcopy(sibling), deepcopy(sibling)]  # A rule may change its arguments.
+    except TypeError:  # Objects of extension modules often cannot be copied.
+        twice = [sibling, sibling]
+    try:
+        await _apply(merge, Values(twice))
+    except Exception as fault:
+        if not _may_be_of_value(fault):
+            raise
+        return False
+    return True
+
+
+def _may_be_of_value(fault: Exception) -> bool:
+    """Return whether a value may have caused an error. A value must not be dropped for a fault that passes."""
+    return not isinstance(fault, Unavailable | ConnectionError | TimeoutError | MemoryError) and not is_interrupt(fault)
+
+
+async def _apply(merge: Merge, values: Values) -> Any:
     merged = merge(values) if len(values) > 1 else values[0]
     return await merged if inspect.isawaitable(merged) else merged

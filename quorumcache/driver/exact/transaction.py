@@ -17,8 +17,7 @@ from msgspec.structs import replace
 from quorumcache.core.client.exact.combined import DIGITS_MAX, number_of
 from quorumcache.core.client.exact.draft import Change
 from quorumcache.core.client.outcome import Committed, Conflict, Found, Versioned, Versions
-from quorumcache.core.client.transaction.marks import version_of
-from quorumcache.core.model import DELETE, PUT, header_expires_at, slot_parts
+from quorumcache.core.model import DELETE, PUT, slot_parts
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.runtime.backoff import backoff_s
 from quorumcache.driver.runtime.engine import Token
@@ -215,8 +214,8 @@ class Transaction:
         with unrefused():
             (outcome,) = await self._operations.read_values([slot])
         if type(outcome) is Found:
-            value, header = self._operations.bytes_of(slot, outcome), outcome.header
-            return replace(root, value=value, expires_at_us=header_expires_at(header), version=version_of(header))
+            # The root's version stays, because `ttl` may have shown its expiry. A later value is a conflict.
+            return replace(root, value=self._operations.bytes_of(slot, outcome))
         self._operations.check_miss(outcome, strict=True)
         return replace(root, value=None)
 

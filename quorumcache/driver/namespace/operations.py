@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import copy
 import math
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
-from contextlib import AbstractAsyncContextManager
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import cache, partial
 from typing import Any, Final, NamedTuple, TypeVar
 
@@ -36,7 +36,7 @@ from quorumcache.driver.values.encryption import Encryption, encryption_for
 from quorumcache.driver.values.envelope import STALE_VALUE, Stale
 from quorumcache.driver.values.keyring import Keyring
 from quorumcache.driver.values.serializers import Serializer, serializer_of
-from quorumcache.errors import InvalidKey, InvalidValue, Misuse, QuorumCacheError, Unavailable
+from quorumcache.errors import DeadlineExceeded, InvalidKey, InvalidValue, Misuse, QuorumCacheError, Unavailable
 
 T = TypeVar("T")
 
@@ -94,8 +94,6 @@ class Operations:
         self.is_encrypted = self._encryption is not None
         self.hides_keys = self._encryption is not None and self._encryption.hides_keys
         self._read_limits()
-        if settings.ttl is not None:
-            self.lifetime_us(settings.ttl)
 
         timeout_s = None if settings.timeout is None else seconds_of(settings.timeout, "timeout")
         self._run_with(DirectRunner(connection, timeout_s))
@@ -123,9 +121,12 @@ class Operations:
     def with_settings(self, **changes: Any) -> Operations:
         """Return operations over the same connection, with other `Settings`. None leaves a setting as it is."""
         given = {name: value for name, value in changes.items() if value is not None}
-        return Operations(
+        other = Operations(
             self.connection, self._keyring, self.settings._replace(**{"name": self.namespace} | given), self.paging
         )
+        if "ttl" in given:  # An inherited ttl may be too long for this namespace, but reads do not need it.
+            other.lifetime_us(None)
+        return other
 
     @property
     def engine(self) -> Engine:
@@ -149,6 +150,16 @@ class Operations:
     def limit(self, seconds: float) -> AbstractAsyncContextManager[object]:
         """Return a context that raises TimeoutError if the operations in it take longer, on either driver."""
         return self._direct.limit(seconds)
+
+    @asynccontextmanager
+    async def deadline(self, why: str = "too few nodes answered") -> AsyncIterator[None]:
+        """Apply the client's timeout to a wait that no runner limits. It must not write. Raises DeadlineExceeded."""
+        timeout_s = None if self.settings.timeout is None else seconds_of(self.settings.timeout, "timeout")
+        try:
+            async with self._direct.limit(timeout_s):
+                yield
+        except TimeoutError:
+            raise DeadlineExceeded(f"no result within {timeout_s:g} s: {why}") from None
 
     async def in_loop(self, work: Callable[[Operations], Coroutine[Any, Any, T]]) -> T:
         """Return the result of `work(operations)` in the event loop. Pages need its window, which limits the load."""
