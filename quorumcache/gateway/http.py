@@ -7,10 +7,9 @@ loopback only, unless told otherwise, and refuses requests that a web page could
 from __future__ import annotations
 
 import asyncio
-import re
 import time
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from typing import Final
 from urllib.parse import quote
@@ -26,6 +25,7 @@ from quorumcache.core.model import KEY_BYTES_MAX
 from quorumcache.core.types import FIELD_TYPES
 from quorumcache.driver.listing import LIMIT, LIMIT_MAX
 from quorumcache.gateway import http_fields
+from quorumcache.gateway.idempotency import Receipts
 from quorumcache.gateway.monitoring import Monitoring
 from quorumcache.gateway.requests import Refused, Uploads, check_unconditional, key_of, parameters_of, ttl_of
 from quorumcache.net.http_server import Listener, error
@@ -36,6 +36,8 @@ from quorumcache.telemetry.timings import Timings
 OPERATIONS_MAX: Final = 256
 #: A refusal costs nearly as much as a success. This pause keeps a refused connection from taking the time of others.
 REFUSAL_PAUSE_S: Final = 0.5
+#: For an unknown namespace, the nodes get this time to show a later epoch that has it.
+EPOCH_LOOK_S: Final = 0.5
 #: The limit of the values that these operations write.
 WRITING_BYTES_MAX: Final = 256 << 20
 #: Accepted names in the Host header. Under any other name, a web page could reach this machine (DNS rebinding).
@@ -68,14 +70,13 @@ class HttpGateway:
         self.requests_count = 0
         self._client = client
         self._clients: dict[str, Client] = {}
-        self._sealed: dict[str, str] = {}  # Namespace -> why the client cannot decrypt its values.
-        for info in client.configuration.namespaces:
-            try:
-                self._clients[info.name] = client.within(info.name)
-            except errors.KeyFileError:
-                raise
-            except errors.Misuse as fault:
-                self._sealed[info.name] = str(fault)
+        self._sealed: dict[str, errors.Misuse] = {}  # Namespace -> why the client cannot decrypt its values.
+        self._epoch: int | None = None
+        self._follow_epoch()
+        for fault in self._sealed.values():
+            if isinstance(fault, errors.KeyFileError):
+                raise fault
+        self._receipts = Receipts()
         self._any_name = any_name
         self._uploads = Uploads()
         self._under_way = self._writing_bytes = 0
@@ -91,12 +92,7 @@ class HttpGateway:
         app.router.add_get("/healthz", self._health)
         app.router.add_get("/v1/status", self._status)
         app.router.add_get("/v1/{namespace}/", self._keys)
-        for name, client in self._clients.items():
-            for method in http_fields.FIELD_PARAMETERS if client._operations.type in FIELD_TYPES else ():
-                app.router.add_route(method, key.replace("namespace", f"namespace:{re.escape(name)}"), self._fields)
-        app.router.add_get(key, self._get)
-        app.router.add_put(key, self._put)
-        app.router.add_delete(key, self._delete)
+        app.router.add_route("*", key, self._key)
         await self._listener.start(app)
 
     @property
@@ -115,8 +111,17 @@ class HttpGateway:
 
     # --- requests ---
 
-    async def _get(self, request: web.Request) -> web.StreamResponse:
-        client, key, _ = self._place(request)
+    async def _key(self, request: web.Request) -> web.StreamResponse:
+        client = await self._client_of(request)
+        handlers = {"GET": self._get, "HEAD": self._get, "PUT": self._put, "DELETE": self._delete}
+        if client._operations.type in FIELD_TYPES:
+            handlers = dict.fromkeys(http_fields.FIELD_PARAMETERS, self._fields)
+        if request.method not in handlers:
+            raise web.HTTPMethodNotAllowed(request.method, handlers)
+        return await handlers[request.method](request, client)
+
+    async def _get(self, request: web.Request, client: Client) -> web.StreamResponse:
+        key, _ = _place(request)
         with self._operation("get"):
             value = await client.get(key)
         if value is None:
@@ -132,37 +137,42 @@ class HttpGateway:
                 f"limit={limit[:40].decode('utf-8', 'replace')!r}: the limit is a number of keys, 1 to {LIMIT_MAX}"
             )
         cursor = asked["cursor"].decode("utf-8", "replace") if "cursor" in asked else None
-        client = self._client_of(request)
+        client = await self._client_of(request)
         with self._operation("list"):
             page = await client.scan(asked.get("prefix", b""), int(limit), cursor)
         return web.json_response({"keys": [quote(key, safe="") for key in page.keys], "cursor": page.cursor})
 
-    async def _put(self, request: web.Request) -> web.StreamResponse:
-        client, key, ttl = self._place(request)
+    async def _put(self, request: web.Request, client: Client) -> web.StreamResponse:
+        key, ttl = _place(request)
         check_unconditional(request)
         value = await self._uploads.read(request, client._operations.whole_bytes_max)
-        with self._operation("put", len(value)):
-            await client.set(key, value, ttl=ttl)
-        return web.Response(status=204)
+        return await self._write(request, value, lambda: client.set(key, value, ttl=ttl))
 
-    async def _delete(self, request: web.Request) -> web.StreamResponse:
-        client, key, _ = self._place(request)
+    async def _delete(self, request: web.Request, client: Client) -> web.StreamResponse:
+        key, _ = _place(request)
         check_unconditional(request)
-        with self._operation("delete"):
-            await client.delete(key)
-        return web.Response(status=204)
+        return await self._write(request, b"", lambda: client.delete(key))
 
-    async def _fields(self, request: web.Request) -> web.StreamResponse:
-        operations, method, body = self._client_of(request)._operations, request.method, b""
+    async def _fields(self, request: web.Request, client: Client) -> web.StreamResponse:
+        operations, method = client._operations, request.method
         known = http_fields.FIELD_PARAMETERS[method]
         asked = parameters_of(request, known, f"{method} takes only these parameters here: {', '.join(sorted(known))}")
         handle = handle_of(operations, key_of(request), ttl_of(asked))
-        if method not in ("GET", "HEAD"):
-            check_unconditional(request)
-            body = await self._uploads.read(request, operations.value_bytes_max)
-        with self._operation(method.lower(), len(body)):
-            response = await http_fields.answer(handle, method, asked, body)
-        return error(404, "no_such_key", "there is no such key or field") if response is None else response
+        if method in ("GET", "HEAD"):
+            with self._operation(method.lower()):
+                response = await http_fields.read(handle, asked.get("field"))
+            return error(404, "no_such_key", "there is no such key or field") if response is None else response
+        check_unconditional(request)
+        body = await self._uploads.read(request, operations.value_bytes_max)
+        adds = handle.type in ("counter", "siblings") and method != "DELETE"
+        return await self._write(request, body, lambda: http_fields.write(handle, method, asked, body), adds=adds)
+
+    async def _write(
+        self, request: web.Request, body: bytes, write: Callable[[], Awaitable[None]], *, adds: bool = False
+    ) -> web.StreamResponse:
+        with self._operation(request.method.lower(), len(body)):
+            await self._receipts.once(request, body, write, adds=adds)
+        return web.Response(status=204)
 
     async def _health(self, _request: web.Request) -> web.StreamResponse:
         configuration = self._client.configuration
@@ -173,6 +183,7 @@ class HttpGateway:
         return web.json_response({"ok": True})
 
     async def _status(self, _request: web.Request) -> web.StreamResponse:
+        self._follow_epoch()
         client = self._client
         configuration, unreachable = client.configuration, client.unreachable
         nodes = [
@@ -254,25 +265,44 @@ class HttpGateway:
             self._writing_bytes -= size
             self._timings.add(name, time.perf_counter() - began_s)
 
-    def _client_of(self, request: web.Request) -> Client:
+    def _follow_epoch(self) -> None:
+        """Make a client for each namespace of the current epoch."""
+        configuration = self._client.configuration
+        if self._epoch == configuration.epoch:
+            return
+        self._epoch, self._clients, self._sealed = configuration.epoch, {}, {}
+        for info in configuration.namespaces:
+            try:
+                self._clients[info.name] = self._client.within(info.name)
+            except errors.Misuse as fault:
+                self._sealed[info.name] = fault
+
+    async def _client_of(self, request: web.Request) -> Client:
         name = request.match_info["namespace"]
+        self._follow_epoch()
+        if name not in self._clients and name not in self._sealed:
+            # An idle client does not notice that the next epoch has begun.
+            (await self._client._operations.open()).ask_for_next_epoch(rounds=1)
+            await asyncio.sleep(EPOCH_LOOK_S)
+            self._follow_epoch()
         client = self._clients.get(name)
         if client is None and name in self._sealed:
-            raise errors.Misuse(self._sealed[name])
+            raise errors.Misuse(str(self._sealed[name]))
         if client is None:
             raise errors.Misuse(f"there is no namespace {name[:100]!r}; the cluster has {', '.join(self._clients)}")
         return client
 
-    def _place(self, request: web.Request) -> tuple[Client, bytes, float | None]:
-        """Return the client of the request's namespace, the key, and the time to live in seconds of a PUT."""
-        client, key = self._client_of(request), key_of(request)
-        # Refuse unknown parameters. A mistyped `ttl` would give a key that never expires, and an unescaped question
-        # mark in a key would name another key.
-        known = frozenset(("ttl",)) if request.method == "PUT" else frozenset[str]()
-        ttl = ttl_of(parameters_of(request, known, _KEY_ONLY))
-        if len(key) > KEY_BYTES_MAX:
-            raise errors.InvalidKey(f"the key has {len(key)} bytes; 1 to {KEY_BYTES_MAX} are allowed")
-        return client, key, ttl
+
+def _place(request: web.Request) -> tuple[bytes, float | None]:
+    """Return the request's key, and the time to live in seconds of a PUT."""
+    key = key_of(request)
+    # Refuse unknown parameters. A mistyped `ttl` would give a key that never expires, and an unescaped question
+    # mark in a key would name another key.
+    known = frozenset(("ttl",)) if request.method == "PUT" else frozenset[str]()
+    ttl = ttl_of(parameters_of(request, known, _KEY_ONLY))
+    if len(key) > KEY_BYTES_MAX:
+        raise errors.InvalidKey(f"the key has {len(key)} bytes; 1 to {KEY_BYTES_MAX} are allowed")
+    return key, ttl
 
 
 def refusal_of_web_page(request: web.Request, *, any_name: bool = False) -> web.Response | None:

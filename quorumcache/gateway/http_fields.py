@@ -10,7 +10,7 @@ from aiohttp import web
 
 from quorumcache.client.collections.any_type import AnyHandle, add_to, read_field, with_names
 from quorumcache.client.collections.maps import MapHandle
-from quorumcache.client.collections.siblings import Context, SiblingsHandle
+from quorumcache.client.collections.siblings import Context, SeenInKey, SiblingsHandle
 from quorumcache.core.types.siblings import decode_seen, encode_seen
 from quorumcache.errors import Misuse
 
@@ -24,15 +24,23 @@ FIELD_PARAMETERS: Final = {
 }
 
 
-async def answer(handle: AnyHandle, method: str, asked: dict[str, bytes], body: bytes) -> web.Response | None:
-    """Do what a request asks for. Return None if a read finds nothing."""
+async def read(handle: AnyHandle, field: bytes | None) -> web.Response | None:
+    """Return the answer to a GET, or None if it finds nothing."""
+    if field is None:
+        return None if (whole := await _whole(handle)) is None else web.json_response(whole)
+    value = await read_field(handle, field)
+    return None if value is None else web.Response(body=value, content_type="application/octet-stream")
+
+
+async def write(handle: AnyHandle, method: str, asked: dict[str, bytes], body: bytes) -> None:
+    """Make the change that a request asks for."""
     field = asked.get("field")
-    if method in ("GET", "HEAD"):
-        if field is None:
-            return None if (whole := await _whole(handle)) is None else web.json_response(whole)
-        value = await read_field(handle, field)
-        return None if value is None else web.Response(body=value, content_type="application/octet-stream")
     if method == "DELETE":
+        if body and field is None:
+            raise Misuse(
+                "nothing was deleted, because DELETE takes no body. Remove one member or name with ?field=NAME, or "
+                "send no body to delete the whole key"
+            )
         await (handle.delete() if field is None else with_names(handle).remove(field))
     elif method == "PATCH":
         await add_to(handle, [body])
@@ -42,15 +50,16 @@ async def answer(handle: AnyHandle, method: str, asked: dict[str, bytes], body: 
         await handle.write(body, _context_in(asked.get("context", b"")))
     else:
         raise Misuse("PUT takes ?field=NAME for a map, and ?context= for siblings. PATCH adds to a counter or set")
-    return web.Response(status=204)
 
 
 async def _whole(handle: AnyHandle) -> dict[str, Any] | None:
     if isinstance(handle, SiblingsHandle):
         values, context = await handle.read()
         siblings = [each._replace(value=_quoted(each.value))._asdict() for each in values.siblings]
-        text = base64.urlsafe_b64encode(encode_seen(context.seen)).decode()
-        return {"siblings": siblings, "context": text} if context.generation else None
+        if not isinstance(seen := context.seen, SeenInKey):
+            return None
+        text = b".".join(map(base64.urlsafe_b64encode, (encode_seen(seen), seen.key_tag))).decode()
+        return {"siblings": siblings, "context": text}
     if (snapshot := await handle.snapshot()) is None:
         return None
     if isinstance(value := snapshot.value, dict):
@@ -64,6 +73,7 @@ def _quoted(data: str | bytes) -> str:
 
 def _context_in(text: bytes) -> Context:
     try:
-        return Context(decode_seen(base64.b64decode(text, b"-_", validate=True)), "")
+        seen, key_tag = (base64.b64decode(part, b"-_", validate=True) for part in text.partition(b".")[::2])
+        return Context(SeenInKey(decode_seen(seen), key_tag), "")
     except ValueError:
         raise Misuse("this is not a context: pass the context of a GET unchanged") from None

@@ -67,6 +67,19 @@ async def test_a_map_that_a_redis_client_has_changed_stays_in_watches_and_listin
         assert await r.keys() == [b"user:text"]
 
 
+async def test_a_moved_map_expires_at_its_own_time_and_not_at_its_move(cache):
+    maps = cache.namespace("maps")
+    await maps.map_("k", ttl=2).set("name", b"Ada")
+    async with maps.watch(expired=True) as watch:
+        async with serving(cache) as gateway, Redis(port=gateway.port, socket_timeout=None) as r:
+            await r.hset("k", "city", "Rome")
+            await r.expire("k", 6)
+        while not (await watch.next(30)).expired:
+            pass
+        assert not await maps.map_("k").exists()
+        assert await watch.next(3) is None
+
+
 async def test_update_keeps_the_time_to_live(cache):
     async def longer(value):
         return value + b"c"
@@ -90,14 +103,11 @@ async def test_http_reads_and_changes_each_type(cache):
     async with aiohttp.ClientSession(f"http://127.0.0.1:{gateway.port}") as http:
         assert [await ask("PATCH", "counters/k", body) for body in ("5", "-2\n", "1.5")] == [204, 204, 400]
         assert await ask("GET", "counters/k") == {"value": 3}
-        assert [await ask(method, "counters/k", "1") for method in ("POST", "PUT", "DELETE", "GET")] == [
-            405,
-            400,
-            204,
-            404,
-        ]
+        assert [await ask(method, "counters/k", "1") for method in ("POST", "PUT", "DELETE")] == [405, 400, 400]
+        assert [await ask(method, "counters/k") for method in ("DELETE", "GET")] == [204, 404]
         for member in (b"a", b"\xff"):
             await ask("PATCH", "sets/k", member)
+        assert await ask("DELETE", "sets/k", b"a") == 400
         await ask("DELETE", "sets/k?field=a")
         assert await ask("GET", "sets/k") == {"members": ["%FF"]}
         await ask("PUT", "maps/k?field=a%20b", "1")
@@ -105,6 +115,7 @@ async def test_http_reads_and_changes_each_type(cache):
         await ask("PUT", "siblings/k", "old")
         context = (await ask("GET", "siblings/k"))["context"]
         await ask("PUT", "siblings/k", "unseen")
+        assert await ask("PUT", f"siblings/other?context={context}", "new") == 400
         assert [await ask("PUT", f"siblings/k?context={x}", "new") for x in ("AAAA", context)] == [400, 204]
         assert [x["value"] for x in (await ask("GET", "siblings/k"))["siblings"]] == ["unseen", "new"]
     await gateway.stop()

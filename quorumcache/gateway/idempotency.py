@@ -1,0 +1,90 @@
+"""Lets an HTTP write with the header Idempotency-Key take effect at most once, within one gateway process."""
+
+from __future__ import annotations
+
+import time
+from collections import OrderedDict
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from hashlib import blake2b
+from typing import Final, Literal
+
+from aiohttp import web
+
+from quorumcache.errors import Misuse, OutcomeUnknown, PermissionDenied, Unavailable
+from quorumcache.gateway.requests import Refused
+
+#: The gateway remembers so many requests. It forgets the oldest one for the next, but not before `RECEIPT_S_MIN`.
+RECEIPTS_MAX: Final = 250_000
+RECEIPT_S_MIN: Final = 60.0
+
+
+@dataclass(slots=True)
+class _Receipt:
+    request: bytes
+    began_s: float
+    state: Literal["running", "written", "unknown"] = "running"
+
+
+class Receipts:
+    """The writes that may have taken effect, by the hashes of their idempotency keys."""
+
+    def __init__(self) -> None:
+        self._receipts: OrderedDict[bytes, _Receipt] = OrderedDict()
+
+    async def once(
+        self, request: web.Request, body: bytes, write: Callable[[], Awaitable[object]], *, adds: bool
+    ) -> None:
+        """Run `write`, unless an earlier request with the same key has done that. Raises Refused.
+
+        `adds`: a repetition would count twice, so a write with an unknown outcome is never repeated.
+        """
+        if (keys := request.headers.getall("Idempotency-Key", None)) is None:
+            await write()
+            return
+        if len(keys) > 1 or not (key := keys[0].strip('"')):
+            raise Misuse("Idempotency-Key is empty or occurs twice: give one unique value, such as a UUID")
+        name, asked = _hash_of(key), _hash_of(f"{request.method} {request.raw_path}\n", body)
+        if (earlier := self._receipts.get(name)) is None:
+            self._make_room()
+        elif not _needs_repeat(earlier, asked, adds):
+            return
+        receipt = self._receipts[name] = _Receipt(asked, time.monotonic())
+        self._receipts.move_to_end(name)
+        try:
+            await write()
+        except (Misuse, PermissionDenied, Unavailable):
+            del self._receipts[name]  # Nothing was written, so the caller may try again.
+            raise
+        except BaseException:
+            receipt.state = "unknown"
+            raise
+        receipt.state = "written"
+
+    def _make_room(self) -> None:
+        if len(self._receipts) < RECEIPTS_MAX:
+            return
+        oldest = next(iter(self._receipts.values()))
+        if oldest.state == "running" or time.monotonic() < oldest.began_s + RECEIPT_S_MIN:
+            raise Refused(503, "busy", f"the gateway has {RECEIPTS_MAX} recent idempotency keys: try again")
+        self._receipts.popitem(last=False)
+
+
+def _needs_repeat(earlier: _Receipt, asked: bytes, adds: bool) -> bool:
+    """Return whether a request with a known key has to be run again. Raises Refused and OutcomeUnknown."""
+    if earlier.request != asked:
+        raise Refused(422, "key_reused", "another request has used this Idempotency-Key: give each write its own")
+    if earlier.state == "running":
+        raise Refused(409, "in_progress", "the first request with this Idempotency-Key still runs: try again")
+    if earlier.state == "unknown" and adds:
+        raise OutcomeUnknown(
+            "the first request with this Idempotency-Key may take effect or not, so it was not repeated. "
+            "Use another key only if counting twice does no harm"
+        )
+    return earlier.state == "unknown"
+
+
+def _hash_of(text: str, body: bytes = b"") -> bytes:
+    digest = blake2b(text.encode("utf-8", "surrogateescape"), digest_size=16)
+    digest.update(body)
+    return digest.digest()
