@@ -67,7 +67,7 @@ class Window:
         #: Later steps of calls that have begun. They go before the line.
         self._begun: deque[Waiter] = deque()
         self._turn_count = 0
-        self._rest_s = 0.0
+        self._rest_s, self._slow_since_s = 0.0, math.inf
         self._rest: asyncio.TimerHandle | None = None
         self._large_count, self._large_count_max = 0, LARGE_CALLS_MIN
         self._wary_count = 0
@@ -111,8 +111,8 @@ class Window:
             self._resize(max(COUNT_MIN, round(used * factor) + COUNT_SPARE))
         else:
             self._resize(max(min(2 * self.size, COUNT_IDLE), 4 * used))
-        is_smallest = self.size == COUNT_MIN
-        self._rest_s = min(REST_FACTOR * (lasting_s - REST_DELAY_S), REST_S_MAX) if is_smallest else 0.0
+        must_rest = self._has_lasted(delay_s) and self.size == COUNT_MIN
+        self._rest_s = min(REST_FACTOR * (lasting_s - REST_DELAY_S), REST_S_MAX) if must_rest else 0.0
         self.leave(0)
         self._wary_count = LARGE_STEPS if self.is_busy else max(0, self._wary_count - 1)
         if self._large_line.waiters:
@@ -120,9 +120,18 @@ class Window:
             self._large_count_max = LARGE_CALLS_MIN + (self._large_count if has_room else 0)
             self._leave_large(0)
 
+    def _has_lasted(self, delay_s: float) -> bool:
+        """Return whether a long delay began after another had ended. One pause delays many requests together."""
+        if delay_s <= REST_DELAY_S:
+            self._slow_since_s = math.inf
+            return False
+        now_s = asyncio.get_running_loop().time()
+        self._slow_since_s = min(self._slow_since_s, now_s)
+        return now_s - delay_s >= self._slow_since_s
+
     def reset(self) -> None:
         """Forget the last measurement, because it is old."""
-        self.delay_s = self._rest_s = 0.0
+        self.delay_s, self._rest_s, self._slow_since_s = 0.0, 0.0, math.inf
         self._large_count_max, self._wary_count = LARGE_CALLS_MIN, 0
         self._resize(COUNT_IDLE)
 

@@ -165,9 +165,10 @@ async def test_a_client_in_a_crowd_reports_its_refusals_but_seldom(
 
 async def test_only_a_lasting_long_delay_makes_a_client_rest() -> None:
     window = Window()
-    for _ in range(2):
+    for passed_s in (0, 0, 0, 1.1):  # One pause of the network has delayed the first three answers.
         assert window.take()
-        window.fit(60.0, 1)
+        await asyncio.sleep(passed_s)
+        window.fit(1.0, 1)
         window.end([("token", None)])
     assert not window.take()
     await asyncio.wait_for(window.wait(), REST_S_MAX + 0.1)

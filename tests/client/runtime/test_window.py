@@ -86,7 +86,7 @@ async def test_nobody_waits_for_a_client_that_is_closed() -> None:
 
 
 @pytest.mark.parametrize("clients", [1, 8, 64])
-def test_windows_settle_at_equal_sizes_near_the_goal(clients: int, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_windows_settle_at_equal_sizes_near_the_goal(clients: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(window, "COUNT_MAX", 1024)
     windows, delay_s = [Window() for _ in range(clients)], 0.0
     windows[0].fit(60.0, 1)
