@@ -33,7 +33,7 @@ from sim.checkers.primary_freshness import PrimaryFreshness
 from sim.checkers.primary_integrity import PrimaryIntegrity
 from sim.checkers.primary_liveness import PrimaryLiveness
 from sim.checkers.provable_entries import ProvableEntries
-from sim.checkers.reported_by_nodes import LastEpoch, Listings, Progress
+from sim.checkers.reported_by_nodes import Invariants, LastEpoch, Listings, Progress
 from sim.checkers.revocation import Revocation
 from sim.checkers.rolling_restart import Lasting, LastingKeys
 from sim.checkers.serializability import Serializability
@@ -80,6 +80,7 @@ ALL: Final[tuple[type[Checker], ...]] = (
     Listings,
     LastEpoch,
     Progress,
+    Invariants,
     *OF_LOADS,
 )
 #: The checkers for runs with more than f Byzantine nodes.

@@ -29,3 +29,9 @@ class Progress(Checker):
     """Time advances: the simulation never stays at one instant for ever."""
 
     name = "progress"
+
+
+class Invariants(Checker):
+    """After each event, a correct node keeps the rules of quorumcache/core/node/invariants.py."""
+
+    name = "invariants"

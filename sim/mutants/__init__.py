@@ -33,6 +33,7 @@ from sim.mutants import (
 )
 from sim.mutants.base import Mutant, Patches
 from sim.settings import BadSetting
+from sim.world.self_check import SelfCheck
 
 MUTANTS: Final[dict[str, Mutant]] = {
     **nodes.catalogue.mutants,
@@ -74,6 +75,7 @@ def applied(name: str | None) -> Iterator[None]:
         raise BadSetting(f"there is no mutant {name[:80]!r}; choose from {', '.join(MUTANTS | SEARCHED)}")
     patches = Patches()
     try:
+        patches.set(SelfCheck, "is_on", False)
         mutant.patch(patches)
         yield
     finally:

@@ -22,7 +22,6 @@ from quorumcache.core.node.membership import Moved
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.state import NodeLimits
 from quorumcache.core.node.store.journal import Journal
-from quorumcache.core.node.stored_state import write_changes
 from quorumcache.core.node.upkeep.anti_entropy import AntiEntropy
 from quorumcache.net.pings import Pings
 from quorumcache.node.job_tasks import JobTasks
@@ -36,6 +35,7 @@ from sim.product.plan import OP_TIME_US, step_of
 from sim.product.process import Process
 from sim.world.disk import Disk, StateOnDisk
 from sim.world.key_record import SealMemory
+from sim.world.self_check import SelfCheck
 
 #: Twice as long as in a real node, because most of a run is idle time.
 _NODE_TICK_S: Final = 0.1
@@ -57,6 +57,7 @@ class Machine:
         self.limits = limits
         self.state = StateOnDisk(None)
         self.record = SealMemory(lambda before: None, lambda before, step: None)
+        self.self_check = SelfCheck()
         self.is_unused = True
         self.was_wiped = False
         #: Whether a lack of room ever let the node forget exact entries without catching up.
@@ -189,7 +190,8 @@ class NodeProgram:
         if node.slots.instances is not None:
             self.machine.was_full |= node.slots.instances.is_short_of_room(self._clock_us())
             self.machine.was_full |= any(x.full_until_us or x.nearly_full_until_us for x in node.slots.memory.pools)
-        write_changes(self.machine.state, node)
+        if broken := self.machine.self_check.store(self.machine.state, node):
+            raise AssertionError(broken)
         if lifecycle.events:
             events, lifecycle.events = lifecycle.events, []
             for event in events:

@@ -22,6 +22,7 @@ from sim.product.report import Report, Result
 from sim.product.stage import HEALING_S_MAX, Stage
 from sim.product.workloads import WITH_REAL_LIMITS, WORKLOADS
 from sim.world.clock import START_US, World
+from sim.world.self_check import SelfCheck
 
 #: A run that needs more virtual time or more events than this is stuck.
 _RUN_US_MAX: Final = 600_000_000
@@ -53,6 +54,7 @@ def run_seed(
         for name, value in (("handlers", [_Log(stage.report)]), ("propagate", False)):
             patches.set(logger, name, value)
         if mutant:
+            patches.set(SelfCheck, "is_on", False)
             PRODUCT_MUTANTS[mutant].patch(patches)
         try:
             _play(stage, result.workload)

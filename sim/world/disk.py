@@ -93,6 +93,8 @@ class Disk:
     def load(self, slots: Slots) -> None:
         """Put the stored state into new slots."""
         slots.floors.horizon_stored(self._horizon_us)
+        for held in filter(None, self.entries.values()):
+            held.batch.held_count = 0  # A real start makes new batches.
         for slot in sorted(self.entries):
             slots.put_back(slot, self.entries[slot])
         open_ = [

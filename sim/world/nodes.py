@@ -39,6 +39,7 @@ from sim.world.job_timers import JobTimers
 from sim.world.key_record import SealMemory
 from sim.world.record import Op, Record
 from sim.world.request_batches import Frame, Frames
+from sim.world.self_check import SelfCheck
 from sim.world.split_requests import asked_in, stored_by, told_in
 from sim.world.stored_keys import StoredKeys
 
@@ -172,6 +173,7 @@ class NodeProcess:
         self._joining_at_crash: Joining = ()
         self._shown_state = "active"
         self.stored_keys = StoredKeys()
+        self._self_check = SelfCheck()
         self._had_reaped = False
         self._reaps_early = "repair" not in features  # Without anti-entropy, the node would never reap.
         network.attach(number, self.receive)
@@ -450,7 +452,10 @@ class NodeProcess:
         """Write all changes to disk. Call this before a reply or request tells anybody about them."""
         if not self.node.slots.frozen and not self._is_stuck:
             self.stored_keys.note(self.node.slots)
-            write_changes(self.state, self.node)
+            if self.is_byzantine:
+                write_changes(self.state, self.node)
+            elif broken := self._self_check.store(self.state, self.node):
+                self.observer.fail("invariants", broken)
         if self._held and self._held.has_news(self.node.slots.feed):
             self.world.at(self.world.now_us, self._answer_watches)
 

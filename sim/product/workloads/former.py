@@ -61,6 +61,7 @@ class _Forger:
     async def attack(self) -> None:
         """Forge each key at the liar, and offer the forgeries to all nodes."""
         node, now_us = self._cluster.nodes[self.liar].node, self._cluster.stage.world.now_us
+        self._cluster.nodes[self.liar].machine.self_check.is_on = False
         # Any present writer may ask nodes to finish a lock.
         helper, digest = FastKey("app"), node.configuration.digest
         async with open_sessions(node.configuration, helper, timeout_s=0.2) as sessions:

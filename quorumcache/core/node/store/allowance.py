@@ -60,6 +60,10 @@ class Allowances:
         """Return whether any writer has limits."""
         return bool(self._used)
 
+    def uses(self) -> dict[bytes, list[int]]:
+        """Return for each writer the bytes, keys and fields of its entries, and then those of its promises."""
+        return {writer: used.held + used.open for writer, used in self._used.items()}
+
     # --- called by `Slots` ---
 
     def entered(self, slot: bytes, raw: bytes, sign: int) -> None:

@@ -46,6 +46,10 @@ class Graveyard:
         if is_counted:
             self._counts, self._paced_us = old._counts, old._paced_us
 
+    def planned(self) -> set[bytes]:
+        """Return the slots that `take_waiting` or `due` will still name."""
+        return {slot for _, slots in self._due for slot in slots}.union(self.waiting)
+
     def take_waiting(self, count_max: int) -> dict[bytes, Held]:
         """Return at most `count_max` tombstones that wait for a grave, by slot."""
         current, journal = self._slots.current, self._slots.journal

@@ -252,7 +252,9 @@ class Instances:
     def remove_locked(self, slots: Collection[bytes]) -> None:
         """Remove the instances of `slots`, which have locks. No writer may have limits."""
         self._note_all(slots)
-        self._slots.memory.charge_promises(BALLOTS, -sum([_cost(slot, self._table.pop(slot)) for slot in slots]))
+        self._slots.memory.charge_promises(
+            BALLOTS, -sum([instance_cost(slot, self._table.pop(slot)) for slot in slots])
+        )
 
     def _note_all(self, slots: Iterable[bytes]) -> None:
         if (journal := self._slots.journal) is not None:
@@ -290,7 +292,7 @@ class Instances:
     def put_back(self, slot: bytes, instance: Instance | None) -> None:
         """Set or remove the slot's instance without a note in the journal."""
         before = self._table.pop(slot, None)
-        if change := _cost(slot, instance) - _cost(slot, before):
+        if change := instance_cost(slot, instance) - instance_cost(slot, before):
             self._slots.memory.charge_promises(BALLOTS, change)
         if instance is not None and instance.lapsed_us:
             self._lapsed[slot] = None
@@ -472,7 +474,8 @@ def _lock_cost(locked: Locked) -> int:
     return _LOCK_BYTES + len(locked.header) + len(locked.salted) + len(locked.votes) * _VOTE_BYTES
 
 
-def _cost(slot: bytes, instance: Instance | None) -> int:
+def instance_cost(slot: bytes, instance: Instance | None) -> int:
+    """Return the memory that `instance` takes in `slot`."""
     if instance is None:
         return 0
     cost = _INSTANCE_BYTES + 2 * len(slot)

@@ -757,6 +757,11 @@ class Slots(Promises):
             self._reap_max = len(self._reap) * 3 // 2 + _REAP_SLACK
         heapq.heappush(self._reap, (ends_us + self.age_us, slot, stamp))
 
+    def planned_to_reap(self) -> set[bytes]:
+        """Return the slots whose current entries `reap` will look at."""
+        planned = [slot for _, slot, stamp in self._reap if self._is_current(slot, stamp)]
+        return self.graveyard.planned().union(planned, *(pool.overdue for pool in self.memory.pools))
+
     def catch_up(self, shard: Shard, time_us: int) -> None:
         """Note that the node has all complete writes of `shard` up to `time_us`. It may reap up to that time."""
         if time_us > shard.caught_up_us:
