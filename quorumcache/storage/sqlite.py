@@ -58,6 +58,7 @@ DISTRUST_S: Final = 3600.0
 _OTHER_CONFIGURATION: Final = "other-configuration"
 #: SQLite opens a file read-only if this byte of its header is above 2 (https://www.sqlite.org/fileformat2.html).
 _WRITE_VERSION_AT: Final = 18
+_LOCK_WAIT_MS: Final = 5000
 _CACHE_KIB: Final = 4 << 10
 _EMPTY_START_FILE: Final = "empty-start.json"
 _EMPTY_START_BYTES_MAX: Final = 4096
@@ -104,6 +105,8 @@ class SqliteStorage:
         self._mover: ThreadPoolExecutor | None = None
         self._moving: Future[None] | None = None
         self._moved_bytes = 0
+        #: Whether a reader in another program kept the last attempt from emptying the log.
+        self._is_log_held = False
         self._totals = rows.Totals()
         self._prepares: dict[int, rows.Prepare] = {}
         self._departed = DepartedEntries()
@@ -233,7 +236,7 @@ class SqliteStorage:
     def _connect(self, directory: Directory) -> sqlite3.Connection:
         # Only the owner may read the file. SQLite gives the log and its index the same mode.
         self._file = os.open(directory.database, os.O_RDWR | os.O_CREAT, 0o600)
-        database = connect(directory.database, cached_statements=64, timeout=5.0)
+        database = connect(directory.database, cached_statements=64, timeout=_LOCK_WAIT_MS / 1000)
         self._database = database
         database.execute(f"PRAGMA page_size = {_PAGE_BYTES}")
         database.execute("PRAGMA journal_mode = WAL").fetchall()
@@ -389,6 +392,8 @@ class SqliteStorage:
         room = room_of(database, directory.database)
         if room.log_bytes > max(0, room.spare_bytes - 2 * log_bytes):
             self._empty_log(database)
+            if adds and self._is_log_held:
+                raise OSError("another program reads the database, and the log has no room to grow")
         if adds and size_bytes > room.entries_bytes:
             self._empty_log(database)
             directory.make_room(size_bytes)
@@ -590,7 +595,18 @@ class SqliteStorage:
     def _empty_log(self, database: sqlite3.Connection) -> None:
         if self._moving is not None:
             wait([self._moving])
-        self._move_log(lambda: database.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall())
+        self._move_log(lambda: self._truncate_log(database))
+
+    def _truncate_log(self, database: sqlite3.Connection) -> None:
+        # SQLite would wait for the readers of other programs, and the whole node with it.
+        database.execute("PRAGMA busy_timeout = 0").fetchall()
+        try:
+            (is_busy, _, _), *_ = database.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
+        finally:
+            database.execute(f"PRAGMA busy_timeout = {_LOCK_WAIT_MS}").fetchall()
+        if is_busy and not self._is_log_held:
+            _log.warning("%s: another program reads the database. Its log grows until that program ends", self._path)
+        self._is_log_held = bool(is_busy)
 
     def _move_log(self, move: Callable[[], object]) -> None:
         """Move the log into the database file with `move`, and handle its failure."""
