@@ -5,6 +5,17 @@ set -eu
 umask 077
 [ ! -e admin/founded ] || exit 0
 
+# An interrupted run is done again from its start. That is safe only while no node has used its key.
+for name in n0 n1 n2 n3; do
+    if [ -e "$name/data" ]; then
+        echo "$name has data, but the volume admin has no cluster. Restore that volume, or delete all volumes." >&2
+        exit 2
+    fi
+done
+for name in admin gateway n0 n1 n2 n3; do
+    rm -rf "$name/keys" "$name/cluster.toml"
+done
+
 quorumcache init admin --cluster-id example --addresses "$1"
 for name in n0 n1 n2 n3; do
     mkdir "$name/keys"
@@ -20,4 +31,6 @@ openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 365 -
     -addext subjectAltName=DNS:gateway,DNS:localhost,IP:127.0.0.1 -keyout gateway/tls.key -out gateway/tls.crt
 
 chown -R "$2" admin gateway n0 n1 n2 n3
+sync -f admin gateway n0 n1 n2 n3
 touch admin/founded
+sync admin

@@ -70,6 +70,25 @@ def test_a_node_under_systemd_waits_for_the_clock(tmp_path: Path) -> None:
     assert subprocess.check_output(command, env=environment, text=True) == "waiting until NTP has set the clock\n"
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="the script runs in the image")
+def test_an_interrupted_founding_is_done_again_but_never_replaces_used_keys(tmp_path: Path) -> None:
+    def found(openssl: str) -> int:
+        command = ["sh", DEPLOY / "found.sh", "n0:1,n1:1,n2:1,n3:1", str(os.getuid())]
+        return subprocess.call(command, cwd=tmp_path, env=os.environ | _fake(tmp_path, "openssl", openssl))
+
+    volumes = [tmp_path / name for name in ("admin", "gateway", "n0", "n1", "n2", "n3")]
+    for volume in volumes:
+        volume.mkdir()
+    _fake(tmp_path, "quorumcache", f'{shlex.quote(sys.executable)} -m quorumcache.cli "$@"')
+    assert (found("exit 9"), found("")) == (9, 0)
+    founded = (tmp_path / "admin/cluster.toml").read_text()
+    (tmp_path / "n2/data").mkdir()
+    assert found("") == 0
+    (tmp_path / "admin/founded").unlink()
+    assert found("") == 2
+    assert {(volume / "cluster.toml").read_text() for volume in volumes} == {founded}
+
+
 @pytest.mark.parametrize(("is_allowed", "code"), [(True, 0), (False, 3)])
 def test_an_update_of_kubernetes_stops_pods_only_by_eviction(tmp_path: Path, is_allowed: bool, code: int) -> None:
     """Only an eviction respects the disruption budget. A rolling update would stop a second node."""
