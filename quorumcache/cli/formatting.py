@@ -1,8 +1,10 @@
-"""Formats bytes, times and numbers for people."""
+"""Formats bytes, times, numbers and commands for people."""
 
 from __future__ import annotations
 
 import datetime
+import shlex
+from pathlib import Path
 
 
 def as_text(data: bytes, bytes_max: int = 1024) -> str:
@@ -46,3 +48,9 @@ def latency_text(seconds: float) -> str:
 def count_text(count: float) -> str:
     """Return a number with commas between the thousands."""
     return f"{count:,.0f}"
+
+
+def node_command(directory: Path, name: str) -> str:
+    """Return the command that starts a node from the cluster's `directory`, with the storage of the systemd unit."""
+    storage = ["--storage", "sqlite", "--data-dir", str(directory / f"data-{name}")]
+    return shlex.join(["quorumcache", "node", "--cluster", str(directory), "--name", name, *storage])

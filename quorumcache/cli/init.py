@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
+from quorumcache.cli.formatting import node_command
 from quorumcache.cli.options import each_once, names_in
 from quorumcache.cli.output import console_of, escape
 from quorumcache.core.config.rules import TYPES
@@ -327,9 +328,7 @@ def init(
         console.print(f"Anybody who reaches the nodes may read {', '.join(public)}. To limit that: admin set-readers")
     first, cluster = configuration.nodes[0], escape(shlex.quote(str(directory)))
     console.print("\nNext, start each node on its machine, and try it:")
-    console.print(
-        f"  quorumcache node --cluster {cluster} --name {first.name}    [dim]# listens on {escape(first.address)}[/dim]"
-    )
+    console.print(f"  {escape(node_command(directory, first.name))}    [dim]# listens on {escape(first.address)}[/dim]")
     # Suggest the key of a writer who may write to the first namespace. With several keys, the command needs --key.
     able = [name for name in founded.writers if name in spaces[0].writers] or list(founded.writers)
     key = escape(shlex.quote(f"{directory}/keys/writer-{able[0]}.key"))

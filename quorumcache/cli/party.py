@@ -9,6 +9,7 @@ from typing import Annotated
 import typer
 
 from quorumcache.cli.admin.plan import show_configuration
+from quorumcache.cli.formatting import node_command
 from quorumcache.cli.options import ClusterOption
 from quorumcache.cli.output import say
 from quorumcache.core.config import SignedConfiguration, warnings_of
@@ -129,7 +130,7 @@ def sign(
     SealRecord(record_beside(node_key_path(directory, own.name)), own.node).agree(first)
     signature = key.sign(SignedConfiguration(first).signed_message)
     write_draft(out := directory / f"{own.name}.signed", SignedConfiguration(first, ((key.public, signature),)))
-    start = shlex.join(["quorumcache", "node", "--cluster", str(directory), "--name", own.name])
+    start = node_command(directory, own.name)
     say(f"Next, hand over {out}. Put the cluster.toml that comes back beside it, and run: {start}")
 
 

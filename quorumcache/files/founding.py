@@ -6,6 +6,7 @@ only here.
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -23,6 +24,7 @@ from quorumcache.core.config import (
 )
 from quorumcache.core.config.amend import in_teams
 from quorumcache.core.config.files import TEXT_CHARS_MAX, parse_toml, to_toml
+from quorumcache.core.config.mail import out_of_mail
 from quorumcache.core.config.rules import (
     ADMINS_MAX,
     F_MAX,
@@ -297,4 +299,7 @@ def read_configuration(file: Path) -> SignedConfiguration:
     try:
         return parse_toml(text)
     except ConfigurationError as problem:
+        if len(text) <= TEXT_CHARS_MAX and (restored := out_of_mail(text)):
+            with contextlib.suppress(ConfigurationError):  # The first error has the file's own line numbers.
+                return parse_toml(restored)
         raise ConfigurationError(f"{file}: {problem}{lookalike_hint(text)}") from None

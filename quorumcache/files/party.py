@@ -5,11 +5,12 @@ All three keys sign that file. So an edit is noticed, and nobody can claim the k
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 from typing import Final
 
 from quorumcache.core.config.parties import Party
-from quorumcache.core.config.rules import check_address, check_name
+from quorumcache.core.config.rules import check_address, check_name, check_reachable
 from quorumcache.errors import ConfigurationError
 from quorumcache.files.disk import replace_file
 from quorumcache.files.founding import KEYS_DIRECTORY, admin_key_path, node_key_path, writer_key_path
@@ -22,6 +23,13 @@ _PARTY_FORMAT: Final = "quorumcache party 1"
 _KEY_PATHS: Final = {"node": node_key_path, "admin": admin_key_path, "writer": writer_key_path}
 _PARTY_FIELDS: Final = ["name", "address", *_KEY_PATHS, *(f"{role} signature" for role in _KEY_PATHS)]
 _PARTY_CHARS_MAX: Final = 1 << 14
+#: The characters that mail programs add when they wrap or quote lines. No value has any.
+_LAYOUT: Final = re.compile(r"[\s>]+")
+_VALUES: Final = re.compile(
+    "name:([^:]+)address:(.{1,300}?)"
+    + "".join(f"{role}:([0-9a-f]{{{2 * PUBLIC_BYTES}}})" for role in _KEY_PATHS)
+    + "".join(f"{role}signature:([0-9a-fA-F]{{{2 * SIGNATURE_BYTES}}})" for role in _KEY_PATHS)
+)
 
 
 def create_party(directory: Path, name: str, address: str) -> Path:
@@ -30,6 +38,7 @@ def create_party(directory: Path, name: str, address: str) -> Path:
     A second call keeps the keys, and may correct the address. Raises ConfigurationError and KeyFileError.
     """
     _check_place(name, address)
+    check_reachable(name, address)
     if (other := _name_in(directory)) not in (None, name):
         raise ConfigurationError(f"{directory}: has the keys of {other}. Each party needs a directory of its own")
     file = directory / f"{name}.party"
@@ -46,22 +55,25 @@ def create_party(directory: Path, name: str, address: str) -> Path:
 
 
 def read_party(file: Path) -> Party:
-    """Return the party in a public file. Raises ConfigurationError, which names the file."""
+    """Return the party in a public file, or in the text of a mail. Raises ConfigurationError, which names the file."""
     try:
-        lines = [" ".join(line.split()) for line in read_text(file, _PARTY_CHARS_MAX).splitlines() if line.strip()]
+        text = _LAYOUT.sub("", read_text(file, _PARTY_CHARS_MAX))
     except OSError as problem:
         raise ConfigurationError(f"{file}: cannot be read: {problem.strerror}.") from None
     except NotText as problem:
         raise ConfigurationError(f"{file}: is not a party's file: {problem}") from None
-    if lines[:1] != [_PARTY_FORMAT]:
-        is_secret = any(line.startswith("secret:") for line in lines)
+    _, *copies = text.split(_LAYOUT.sub("", _PARTY_FORMAT))
+    if not copies:
+        is_secret = "secret:" in text
         what = "is a secret key, which must never leave its machine" if is_secret else "is not a party's file"
         raise ConfigurationError(f"{file}: {what}. Use the file NAME.party that quorumcache party new writes")
-    pairs = [line.partition(":") for line in lines[1:]]
-    values = [value.strip() for _, _, value in pairs]
-    if [field.strip() for field, _, _ in pairs] != _PARTY_FIELDS or not _is_signed(values):
+    if len(copies) > 1:
+        raise ConfigurationError(f"{file}: has the text of {len(copies)} party files. Save each one by itself")
+    found = _VALUES.match(copies[0])
+    if found is None or not _is_signed(values := list(found.groups())):
         raise ConfigurationError(
-            f"{file}: was edited or damaged, so its signatures do not fit. Its party has to run quorumcache party new"
+            f"{file}: was edited or damaged, so its signatures do not fit. Ask its party to send it as an attachment. "
+            "Only quorumcache party new can change the address"
         )
     try:
         _check_place(values[0], values[1])
@@ -106,9 +118,5 @@ def _signed_string(values: list[str]) -> bytes:
 
 
 def _is_signed(values: list[str]) -> bool:
-    try:
-        pairs = [(bytes.fromhex(key), bytes.fromhex(sig)) for key, sig in zip(values[2:5], values[5:], strict=True)]
-    except ValueError:
-        return False
-    sizes, message = (PUBLIC_BYTES, SIGNATURE_BYTES), _signed_string(values)
-    return all((len(key), len(sig)) == sizes and verify(key, message, sig) for key, sig in pairs)
+    pairs = zip(values[2:5], values[5:], strict=True)
+    return all(verify(bytes.fromhex(key), _signed_string(values), bytes.fromhex(sig)) for key, sig in pairs)

@@ -341,7 +341,8 @@ class Link:
     def _note(self, fault: Exception, problem: str) -> None:
         """Keep the reason why there is no session. Log `fault` unless a network or a node can cause it."""
         self.problem = problem
-        if not isinstance(fault, aiohttp.ClientError | OSError | Unreadable | _NoSession):
+        # Resolvers raise UnicodeError for a malformed name.
+        if not isinstance(fault, aiohttp.ClientError | OSError | UnicodeError | Unreadable | _NoSession):
             _log.error(
                 "the session with %s failed because of a bug, and is opened again", self.node.name, exc_info=fault
             )

@@ -5,6 +5,7 @@ import shlex
 import shutil
 import subprocess
 import sys
+import textwrap
 from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path
@@ -146,3 +147,59 @@ def test_no_f_parties_can_make_split_or_block_a_change(count: int) -> None:
     if count == first.n:
         with pytest.raises(ConfigurationError, match="--replace p1"):
             parties.remove_party(first, "p1")
+
+
+def test_the_printed_command_the_manual_and_the_unit_use_the_same_storage(
+    draft: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir("alice")
+    command = sign(".", ".." / draft)[1].rpartition("run: ")[2]
+    assert command in PAGE.read_text()
+    unit = (PAGE.parents[2] / "deploy/systemd/quorumcache-node@.service").read_text()
+    assert f"{command.strip()} " in unit.replace("%i", "alice").replace(" --durability power", "")
+
+
+@pytest.mark.parametrize("host", ["0.0.0.0", "[::]", "10.0.0.256", "10.1", "[1:::2]", "224.0.0.1", "a..b", "x" * 64])
+def test_an_unreachable_address_is_refused_but_loads_if_it_was_signed(draft: Path, host: str) -> None:
+    assert "cannot reach erin" in refusal("party", "new", "erin", "--address", f"{host}:1")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("quorumcache.files.party.check_reachable", lambda *_: None)
+        create_party(Path("dave"), "dave", f"{host}:4")
+    assert "cannot reach dave" in refusal("party", "assemble", *FILES)
+    edit(draft, "dave.invalid", host)
+    assert all("Warning: others cannot reach dave" in sign(name, draft)[1] for name in NAMES)
+    assert run("party", "finish", *COPIES)[0] == 0
+
+
+@pytest.mark.parametrize("host", ["10.0.0.255", "[fe80::1%2]", "n_0", "1.example.org."])
+def test_an_unusual_address_is_accepted(tmp_path: Path, host: str) -> None:
+    assert read_party(create_party(tmp_path, "erin", f"{host}:1")).address == f"{host}:1"
+
+
+def mail(file: str | Path, columns: int = 76, quote: str = "", *, cuts_words: bool = False) -> None:
+    lines = [textwrap.fill(x, columns, break_long_words=cuts_words) for x in Path(file).read_text().splitlines()]
+    body = "".join(f"{quote}{line} \r\n" for line in "\n".join(lines).splitlines())
+    Path(file).write_bytes(f"Hi all,\n\nhere it is:\n{body}\n-- \nZoë\nhttps://a.invalid/?b=c\n".encode())
+
+
+@pytest.mark.parametrize(("columns", "quote", "cuts_words"), [(76, "", False), (72, "> > ", False), (60, "  ", True)])
+def test_all_files_survive_the_text_of_a_mail(draft: Path, columns: int, quote: str, cuts_words: bool) -> None:
+    assert not any(sign(name, draft)[0] for name in NAMES)
+    assert run("party", "finish", *COPIES)[0] == 0
+    for file in map(Path, (FILES[0], draft, COPIES[0], "cluster.toml")):
+        read = read_party if file.suffix == ".party" else read_draft
+        before = read(file)
+        mail(file, columns, quote, cuts_words=cuts_words)
+        assert read(file) == before
+
+
+@pytest.mark.parametrize("end", ["ttl_s_max 60", "\nttl_s_max: 60", "\nttl_s_max = 6 0", "\nBye\n[[rights]]", "{all}"])
+def test_a_faulty_setting_is_not_dropped_as_a_greeting(draft: Path, end: str) -> None:
+    draft.write_text(draft.read_text() + end.format(all=draft.read_text()))
+    mail(draft)
+    assert "not valid TOML" in refusal("party", "sign", draft, "-c", "alice")
+
+
+def test_a_mail_with_two_parties_is_refused(draft: Path) -> None:
+    Path("both").write_text(Path(FILES[0]).read_text() + Path(FILES[1]).read_text())
+    assert "2 party files" in refusal("party", "assemble", "both", *FILES[1:])

@@ -103,13 +103,13 @@ def parse_toml(text: str) -> SignedConfiguration:
     return SignedConfiguration(from_document(document), tuple(signatures))
 
 
-_HEADER = """\
+HEADER = """\
 # A quorumcache cluster configuration. The signatures at the end cover every value in this file (not the
 # comments): after a change it has to be signed again, and a running cluster moves to it as a new epoch.
 # Times ending in _us are microseconds; keys are ed25519 public keys in hex. Nothing in this file is secret.
 """
 
-_COMMENTS = {
+COMMENTS = {
     "previous": "digest of the configuration that this one follows",
     "f": "faulty nodes that each group of 3f+1 withstands",
     "shards": "keys hash to this many shards, each served by one group",
@@ -127,13 +127,13 @@ _COMMENTS = {
 
 def to_toml(signed: SignedConfiguration) -> str:
     """Return the text of a configuration file. This is the inverse of `parse_toml`."""
-    lines = [_HEADER]
+    lines = [HEADER]
     tables: list[tuple[str, dict[str, object]]] = []
     for name, value in to_document(signed.configuration).items():
         if isinstance(value, list) and name != "admins":
             tables += [(name, item) for item in value]
         elif value is not None:
-            comment = f"  # {_COMMENTS[name]}" if name in _COMMENTS else ""
+            comment = f"  # {COMMENTS[name]}" if name in COMMENTS else ""
             lines.append(f"{name} = {_toml(value)}{comment}")
     for key, signature in signed.signatures:
         tables.append(("signatures", {"admin": key.hex(), "signature": signature.hex()}))

@@ -9,7 +9,7 @@ from zlib import crc32
 from quorumcache.core.config import rules
 from quorumcache.core.config.parts import ANYONE, LIMIT_NAMES, NamespaceInfo, NodeInfo, RightInfo, WriterInfo
 from quorumcache.core.config.rights import WRITE, Rights
-from quorumcache.core.config.rules import ADMINS_MAX, DIGEST_BYTES, US, fault
+from quorumcache.core.config.rules import ADMINS_MAX, DIGEST_BYTES, US, fault, why_unreachable
 from quorumcache.core.model import Verify
 from quorumcache.core.placement import groups_for
 
@@ -380,7 +380,11 @@ def canonical(config: Configuration) -> bytes:
 
 def warnings_of(config: Configuration) -> list[str]:
     """Return what is allowed but risky, for everybody who starts a node or a client with this configuration."""
-    found = []
+    found = [
+        f"others cannot reach {node.name} at {node.address}: {why}."
+        for node in config.nodes
+        if (why := why_unreachable(node.address))
+    ]
     remote = [node.name for node in config.nodes if not is_loopback(node.address.rpartition(":")[0])]
     if not config.tls and remote:
         found.append(

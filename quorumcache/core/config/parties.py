@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 from quorumcache.core.config import amend
 from quorumcache.core.config.model import Configuration
 from quorumcache.core.config.parts import ANYONE, EVERY_WRITER, NamespaceInfo, NodeInfo, WriterInfo
-from quorumcache.core.config.rules import fault
+from quorumcache.core.config.rules import check_reachable, fault
 from quorumcache.core.config.succession import check_distinct
 
 
@@ -33,6 +33,8 @@ def first_configuration(
     n = 3 * f + 1
     if len(parties) < n:
         raise fault("parties", f"{len(parties)} are too few; f = {f} takes at least {n}")
+    for party in parties:
+        check_reachable(party.name, party.address)
     parties = sorted(parties, key=lambda party: party.name)
     nodes = tuple(NodeInfo(index, x.name, x.node, x.address) for index, x in enumerate(parties))
     first = Configuration(
@@ -62,6 +64,7 @@ def add_party(config: Configuration, party: Party, *, replacing: str = "") -> Co
     """Return the successor with another party, which may take the place of the party `replacing`."""
     if party.name in {x.name for x in config.nodes} | {x.name for x in config.writers}:
         raise fault("parties", f"the name {party.name} is or was in use; the new party needs another name")
+    check_reachable(party.name, party.address)
     after = amend.add_admin(amend.add_writer(config, party.name, party.writer), party.admin, name=party.name)
     if not replacing:
         return _in_one_epoch(config, amend.add_node(after, party.name, party.node, address=party.address))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Sequence
+from ipaddress import IPv4Address, IPv6Address
 
 from quorumcache.core.config.parts import (
     ANYONE,
@@ -189,6 +190,31 @@ def check_address(field: str, address: str) -> None:
     match = _HOST_AND_PORT.fullmatch(address)
     if address and (match is None or not 1 <= int(match[1]) <= 65_535):
         raise fault(field, f"{address[:80]!r} is not allowed; host:port with a port of 1 to 65535, or empty")
+
+
+def why_unreachable(address: str) -> str:
+    """Return why no other machine can connect to `address`, which `check_address` accepts. Otherwise return "".
+
+    A `Configuration` may have such an address, because signed files have to stay valid.
+    """
+    if not (host := address.rpartition(":")[0]):
+        return ""
+    labels = host.removesuffix(".").split(".")
+    if not host.startswith("[") and not labels[-1].isdigit():
+        return "" if all(1 <= len(x) <= 63 for x in labels) else "each part of a name needs 1 to 63 characters"
+    try:
+        ip = IPv6Address(host[1:-1]) if host.startswith("[") else IPv4Address(host)
+    except ValueError:
+        return "it is not a valid IP address"
+    if ip.is_unspecified:
+        return "it stands for all addresses of a machine, and suits only --listen"
+    return "it stands for many machines" if ip.is_multicast or host == "255.255.255.255" else ""
+
+
+def check_reachable(name: str, address: str) -> None:
+    """Raise ConfigurationError if no other machine can connect to the node `name` at `address`."""
+    if why := why_unreachable(address):
+        raise ConfigurationError(f"others cannot reach {name} at {address}: {why}. Name the address of its machine")
 
 
 def check_bytes(field: str, value: bytes, length: int) -> None:
