@@ -53,6 +53,7 @@ async def _serve(server: Dashboard, watch_stdin: bool) -> None:
 
     from quorumcache.cli.event_loops import end_of_service, words_of
     from quorumcache.cli.exit_codes import CannotListen
+    from quorumcache.cli.service_manager import report_started
 
     end = end_of_service(with_stdin=watch_stdin)
     try:
@@ -62,6 +63,7 @@ async def _serve(server: Dashboard, watch_stdin: bool) -> None:
     say(f"The dashboard is at {server.url}", err=True)
     refreshing = asyncio.create_task(server.run(), name="examining the cluster")
     refreshing.add_done_callback(lambda _: end.set())
+    report_started()
     await end.wait()
     await server.stop()
     if not refreshing.cancel():

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from contextlib import AsyncExitStack, ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, TypeAlias
+from typing import TYPE_CHECKING, Annotated, Any, Literal, TypeAlias
 
 import typer
 
@@ -76,9 +76,10 @@ def gateway(
             show_default=False,
         ),
     ] = None,
-    unix_socket: Annotated[
-        Path | None, typer.Option(help="Listen on this Unix socket. Only you may connect to it.", show_default=False)
-    ] = None,
+    unix_socket: Annotated[Path | None, typer.Option(help="Listen on this Unix socket.", show_default=False)] = None,
+    unix_socket_mode: Annotated[
+        Literal["600", "660"], typer.Option(help="The socket's mode: 600 admits only you, 660 your group too.")
+    ] = "600",
     processes: Annotated[
         int, typer.Option(min=1, max=64, help="The number of processes that share the connections. Each uses one core.")
     ] = 1,
@@ -165,6 +166,9 @@ def gateway(
         )
         if sys.platform == "win32" and (processes > 1 or unix_socket is not None):
             raise Misuse("--processes and --unix-socket do not work on Windows")
+        if unix_socket is None and unix_socket_mode != "600":
+            raise Misuse("--unix-socket-mode needs --unix-socket")
+        socket_mode = int(unix_socket_mode, 8)
         metrics = listen_address("--metrics-listen", metrics_listen)
         if metrics is not None and metrics[1] + processes > 65536:
             raise Misuse(f"--metrics-listen needs one port for each of the {processes} processes: choose a lower port")
@@ -172,12 +176,12 @@ def gateway(
         writer = None if read_only else read_key(key_path(path, key_file))
         connect = {"key": writer, "data_keys": read_data(data_keys), "timeout": timeout, "strict": strict}
         if processes == 1:
-            run_loop(_serve(path, connect, settings, watch_stdin, metrics, log_format, None))
+            run_loop(_serve(path, connect, settings, socket_mode, watch_stdin, metrics, log_format, None))
             return
 
         def serve(worker: Worker) -> None:
             own_metrics = metrics and (metrics[0], metrics[1] + worker.number)
-            run_loop(_serve(path, connect, settings, False, own_metrics, log_format, worker))
+            run_loop(_serve(path, connect, settings, socket_mode, False, own_metrics, log_format, worker))
 
         with ExitStack() as stack:
             with _explained(settings):
@@ -301,6 +305,7 @@ async def _serve(
     cluster: Path,
     connect: dict[str, Any],
     settings: Settings,
+    socket_mode: int,
     watch_stdin: bool,
     metrics: tuple[str, int] | None,
     log_format: str,
@@ -308,6 +313,7 @@ async def _serve(
 ) -> None:
     from quorumcache.cli.event_loops import end_of_service
     from quorumcache.cli.gateway_processes import take_connections
+    from quorumcache.cli.service_manager import report_started
     from quorumcache.client import Client
     from quorumcache.gateway.monitoring import Monitoring
     from quorumcache.gateway.redis import RedisGateway
@@ -322,7 +328,11 @@ async def _serve(
         await stack.enter_async_context(monitored(Monitoring(client, partial(redis_metrics, gateway)), metrics))
         with _explained(settings):
             await gateway.start()
-        if worker is not None:
+            if settings.unix_socket is not None:
+                settings.unix_socket.chmod(socket_mode)
+        if worker is None:
+            report_started()
+        else:
             take_connections(worker, gateway.adopt, end)
         if worker is None or worker.number == 0:
             _announce(gateway, log_format)

@@ -17,7 +17,7 @@ import tempfile
 import threading
 from collections import deque
 from collections.abc import Callable
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from multiprocessing.process import BaseProcess
 from pathlib import Path
 
@@ -26,11 +26,14 @@ import typer
 from quorumcache.cli import exit_codes
 from quorumcache.cli.child_processes import STOP_S_MAX
 from quorumcache.cli.event_loops import end_of_service, run_loop
+from quorumcache.cli.service_manager import report_started
 from quorumcache.errors import Misuse, QuorumCacheError
 from quorumcache.gateway.redis.protocol.listening import port_of
 from quorumcache.gateway.redis.settings import Worker
 
 _LOG = logging.getLogger(__name__)
+#: The only byte that a worker sends to its parent.
+_STARTED = b"s"
 
 
 def run_workers(sockets: list[socket.socket], count: int, serve: Callable[[Worker], None], watch_stdin: bool) -> None:
@@ -74,7 +77,10 @@ def take_connections(worker: Worker, adopt: Callable[[socket.socket], None], end
     loop = asyncio.get_running_loop()
 
     def take() -> None:
-        data, descriptors, _, _ = socket.recv_fds(worker.channel, 1, 1)
+        try:
+            data, descriptors, _, _ = socket.recv_fds(worker.channel, 1, 1)
+        except ConnectionError:  # The parent has ended before it read `_STARTED`.
+            data, descriptors = b"", []
         for descriptor in descriptors:
             adopt(socket.socket(fileno=descriptor))
         if not data or end.is_set():
@@ -82,6 +88,8 @@ def take_connections(worker: Worker, adopt: Callable[[socket.socket], None], end
             end.set()
 
     loop.add_reader(worker.channel.fileno(), take)
+    with suppress(ConnectionError):  # The parent has ended, and `take` will see that.
+        worker.channel.send(_STARTED)
 
 
 def _work(serve: Callable[[Worker], None], worker: Worker, inherited: list[socket.socket]) -> None:
@@ -105,10 +113,23 @@ def _end_with_parent() -> None:
 
 async def _hand_out(sockets: list[socket.socket], channels: list[socket.socket], watch_stdin: bool) -> None:
     loop, end, turns = asyncio.get_running_loop(), end_of_service(with_stdin=watch_stdin), deque(channels)
+    starting = set(channels)
+
+    def hear(channel: socket.socket) -> None:
+        try:
+            has_started = channel.recv(1) == _STARTED
+        except ConnectionError:
+            has_started = False
+        starting.discard(channel)
+        if not has_started:
+            end.set()
+        elif not (starting or end.is_set()):
+            report_started()
+
     for each in (*channels, *sockets):
         each.setblocking(False)
     for channel in channels:
-        loop.add_reader(channel.fileno(), end.set)  # Workers send nothing: readable means that one ended.
+        loop.add_reader(channel.fileno(), hear, channel)
     for server in sockets:
         loop.add_reader(server.fileno(), _accept, server, turns)
     await end.wait()

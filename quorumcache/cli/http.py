@@ -93,6 +93,7 @@ async def _serve(
 ) -> None:
     from quorumcache.cli.event_loops import end_of_service, words_of
     from quorumcache.cli.exit_codes import CannotListen
+    from quorumcache.cli.service_manager import report_started
     from quorumcache.client import Client
     from quorumcache.gateway.http import HttpGateway
     from quorumcache.node.garbage_collection import collect_seldom, freeze_existing_objects
@@ -113,5 +114,6 @@ async def _serve(
             log_format, f"Serving cluster {client.configuration.cluster_id} ({may}) on http://{host}:{gateway.port}"
         )
         freeze_existing_objects()
+        report_started()
         await end.wait()
         await gateway.stop()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import gc
 import os
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -17,13 +18,16 @@ from quorumcache.telemetry.timings import SLOW_MS_DEFAULT
 if TYPE_CHECKING:
     import asyncio
     import logging
-    from collections.abc import Callable
+    from collections.abc import Awaitable, Callable
 
     from quorumcache.core.config import Configuration
     from quorumcache.files.sealrecord import SealRecord
     from quorumcache.node import RunningNode
+    from quorumcache.node.data_place import DataPlace
 
 LOOK_S = 1.0
+#: A node that cannot listen asks the others this long whether they have signed another address for it.
+ASK_S_MAX = 5.0
 
 
 def node(
@@ -101,7 +105,7 @@ def node(
 
     Example: [bold]quorumcache node --cluster cluster.toml --key keys/node-n0.key[/bold]
 
-    Example: [bold]quorumcache node --cluster cluster.toml --name n0 --storage sqlite --data-dir data/n0[/bold]
+    Example: [bold]quorumcache node --cluster cluster.toml --name n0 --storage sqlite --data-dir data-n0[/bold]
     """
     from quorumcache.cli.event_loops import run_loop
     from quorumcache.core.node.state import NodeLimits
@@ -125,7 +129,7 @@ def node(
                 names = ", ".join(info.name for info in configuration.nodes[:20])
                 raise Misuse(f"the cluster has no node {name[:40]!r}; it has {names}")
         assert key is not None
-        host, port = listen_address("--listen", listen) or (None, None)
+        address = listen_address("--listen", listen)
         secret = read_key_file(key, role="node")
         if seals is None and str(key).startswith(("env:", "fd:")):
             raise Misuse(
@@ -143,18 +147,19 @@ def node(
         keeps = storage_of(storage, data_dir, durability).keeps
         database = data_dir / DATABASE_NAME if keeps and data_dir else None
 
-        def make() -> RunningNode:
+        def make(at: tuple[str, int] | None) -> RunningNode:
+            host, port = at or (None, None)
             kept = storage_of(storage, data_dir, durability)
             return RunningNode(configuration, secret, host=host, port=port, limits=limits, storage=kept, record=record)
 
-        run_loop(_run(configuration, secret.public, record, make, watch_stdin, database))
+        run_loop(_run(configuration, secret.public, record, partial(_start, make, address), watch_stdin, database))
 
 
 async def _run(
     trusted: Configuration,
     key: bytes,
     record: SealRecord,
-    make: Callable[[], RunningNode],
+    start: Callable[[], Awaitable[RunningNode]],
     watch_stdin: bool,
     database: Path | None,
 ) -> None:
@@ -162,7 +167,9 @@ async def _run(
     import logging
 
     from quorumcache.cli.event_loops import end_of_service
+    from quorumcache.cli.service_manager import report_started
     from quorumcache.core.node.applicant import is_member
+    from quorumcache.node.data_place import DataPlace
     from quorumcache.node.joining import wait_for_missed, wait_to_join, wait_unless_ended
 
     log = logging.getLogger("quorumcache.node")
@@ -175,25 +182,69 @@ async def _run(
             trusted.epoch,
             trusted.cluster_id,
         )
+        report_started()  # The administrators go on only after this start.
         waiting = asyncio.get_running_loop().create_task(wait_to_join(trusted, key, record), name="waiting to join")
     else:
         waiting = asyncio.create_task(wait_for_missed(trusted, record, database, LOOK_S), name="missed epochs")
     if not await wait_unless_ended(waiting, end):
         return
-    while await _serve(make(), end, log):
+    while await _serve(start, DataPlace(record.directory, database), end, log):
         log.warning("the node starts again with the corrected clock", extra={"event": "clock_corrected"})
         gc.unfreeze()  # The entries of the stopped node may be frozen.
         gc.collect()
 
 
-async def _serve(running: RunningNode, end: asyncio.Event, log: logging.Logger) -> bool:
-    """Start the node, and stop it when `_watch` ends. Return the result of `_watch`."""
+async def _start(make: Callable[[tuple[str, int] | None], RunningNode], listen: tuple[str, int] | None) -> RunningNode:
+    """Return a started node. If its own address is not available, try the one that a later epoch gives it."""
     import errno
 
     from quorumcache.cli.event_loops import words_of
     from quorumcache.cli.exit_codes import CannotListen
-    from quorumcache.core.config import is_loopback, warnings_of
+    from quorumcache.node.joining import later_address
+
+    running = make(listen)
+    try:
+        await running.start()
+        return running
+    except UnicodeError:
+        why = "this is not a valid name. Correct it with quorumcache admin set-node"
+    except OSError as problem:
+        advice = (
+            "This node or the one that it replaces may be running already: stop it first"
+            if problem.errno == errno.EADDRINUSE
+            else "Start it again when the machine has this address"
+        )
+        why = f"{words_of(problem)}. {advice}"
+    info, where = running.info, f"{running.server.host} port {running.server.port}"
+    later = "" if listen else await later_address(running.configuration, info.key, ASK_S_MAX)
+    if later in ("", info.address):
+        raise CannotListen(f"{info.name} cannot listen on {where}: {why}, or use --listen")
+    del running
+    gc.collect()  # The failed start has loaded all entries.
+    return await _start(make, listen_address("the node's address", later))
+
+
+async def _serve(
+    start: Callable[[], Awaitable[RunningNode]], place: DataPlace, end: asyncio.Event, log: logging.Logger
+) -> bool:
+    """Start the node, and stop it when `_watch` ends. Return the result of `_watch`."""
+    from quorumcache.cli.service_manager import report_started
     from quorumcache.node.garbage_collection import collect_seldom, freeze_existing_objects
+
+    collect_seldom()
+    running = await start()
+    try:
+        freeze_existing_objects()
+        place.note_start(running.info.name, resumed=running.resumed)
+        _log_start(running, log)
+        report_started()
+        return await _watch(running, end, log)
+    finally:
+        await running.stop()
+
+
+def _log_start(running: RunningNode, log: logging.Logger) -> None:
+    from quorumcache.core.config import is_loopback, warnings_of
 
     name, configuration, server = running.info.name, running.configuration, running.server
     for warning in warnings_of(configuration):
@@ -202,23 +253,20 @@ async def _serve(running: RunningNode, end: asyncio.Event, log: logging.Logger) 
         log.warning(
             "%s listens without TLS on %s: everybody on the network path can read keys and values", name, server.host
         )
-    collect_seldom()
-    try:
-        await running.start()
-    except OSError as problem:
-        advice = (
-            "This node or the one that it replaces may be running already: stop it first"
-            if problem.errno == errno.EADDRINUSE
-            else "Start it again when the machine has this address"
+    bound = ", ".join(server.bound)
+    if all(map(is_loopback, server.bound)) and not is_loopback(server.host):
+        log.warning(
+            "other machines cannot reach %s: here, %s stands for the loopback address %s. Correct /etc/hosts, or add "
+            "--listen 0.0.0.0:%d",
+            name,
+            server.host,
+            bound,
+            server.port,
         )
-        raise CannotListen(
-            f"{name} cannot listen on {server.host} port {server.port}: {words_of(problem)}. {advice}, or use --listen"
-        ) from None
-    freeze_existing_objects()
     log.info(
         "%s listens on %s port %d%s: cluster %s, epoch %d, f %d, %s of memory for entries; %s",
         name,
-        server.host,
+        server.host if server.host == bound else f"{server.host} ({bound})",
         server.port,
         " over TLS" if configuration.tls else " without TLS",
         configuration.cluster_id,
@@ -228,10 +276,6 @@ async def _serve(running: RunningNode, end: asyncio.Event, log: logging.Logger) 
         f"it has {len(running.node.slots.current)} stored entries" if running.resumed else "it begins empty",
         extra={"event": "started"},
     )
-    try:
-        return await _watch(running, end, log)
-    finally:
-        await running.stop()
 
 
 async def _watch(running: RunningNode, end: asyncio.Event, log: logging.Logger) -> bool:

@@ -19,6 +19,7 @@ from quorumcache.cli.evidence import convictions_in
 from quorumcache.cli.logs import LogFormatOption, service_log
 from quorumcache.cli.options import ClusterOption
 from quorumcache.cli.output import say
+from quorumcache.cli.service_manager import report_started
 from quorumcache.errors import QuorumCacheError
 
 if TYPE_CHECKING:
@@ -70,6 +71,7 @@ def supervise(
 
 async def _run(supervisor: Supervisor, convictions: Callable[[], list[Conviction]], interval_s: float) -> None:
     end, said = end_of_service(), ""
+    report_started()
     while not end.is_set():
         try:
             event, text = await _step(supervisor, convictions())

@@ -215,7 +215,7 @@ async def _up(
     from quorumcache.files.founding import cluster_file_of
     from quorumcache.net.http_server import free_ports
 
-    end = end_of_service()
+    end = end_of_service(is_interactive=True)
     signed = _cluster_in(directory, f, size, base_port, tls)
     for warning in warnings_of(signed.configuration):
         say(f"Warning: {warning}", fg="yellow", err=True)

@@ -79,7 +79,7 @@ async def _watch(
     from quorumcache.client import Client
 
     async with await Client.connect(cluster, **connect) as client, client.watch(prefix, **options) as watch:
-        end = asyncio.create_task(end_of_service().wait())
+        end = asyncio.create_task(end_of_service(is_interactive=True).wait())
         if sys.stderr.isatty():
             say("Watching. Ctrl-C ends it.", dim=True, err=True)
         seen = 0

@@ -63,8 +63,9 @@ class SealRecord:
     - `KEY.proof` proves that the owner of this key misbehaved.
     - `lock` is locked while a node runs with the key.
     - `progress` counts the transactions of the node's database (storage/progress.py).
+    - `data-dir` says where that database is (node/data_place.py).
 
-    Only `agreed` and `progress` are overwritten.
+    Only `agreed`, `data-dir` and `progress` are overwritten.
     """
 
     def __init__(self, directory: Path, key: bytes) -> None:

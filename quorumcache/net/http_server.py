@@ -235,6 +235,8 @@ class Listener:
     ) -> None:
         self.host = host
         self.port = port
+        #: The IP addresses that `host` stood for at the start.
+        self.bound: list[str] = []
         self._context = context
         self._for_sessions = for_sessions
         self._runner: web.AppRunner | None = None
@@ -265,6 +267,7 @@ class Listener:
             accepts, self.host, self.port, backlog=BACKLOG, reuse_address=True, start_serving=not has_line, **options
         )
         self.port = server.sockets[0].getsockname()[1]
+        self.bound = [each.getsockname()[0] for each in server.sockets]
         if not has_line:
             return server
         # The server has only bound the addresses of the host. The line takes them over.

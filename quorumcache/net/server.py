@@ -180,6 +180,11 @@ class NodeServer:
         return self._listener.host
 
     @property
+    def bound(self) -> list[str]:
+        """The IP addresses on which the server listens."""
+        return self._listener.bound
+
+    @property
     def port(self) -> int:
         """The port on which the server listens. After `start` it is never 0."""
         return self._listener.port

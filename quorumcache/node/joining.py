@@ -90,6 +90,13 @@ def _stranded_epoch(configuration: Configuration, record: SealRecord, database: 
     return 0 if is_known or last.epoch < present.oldest_epoch else last.epoch
 
 
+async def later_address(configuration: Configuration, key: bytes, timeout_s: float) -> str:
+    """Ask the other nodes for later epochs. Return the latest address of the node with `key`, or "" if none is told."""
+    steps = await steps_from(configuration, timeout_s=timeout_s) if len(configuration.nodes) > 1 else ()
+    node = steps[-1].successor.configuration.node_by_key(key) if steps else None
+    return "" if node is None else node.address
+
+
 async def wait_unless_ended(waiting: asyncio.Task[None], end: asyncio.Event) -> bool:
     """Wait until `waiting` is done or `end` is set, and cancel the other. Return True if `waiting` is done."""
     ending = asyncio.ensure_future(end.wait())
