@@ -49,6 +49,7 @@ from quorumcache.core.config.succession import valid_configurations
 from quorumcache.core.model import BATCH_COUNT_MAX, Sign, header_is_mark, header_slot, slot_parts
 from quorumcache.core.proofs.certificate import Verifier
 from quorumcache.core.types.base import base_slot_of, is_base_slot
+from quorumcache.core.types.pages import may_ask_for
 from quorumcache.core.types.ranges import WHOLE, range_of
 
 #: The tokens of operations that the core has started for itself. Their outcomes do not go to the driver.
@@ -102,7 +103,7 @@ class Coordinator(Context):
     def read(self, slot: bytes, token: Token, *, full: bool = False) -> None:
         """Queue a read. With `full`, the outcome carries the whole entry with its certificate."""
         rights = self.configuration.rights_table
-        if not rights.reading_is_open and not rights.may_read(self.writer or b"", slot):
+        if not rights.reading_is_open and not may_ask_for(rights, self.writer or b"", slot):
             # Nodes would reject the whole request, including the other reads in it.
             namespace, name, _ = slot_parts(slot)
             self.deny(token, rights.missing(self.writer or b"", READ, namespace, name))

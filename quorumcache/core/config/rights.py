@@ -99,6 +99,11 @@ class Rights:
         at = 1 + slot[0] if slot else 1
         return self.may(key, READ, slot[1:at], slot[at + 2 : at + 2 + int.from_bytes(slot[at : at + 2], "big")])
 
+    def may_read_a_prefix(self, key: bytes, namespace: bytes) -> bool:
+        """Return whether the owner of this public key has the right to read some prefix in the namespace."""
+        parts = self._parts.get((READ, namespace), {})
+        return key in self._active and (key in parts or b"" in parts)
+
     def name_of(self, key: bytes) -> str:
         """Return a name for the owner of this public key."""
         return self._names.get(key) or (key.hex()[:16] if key else "a client without a key")

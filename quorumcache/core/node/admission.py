@@ -18,6 +18,7 @@ from quorumcache.core.node.store.memory import entry_cost
 from quorumcache.core.node.store.slots import Slots
 from quorumcache.core.node.store.values import HOT_OVERHEAD_BYTES
 from quorumcache.core.types.base import base_slot_of
+from quorumcache.core.types.pages import may_ask_for
 
 #: The most memory that one entry can cost.
 _COST_MAX: Final = entry_cost(HEADER_BYTES_MAX, SALT_BYTES + VALUE_BYTES_MAX, needs_reaping=True)
@@ -162,7 +163,7 @@ def reading_denial(node: NodeState, request: m.Request, client: bytes) -> str:
     for slot in m.slots_read_by(request):
         if asker is not None and asker.index in node.configuration.group_of(slot).members:
             continue  # That node serves the slot too, and may have missed a write.
-        if not rights.may_read(client, slot):
+        if not may_ask_for(rights, client, slot):
             namespace, name, _ = slot_parts(slot)
             node.denied(client, READ)
             return rights.missing(client, READ, namespace, name)

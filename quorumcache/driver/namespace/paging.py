@@ -8,6 +8,7 @@ from typing import Final, Protocol, TypeVar
 from quorumcache.core.client.outcome import Found, Outcome
 from quorumcache.core.client.pending_write import Fence
 from quorumcache.core.model import SALT_BYTES
+from quorumcache.core.types import pages
 from quorumcache.driver.values.envelope import ROOT_MARK, is_long_string
 
 Space_contra = TypeVar("Space_contra", contravariant=True)
@@ -15,10 +16,9 @@ Space_contra = TypeVar("Space_contra", contravariant=True)
 #: Returns the header that a leased write may replace, and its fence. Returns None if the lease has ended.
 LeaseCheck = Callable[[], Awaitable[tuple[bytes, Fence] | None]]
 
-PAGE_PREFIX: Final = b"\0\xffp"
-#: The id of a large value begins with this, unless a Redis gateway wrote it. So no binary key is a page by chance.
-CLIENT_ID_MARK: Final = b"\xc1qpg"
-CLIENT_PAGE_PREFIX: Final = PAGE_PREFIX + CLIENT_ID_MARK
+PAGE_PREFIX: Final = pages.PAGE_PREFIX
+CLIENT_ID_MARK: Final = pages.CLIENT_ID_MARK
+CLIENT_PAGE_PREFIX: Final = pages.CLIENT_PAGE_PREFIX
 
 
 class Joined(bytes):
