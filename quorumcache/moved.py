@@ -50,6 +50,7 @@ MOVED: Final = {
     "core.node.store.keys": "core.node.store.field_keys",
     "core.node.store.own_floors": "core.node.store.floors",
     "core.node.upkeep.missed_entries": "core.node.upkeep.disputes",
+    "core.node.upkeep.overdue_promises": "core.node.upkeep.anti_entropy",
     "gateway.redis.commands.counters": "gateway.redis.commands.strings",
     "gateway.redis.commands.field_expiry": "gateway.redis.commands.hashes",
     "gateway.redis.commands.keys": "gateway.redis.commands.generic",

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
+from inspect import getattr_static
 from typing import Any, Final
 
 from quorumcache.core import messages as m
@@ -29,7 +30,7 @@ class Patches:
 
     def wrap(self, owner: Any, name: str, make: Callable[[Any], Any]) -> None:
         """Replace a function with `make(function)`."""
-        self.set(owner, name, make(vars(owner).get(name, _MISSING)))
+        self.set(owner, name, make(getattr_static(owner, name, _MISSING)))
 
     def wrap_answer(self, kind: type[m.Request], make: Callable[[Any], Any]) -> None:
         """Replace a node's handler for requests of this kind with `make(handler)`."""

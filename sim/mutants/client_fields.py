@@ -17,7 +17,7 @@ from quorumcache.core.client.write import WriteBatch
 from quorumcache.core.model import STAMP_AT, Entry
 from quorumcache.core.node import fields
 from quorumcache.core.node.store import promises
-from quorumcache.core.node.upkeep import recovery
+from quorumcache.core.node.upkeep import entry_collector, entry_verdicts
 from quorumcache.core.proofs import evidence
 from quorumcache.core.types import siblings
 from quorumcache.core.types.base import generation_of, is_base_slot
@@ -30,7 +30,7 @@ add = catalogue.add
 
 @add("6, rank: a tombstone is above all bases that continue its generation", scenario="deletion_undone")
 def _tombstone_ranked_by_stamp(patches: Patches) -> None:
-    for module in (fields, promises, recovery, field_comparison, full_read_fields, evidence):
+    for module in (fields, promises, entry_collector, entry_verdicts, field_comparison, full_read_fields, evidence):
         patches.set(module, "rank_of", lambda raw: generation_of(raw) + raw[STAMP_AT])
 
 

@@ -9,8 +9,8 @@ from quorumcache.core.node.store.comparisons import Comparisons
 from quorumcache.core.node.store.floors import NodeFloors
 from quorumcache.core.node.store.held import Shard
 from quorumcache.core.node.store.instances import NONE, Instances
+from quorumcache.core.node.upkeep import disputes
 from quorumcache.core.node.upkeep.disputes import Disputes
-from quorumcache.core.node.upkeep.entries_beside_locks import EntriesBesideLocks
 from quorumcache.core.node.upkeep.exact_repair import ExactRepair
 from quorumcache.core.quorum import reached_by
 from sim.mutants.base import Catalogue, Patches
@@ -26,23 +26,23 @@ def _obsolete_entries_stay(patches: Patches) -> None:
 
 @add("17, obsolete entries, rule 6: a node takes an entry that q peers hold", scenario="half_written")
 def _missed_entries_stay_missing(patches: Patches) -> None:
-    patches.set(Disputes, "_held_by_quorum", lambda self, answers: b"")
+    patches.set(disputes, "held_by_quorum", lambda answers, q: b"")
 
 
 @add("17, obsolete entries, rule 4: the fences of 2f peers prove nothing", scenario="missed_for_good")
 def _two_f_fences_suffice(patches: Patches) -> None:
-    def mutant(self: Disputes, answers: list[m.SlotFence]) -> int:
-        return reached_by(self._node.configuration.q - 1, (each.fence_us for each in answers))
+    def mutant(answers: list[m.SlotFence], f: int) -> int:
+        return reached_by(2 * f, (each.fence_us for each in answers))
 
-    patches.set(Disputes, "_obsolete_us", mutant)
+    patches.set(disputes, "obsolete_until_us", mutant)
 
 
 @add("17, obsolete entries, rule 4: f peers may lie about what they know", scenario="missed_for_good")
 def _f_witnesses_suffice(patches: Patches) -> None:
-    def mutant(self: Disputes, answers: list[m.SlotFence]) -> int:
-        return reached_by(self._node.configuration.f, (each.obsolete_us for each in answers))
+    def mutant(answers: list[m.SlotFence], f: int) -> int:
+        return reached_by(f, (each.obsolete_us for each in answers))
 
-    patches.set(Disputes, "_obsolete_us", mutant)
+    patches.set(disputes, "obsolete_until_us", mutant)
 
 
 @add(
@@ -55,11 +55,11 @@ def _own_fence_makes_obsolete(patches: Patches) -> None:
 
 @add("17, obsolete entries, rule 6: f+1 holders may be a liar and nodes that are behind", scenario="deleted_for_good")
 def _f_plus_one_holders_suffice(patches: Patches) -> None:
-    def mutant(self: Disputes, answers: list[m.SlotFence]) -> bytes:
+    def mutant(answers: list[m.SlotFence], q: int) -> bytes:
         digests = [each.digest for each in answers if each.digest]
-        return next((each for each in digests if digests.count(each) > self._node.configuration.f), b"")
+        return next((each for each in digests if digests.count(each) > q // 2), b"")
 
-    patches.set(Disputes, "_held_by_quorum", mutant)
+    patches.set(disputes, "held_by_quorum", mutant)
 
 
 @add("17, obsolete entries, rule 4: a node that lost its state counts its own fence", scenario="half_written")
@@ -69,7 +69,7 @@ def _own_fence_never_counts(patches: Patches) -> None:
 
 @add("17, obsolete entries, rule 6: a node takes an entry beside which peers have a lock", scenario="half_written")
 def _locks_keep_entries_missing(patches: Patches) -> None:
-    patches.set(EntriesBesideLocks, "ask", lambda self, slot, now_us: None)
+    patches.set(disputes, "may_be_held_beside_locks", lambda answers, q: False)
 
 
 @add("17, obsolete entries, rule 7: a node forgets only after it has caught up", scenario="half_written")

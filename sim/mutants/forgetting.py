@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+from msgspec.structs import replace
+
 from quorumcache.core import messages as m
 from quorumcache.core.model import TIME_US_MAX
 from quorumcache.core.node.reports import time_at
@@ -61,12 +63,12 @@ def _young_entries_skipped(patches: Patches) -> None:
 
 @add("8, rule 11: a recovering peer gives no evidence")
 def _recovering_peer_is_evidence(patches: Patches) -> None:
-    take = Leftovers._take
+    take = Leftovers.take
 
-    def mutant(self: Leftovers, slot: bytes, answer: m.FullAnswer, notes: Any, _clock_us: int, now_us: int) -> None:
-        take(self, slot, answer, notes, answer.floor_us, now_us)  # By this clock, no floor means "unknown".
+    def mutant(self: Leftovers, peer: int, reply: m.Reply, now_us: int) -> None:
+        take(self, peer, replace(reply, clock_us=TIME_US_MAX), now_us)  # By this clock, no floor means "unknown".
 
-    patches.set(Leftovers, "_take", mutant)
+    patches.set(Leftovers, "take", mutant)
 
 
 @add("8, rule 11: a full node needs the evidence of only one peer")

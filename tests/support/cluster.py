@@ -19,7 +19,8 @@ from quorumcache.core.model import DELETE, PUT, slot_of
 from quorumcache.core.node.held_watches import HeldWatches
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.state import NodeLimits
-from quorumcache.core.node.upkeep.leftovers import Leftovers
+from quorumcache.core.node.upkeep.budget import Budget
+from quorumcache.core.node.upkeep.questions import Questions
 from quorumcache.core.proofs.certificate import Verifier
 from quorumcache.wire.keys import SigningKey, verify
 
@@ -134,19 +135,21 @@ class Cluster:
             return None
         reply = self.nodes[node].handle(request, self.now_us)
         if isinstance(request, m.Prepare) and isinstance(self.nodes[node], Node):
-            self.ask_about_leftovers(node)
+            self.ask_questions(node)
         return self.lies[node](request, reply) if node in self.lies else reply
 
-    def ask_about_leftovers(self, node: int) -> None:
-        """Let a node ask its peers about the keys that it suspects. It does not wait for silent peers."""
-        while self.nodes[node].suspects:
-            leftovers = Leftovers(self.nodes[node], first_id=0)
-            leftovers.wake(self.now_us)
-            for peers, request in leftovers.outbox:
-                for peer in peers:
-                    if (reply := self.answer(peer, request)) is not None:
-                        leftovers.receive(peer, reply, self.now_us)
-            self.nodes[node].suspects.asked.clear()
+    def ask_questions(self, node: int, lost: tuple[type[m.Reply], ...] = ()) -> None:
+        """Let a node ask its peers about the slots that it suspects. It does not wait for silent peers."""
+        if not self.nodes[node].suspects:
+            return
+        questions = Questions(self.nodes[node], Budget(1 << 40, self.now_us), first_id=0)
+        questions.wake(self.now_us)
+        while questions.outbox:
+            (peer,), request = questions.outbox.pop(0)
+            if (reply := self.answer(peer, request)) is None or isinstance(reply, lost):
+                reply = m.Reject(request.id, self.now_us, m.OVERLOADED, "no answer")
+            questions.receive(peer, reply, self.now_us)
+            questions.wake(self.now_us)
 
     def answer_later(self, asker: Client, node: int, request: m.Changes, reply: m.Reply | None) -> bool:
         """Return whether a client's request for changes is answered later.

@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import Any
 
 from quorumcache.core.node.state import NodeLimits
-from quorumcache.core.node.upkeep.adoption import Adoption
 from quorumcache.core.node.upkeep.anti_entropy import AntiEntropy
 from tests.support.cluster import Cluster
 from tests.support.fields import configuration, put
@@ -29,9 +28,7 @@ class Group(Cluster):
                 self.nodes[index].tick(self.now_us)
                 if index not in self.lonely:
                     self.drive(self.machines[index])
-                    self.ask_about_leftovers(index)
-                    self.drive(Adoption(self.nodes[index], first_id=0))
-                    self.nodes[index].orphans.asked.clear()
+                    self.ask_questions(index)
 
     def drive(self, machine: Any) -> None:
         """Wake a job of a node, and deliver its requests until it has none."""

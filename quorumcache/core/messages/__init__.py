@@ -127,6 +127,8 @@ BALLOT_CODES: Final = {0: "OK", **REFUSALS, LOCKED: "LOCKED", SILENT: "SILENT"}
 OK: Final = 0
 EVICTED: Final = 1
 REVOKED: Final = 2
+#: A checkpoint has ended the entry. Clients act as for a revoked one, so both have one code.
+VOID: Final = REVOKED
 RECOVERING: Final = 3
 COMMIT_FULL: Final = 4
 INVALID: Final = 5

@@ -9,6 +9,7 @@ from quorumcache.core.node import checkpoints, exact, fields, misbehaviour, prim
 from quorumcache.core.node.state import NodeState
 from quorumcache.core.node.store import bulk
 from quorumcache.core.node.store.held import Held, Promise
+from quorumcache.core.node.store.suspects import CLIENT, ITSELF
 from quorumcache.core.proofs.certificate import Batch, check_value, check_value_of
 from quorumcache.core.types.base import rank_of
 
@@ -108,7 +109,7 @@ def offer(node: NodeState, header: Header, held: Held, now_us: int, *, is_urgent
     if node.verifier.is_orphan(held.batch.certificate, held.position) or fields.is_late_base(node, header, now_us):
         before = node.slots.current.get(header.slot)
         if (before is None or before.digest != held.digest) and not node.configuration.is_revoked(header.writer):
-            node.orphans.add(header.slot, is_urgent=is_urgent)
+            node.suspects.add("orphan", header.slot, CLIENT if is_urgent else ITSELF)
             return m.ORPHAN
     return store(node, header, held, now_us)
 

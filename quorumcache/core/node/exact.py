@@ -305,7 +305,6 @@ def store(node: NodeState, header: Header, held: Held, now_us: int) -> int:
         return m.EVICTED if passes_over(before.header, header) else m.OK
     if before is None:
         instances.untouched.discard(slot)
-        instances.untouched_beside_locks.discard(slot)
         if _keeps_out(node, instances, header, held, now_us):
             return _refuse_entry(node, instances, header, now_us)
     elif _is_passed_over(instances, header, held) and ended_at_us(before) <= now_us:

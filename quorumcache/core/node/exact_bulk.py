@@ -78,7 +78,7 @@ def store(
             return False
         proofs = Proofs(locked.signature, request.grants, tail).packed()
         entries[slot] = Held(header.digest, header.raw, locked.salted, batch, 0, proofs)
-    if not (instances.untouched.isdisjoint(entries) and instances.untouched_beside_locks.isdisjoint(entries)):
+    if not instances.untouched.isdisjoint(entries):
         return False
     if not exact_room.has_room_beside(slots, entries.values()):
         return False

@@ -24,6 +24,7 @@ from quorumcache.core.node.state import NodeState
 from quorumcache.core.node.store.field_keys import Key, value_of_range
 from quorumcache.core.node.store.held import Held, Promise
 from quorumcache.core.node.store.slots import Slots
+from quorumcache.core.node.store.suspects import CLIENT
 from quorumcache.core.types.base import (
     GENERATION_BYTES,
     KEY_FIELDS_MAX,
@@ -157,8 +158,8 @@ def _refusal_to_begin(node: NodeState, wanted: Promise, key: Key | None, now_us:
         is_old = stamp_time(key.generation) < now_us - node.configuration.max_skew_us
         if is_old and key.suspected_us < wanted.header.time_us <= now_us + node.configuration.max_skew_us:
             key.suspected_us = wanted.header.time_us
-            node.suspects.add(wanted.header.slot, is_urgent=True)
-        if is_old and wanted.header.slot in node.suspects:
+            node.suspects.add("leftover", wanted.header.slot, CLIENT)
+        if is_old and node.suspects.has("leftover", wanted.header.slot):
             return m.Refusal(wanted.position, m.BUSY, 0, None, "it asks whether other nodes have dropped the key")
         return m.Refusal(wanted.position, m.GENERATION, 0, key.base.entry())
     for promise in slots.open.get(wanted.header.slot, ()):
@@ -277,9 +278,10 @@ def _code_if_outdated(
     before = slots.current.get(slot)
     if is_checkpoint_slot(slot):
         is_revoked = any(map(node.configuration.is_revoked, writers_of(header.raw, held.salted)))
-        return m.REVOKED if is_revoked or (before is not None and stamp <= before.stamp) else None
+        is_replaced = before is not None and stamp <= before.stamp
+        return m.VOID if is_revoked or is_replaced else None
     if checkpoints.is_void(kind, key, header.raw):
-        return m.OK if header.kind == DELETE else m.REVOKED
+        return m.OK if header.kind == DELETE else m.VOID
     if before is not None and stamp <= before.stamp:
         if stamp == before.stamp:
             misbehaviour.accuse_both_certified(node, before, held)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable
-from typing import Any, Final, Protocol
+from typing import Final, Protocol
 
 from quorumcache.core import messages as m
 from quorumcache.core.config import Configuration
@@ -111,14 +111,15 @@ class AntiEntropyJob(Job):
 
 
 class QuestionsJob(Job):
-    """Asks `peers` about single slots: possible leftovers, or orphans."""
+    """Asks `peers` about single slots."""
 
     waits_for_sessions = True
     wakes_after_reply = True
 
-    def __init__(self, questions: Questions[Any], peers: list[int], now_us: int) -> None:
+    def __init__(self, questions: Questions, peers: list[int], now_us: int) -> None:
         super().__init__(questions, questions.node.configuration, now_us)
-        self._suspects = questions.suspects
+        self._questions = questions
+        self._suspects = questions.node.suspects
         self._suspects.on_work = self._end_rest
         self._rests = False
         self._peers = peers
@@ -128,7 +129,9 @@ class QuestionsJob(Job):
 
     def pause_us(self, now_us: int) -> int | None:
         self._rests = not self._suspects
-        return None if self._rests else _QUESTIONS_PAUSE_US
+        if self._rests:
+            return None
+        return _QUESTIONS_PAUSE_US if self._questions.is_urgent else TICK_US
 
     def _end_rest(self) -> None:
         if self._rests:

@@ -39,12 +39,11 @@ from quorumcache.core.node.node import Node
 from quorumcache.core.node.state import NodeLimits
 from quorumcache.core.node.store.journal import Journal
 from quorumcache.core.node.stored_state import Resumed, StoredState, carry_with, resume, write_changes
-from quorumcache.core.node.upkeep.adoption import Adoption
 from quorumcache.core.node.upkeep.anti_entropy import AntiEntropy
 from quorumcache.core.node.upkeep.compaction import Compaction
 from quorumcache.core.node.upkeep.epoch_state import Joining, join_without_state, still_joining, to_ask
 from quorumcache.core.node.upkeep.exact_recovery import ExactRecovery
-from quorumcache.core.node.upkeep.leftovers import Leftovers
+from quorumcache.core.node.upkeep.questions import Questions
 from quorumcache.core.node.upkeep.recovery import Recovery
 from quorumcache.core.proofs.certificate import Verifier
 from quorumcache.core.proofs.evidence import INCARNATION_BYTES
@@ -286,9 +285,9 @@ class Lifecycle:
             self.jobs.append(EpochJob(self.membership, now_us))
         node = self.membership.node
         # Most nodes never have such a question, so they save the sessions of these jobs.
-        for suspects, kind in ((node.suspects, Leftovers), (node.orphans, Adoption)):
-            if suspects and self.anti_entropy and not any(isinstance(job.machine, kind) for job in self.jobs):
-                self.jobs.append(QuestionsJob(kind(node, first_id=self._first_id()), self.anti_entropy.peers, now_us))
+        if node.suspects and self.anti_entropy and not any(isinstance(job, QuestionsJob) for job in self.jobs):
+            questions = Questions(node, self.anti_entropy.budget, first_id=self._first_id())
+            self.jobs.append(QuestionsJob(questions, self.anti_entropy.peers, now_us))
         if node.slots.worn and self.anti_entropy and not any(isinstance(job, CompactionJob) for job in self.jobs):
             compaction = Compaction(node, self._handle_own, first_id=self._first_id())
             self.jobs.append(CompactionJob(compaction, self.anti_entropy.peers, now_us))

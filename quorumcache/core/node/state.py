@@ -100,9 +100,7 @@ class NodeState:
         self.missed: dict[bytes, bytes] = {}
         #: Whether a client or node of an earlier protocol is connected. The driver sets this.
         self.has_outdated_sessions = False
-        self.suspects = Suspects()
-        #: Slots for which somebody has shown an entry that former keys could have made (§9), or a late base (§6).
-        self.orphans = Suspects()
+        self.suspects = Suspects(configuration)
         #: Proofs of misbehaviour of other nodes and writers, one for each convicted key.
         self.evidence: list[Proof] = []
         self.accused: set[bytes] = set()

@@ -208,7 +208,7 @@ def test_a_recovery_takes_the_checkpoint_and_no_void_entry(kind):
     [
         ("store.wear.Wear.note_replaced", lambda *_: None, test_an_unfinished_overwrite_does_not_make_its_field_void),
         (
-            "upkeep.recovery._without_void",
+            "upkeep.entry_verdicts._without_void",
             lambda _, x: x,
             lambda: test_a_recovery_takes_the_checkpoint_and_no_void_entry("set"),
         ),

@@ -76,9 +76,7 @@ def state_after(node: Node, request: m.Request, trouble: int, now_us: int) -> li
     journal = slots.journal = Journal()
     slots.shards[0].sum, slots.frozen = b"an outdated sum", trouble == 0
     instances.silent = {0} if trouble == 1 else set()
-    instances.doubtful, instances.untouched, instances.untouched_beside_locks = (
-        some if trouble == number else set() for number in (2, 3, 4)
-    )
+    instances.doubtful, instances.untouched = (some if trouble in numbers else set() for numbers in ((2,), (3, 4)))
     if trouble == 5:
         slots.floors.raise_promises(slots.shards[0], now_us)
     if trouble == 6:

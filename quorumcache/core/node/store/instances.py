@@ -82,8 +82,8 @@ class Instances:
         self.given_up: dict[bytes, bytes] = {}
         #: Empty slots that the node is asking its peers about. Any commit removes its slot (upkeep/disputes.py).
         self.untouched: set[bytes] = set()
-        #: The same for upkeep/entries_beside_locks.py.
-        self.untouched_beside_locks: set[bytes] = set()
+        #: How many entries the node has dropped or taken after such questions.
+        self.settled_count = 0
         self.comparisons = Comparisons(configuration.shards)
         #: Shard -> the highest fence that the node has named for it since its start.
         self.named_fences_us: dict[int, int] = {}

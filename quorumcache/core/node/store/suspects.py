@@ -1,39 +1,73 @@
-"""The slots in doubt, until upkeep/questions.py has asked the group about them."""
+"""The queue of slots that a node has to ask its group about. upkeep/questions.py works it off."""
 
 from __future__ import annotations
 
-from collections import OrderedDict
+from collections import Counter, OrderedDict
 from collections.abc import Callable
+from itertools import islice
+from typing import Final, Literal
+
+from quorumcache.core.config import Configuration
+
+#: Peers may have dropped the key (§8, rule 11); its entry needs holders (§9); it is exact, and nodes differ (§17).
+Topic = Literal["leftover", "orphan", "dispute"]
+#: The sources of slots, beside the indices of peers. A client's slots go first, because it waits for the result.
+ITSELF, CLIENT = -1, -2
+#: For each topic, the most bytes of slots that wait. The node itself and clients each get this much. Peers get equal
+#: parts of it, so that a liar cannot crowd out the others. Further slots are found again later.
+WAITING_BYTES_MAX: Final = 4 << 20
+#: The memory and the work for one slot beside its own bytes.
+SUSPECT_BYTES: Final = 128
 
 
 class Suspects:
-    """A bounded queue of slots. `on_work` is called when one begins to wait."""
+    """The slots that wait or are being asked about, each with a topic. `on_work` is called when one is added."""
 
-    #: The most slots that wait. Half of the places are for keys that a client waits for.
-    WAITING_MAX = 16_384
+    __slots__ = ("_configuration", "_known", "_waiting", "_waiting_bytes", "on_work")
 
-    __slots__ = ("asked", "on_work", "waiting")
-
-    def __init__(self) -> None:
-        self.waiting: OrderedDict[bytes, None] = OrderedDict()
-        self.asked: set[bytes] = set()
+    def __init__(self, configuration: Configuration) -> None:
         self.on_work: Callable[[], None] = lambda: None
-
-    def __contains__(self, slot: bytes) -> bool:
-        return slot in self.waiting or slot in self.asked
+        self._configuration = configuration
+        self._known: set[tuple[Topic, bytes]] = set()
+        #: Topic -> the id of a group -> slot -> source. Groups take turns.
+        self._waiting: dict[Topic, OrderedDict[bytes, OrderedDict[bytes, int]]] = {}
+        self._waiting_bytes: Counter[tuple[Topic, int]] = Counter()
 
     def __bool__(self) -> bool:
-        return bool(self.waiting or self.asked)
+        return bool(self._known)
 
-    def add(self, slot: bytes, *, is_urgent: bool = False) -> None:
-        """Let `slot` wait, if there is room. An urgent one goes first."""
-        if slot not in self.asked and len(self.waiting) < self.WAITING_MAX // (1 if is_urgent else 2):
-            self.waiting[slot] = None
-            self.waiting.move_to_end(slot, last=not is_urgent)
+    def has(self, topic: Topic, slot: bytes) -> bool:
+        """Return whether `slot` waits, or its question has not ended."""
+        return (topic, slot) in self._known
+
+    def add(self, topic: Topic, slot: bytes, source: int = ITSELF) -> bool:
+        """Let `slot` wait, unless the queue has it. Return False if too many slots of `source` are waiting."""
+        groups, group_id = self._waiting.setdefault(topic, OrderedDict()), self._configuration.group_of(slot).id
+        if not self.has(topic, slot):
+            sharing_count = 1 if source in (ITSELF, CLIENT) else len(self._configuration.nodes) - 1
+            if self._waiting_bytes[topic, source] * sharing_count >= WAITING_BYTES_MAX:
+                return False
+            self._known.add((topic, slot))
+            self._waiting_bytes[topic, source] += len(slot) + SUSPECT_BYTES
+            groups.setdefault(group_id, OrderedDict())[slot] = source
             self.on_work()
+        if source == CLIENT and slot in groups.get(group_id, ()):
+            groups.move_to_end(group_id, last=False)
+            groups[group_id].move_to_end(slot, last=False)
+        return True
 
-    def ask(self, slots: list[bytes]) -> None:
-        """Move `slots` from `waiting` to `asked`."""
+    def take(self, topic: Topic, count_max: int) -> list[bytes]:
+        """Return the next waiting slots, which belong to one group. Call `end` for each when its question has ended."""
+        if not (groups := self._waiting.get(topic)):
+            return []
+        group_id, waiting = groups.popitem(last=False)
+        slots = list(islice(waiting, count_max))
         for slot in slots:
-            del self.waiting[slot]
-        self.asked.update(slots)
+            self._waiting_bytes[topic, waiting.pop(slot)] -= len(slot) + SUSPECT_BYTES
+        if waiting:
+            groups[group_id] = waiting
+        return slots
+
+    def end(self, topic: Topic, slot: bytes) -> None:
+        """Let a slot from `take` be added again."""
+        self._known.remove((topic, slot))

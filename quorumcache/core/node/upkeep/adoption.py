@@ -7,10 +7,10 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from quorumcache.core import messages as m
-from quorumcache.core.model import Entry, Malformed
+from quorumcache.core.model import Entry
 from quorumcache.core.node import commit, fields
 from quorumcache.core.node.node import Node
-from quorumcache.core.node.upkeep.questions import Questions
+from quorumcache.core.node.upkeep.question import Question
 from quorumcache.core.node.upkeep.received_entries import check_entry, held_of
 
 
@@ -25,20 +25,29 @@ def is_vouched_lock(lock: m.Locked, shown: Sequence[m.Locked], f: int) -> bool:
     return sum(each.header == lock.header and each.ballot >= lock.ballot for each in shown) > f
 
 
-class Adoption(Questions[Entry]):
-    """Asks the group about the slots in `node.orphans`. Its notes are the peers' entries without their values."""
+class Adoption(Question):
+    """Asks the group for entries that a certificate alone does not prove."""
 
-    def __init__(self, node: Node, *, first_id: int) -> None:
-        super().__init__(node, node.orphans, first_id, node.configuration.op_time_us // 2)
+    topic = "orphan"
+    is_urgent = True
 
-    def _take(self, slot: bytes, answer: m.FullAnswer, notes: list[Entry], clock_us: int, now_us: int) -> None:
-        node, entry = self.node, answer.entry
-        if entry is None:
-            return
-        try:
-            header = check_entry(node, entry)
-        except Malformed:
-            return  # A lie vouches for nothing.
+    def __init__(self, node: Node, slots: list[bytes]) -> None:
+        super().__init__(node, slots)
+        #: The peers' entries without their values.
+        self._shown = {slot: list[Entry]() for slot in slots}
+
+    @property
+    def patience_us(self) -> int:
+        return self.node.configuration.op_time_us // 2
+
+    def take(self, peer: int, reply: m.Reply, now_us: int) -> None:
+        for slot, answer in self.full_answers(reply).items():
+            if answer.entry is not None:
+                self._take_entry(slot, answer.entry, now_us)
+
+    def _take_entry(self, slot: bytes, entry: Entry, now_us: int) -> None:
+        node, notes = self.node, self._shown[slot]
+        header = check_entry(node, entry)
         notes.append(replace(entry, salted=b""))
         # f correct nodes may have a late base although the fields that it ends are acknowledged.
         too_few = node.configuration.q - 1 if fields.is_late_base(node, header, now_us) else node.configuration.f

@@ -17,10 +17,10 @@ from quorumcache.core.node import commit
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.reports import RECOVERING_SUM, SUM_BYTES, SUM_WORK_MAX, sum_of
 from quorumcache.core.node.store.slots import needs_reaping
+from quorumcache.core.node.upkeep.budget import Budget
 from quorumcache.core.node.upkeep.catch_up import CatchUp
 from quorumcache.core.node.upkeep.exact_repair import ExactRepair
 from quorumcache.core.node.upkeep.missed_keys import MissedKeys
-from quorumcache.core.node.upkeep.overdue_promises import OverduePromises
 from quorumcache.core.node.upkeep.received_entries import check_entry, held_of, work_of
 from quorumcache.core.types.base import checkpoint_slot, generation_of, is_base_slot
 
@@ -69,10 +69,8 @@ class AntiEntropy:
         self.useless_count = 0
         self.rounds_count = 0
         self._interval_us = interval_us
-        self._bytes_per_s = bytes_per_s
         self._patience_us = patience_us
-        self._budget = float(bytes_per_s)
-        self._refilled_us = now_us
+        self.budget = Budget(bytes_per_s, now_us)
         self._next_round_us = now_us + interval_us
         self._next_id = first_id
         self._pauses: dict[int, int] = {}  # peer -> rounds to skip
@@ -92,7 +90,6 @@ class AntiEntropy:
         self._peer = -1
         self._heard_us = self._began_us = self._end_us = 0
         self._requests: dict[int, m.Request] = {}
-        self._overdue = OverduePromises(node, self._new_id, self._send)
         self.missed = MissedKeys(node, first_id=first_id + (1 << 56), sources=max(1, len(self._shards)))
         self._catch_up = CatchUp(node, (number for numbers in self._shards.values() for number in numbers))
         self.stranded = self._catch_up.stranded
@@ -101,9 +98,6 @@ class AntiEntropy:
         self.exact = None
         if instances is not None and self._shards:
             self.exact = ExactRepair(node, instances, self._shards, self._new_id, self._send)
-        # A promise is overdue after op_time, and may be dropped 2 max_skew later. Ask at least once in between.
-        self._overdue_interval_us = min(interval_us, max(50_000, 3 * node.configuration.max_skew_us // 2))
-        self._overdue_us = now_us + self._overdue_interval_us
         self._to_sum: deque[int] = deque()
         self._to_list: deque[tuple[int, bytes]] = deque()
         self._to_read: deque[bytes] = deque()
@@ -125,32 +119,26 @@ class AntiEntropy:
     @property
     def repaired_count(self) -> int:
         """Return how many entries the node has taken from peers, or has dropped as obsolete."""
-        exact_count = 0 if self.exact is None else self.exact.disputes.settled_count
+        exact_count = 0 if self.node.slots.instances is None else self.node.slots.instances.settled_count
         return self._stored_count + self.missed.recovered_count + exact_count
 
     def wake(self, now_us: int) -> None:
         """Begin the next round, send the requests that the budget allows, and give up on a silent peer."""
-        self._budget = min(
-            float(self._bytes_per_s), self._budget + self._bytes_per_s * (now_us - self._refilled_us) / 1e6
-        )
-        self._refilled_us = now_us
-        if now_us >= self._overdue.due_us(self._overdue_us) and self._budget > 0:
-            self._overdue_us = now_us + self._overdue_interval_us
-            self._budget -= self._overdue.ask(now_us, self._budget)
-        if self.missed.is_busy and self._budget > 0:
+        self.budget.refill(now_us)
+        if self.missed.is_busy and self.budget.left_bytes > 0:
             self.missed.wake(now_us)
             self._send_for_missed()
         exact = self.exact
         if exact is not None:
-            self._budget -= exact.advance(now_us, self._budget)
+            exact.advance(now_us)
         if self._peer >= 0 and now_us >= min(self._end_us, self._heard_us + self._patience_us):
             self._end_round(now_us)
         if self._peer < 0 and now_us >= self._next_round_us:
             self._begin_round(now_us)
         self._advance(now_us)
         self.deadline_us = now_us + 50_000
-        if self._peer < 0 and not self.missed.is_busy and (exact is None or not exact.disputes.is_busy):
-            self.deadline_us = min(self._next_round_us, max(now_us + 1, self._overdue.due_us(self._overdue_us)))
+        if self._peer < 0 and not self.missed.is_busy:
+            self.deadline_us = self._next_round_us
             if exact is not None:
                 self.deadline_us = min(self.deadline_us, exact.ping_us)
 
@@ -167,7 +155,7 @@ class AntiEntropy:
             self._peer, self._heard_us, self._began_us = peer, now_us, now_us
             # Without a limit, a liar that answers slowly could keep the node from its other peers for ever.
             self._end_us = now_us + self._patience_us * (2 + len(self._shards[peer]) // _SHARDS_PER_PATIENCE)
-            self._end_us += 2 * _WASTED_BYTES_EACH * len(self.node.slots.current) * 1_000_000 // self._bytes_per_s
+            self._end_us += 2 * _WASTED_BYTES_EACH * len(self.node.slots.current) * 1_000_000 // self.budget.bytes_per_s
             self._to_sum = deque([number for number in self._shards[peer] if not shards[number].recovering])
             self._taken = self._useless = self._wasted_bytes = 0
             self._leaves_out = False
@@ -208,7 +196,7 @@ class AntiEntropy:
             for number in self._fetching:
                 self._catch_up.compared(number, self._peer, self._began_us)
             self._fetching.clear()
-        while self._peer >= 0 and self._budget > 0 and len(self._requests) < IN_FLIGHT_MAX:
+        while self._peer >= 0 and self.budget.left_bytes > 0 and len(self._requests) < IN_FLIGHT_MAX:
             request: m.Request
             if self._to_read:
                 if self.node.slots.type_of(self._to_read[0]) is not None:
@@ -244,16 +232,13 @@ class AntiEntropy:
     # --- replies ---
 
     def receive(self, peer: int, reply: m.Reply, now_us: int) -> None:
-        """Take a reply from this round's peer, or one about overdue promises, missed entries or exact namespaces."""
+        """Take a reply from this round's peer, or one about missed entries or exact namespaces."""
         if isinstance(reply, m.ReportReply) and self.missed.is_busy:
             self._receive_missed(peer, reply, now_us)
             return
-        if reply.id in self._overdue.requests:
-            self._receive_overdue(peer, reply, now_us)
-            return
         request = self._requests.get(reply.id)
         if request is None and self.exact is not None:
-            self._receive_exact(self.exact, peer, reply, now_us)
+            self.exact.receive(peer, reply, now_us)
         if request is None or peer != self._peer:
             return
         del self._requests[reply.id]
@@ -267,35 +252,14 @@ class AntiEntropy:
 
     def _receive_missed(self, peer: int, reply: m.ReportReply, now_us: int) -> None:
         if self.missed.awaits(reply.id, peer):
-            self._budget -= sum(len(entry.header) + len(entry.salted) for entry in reply.entries)
+            self.budget.left_bytes -= sum(len(entry.header) + len(entry.salted) for entry in reply.entries)
         self.missed.receive(peer, reply, now_us)
-        if self._budget > 0:
+        if self.budget.left_bytes > 0:
             self._send_for_missed()
 
     def _send_for_missed(self) -> None:
         self.outbox += self.missed.outbox
         self.missed.outbox = []
-
-    def _receive_exact(self, exact: ExactRepair, peer: int, reply: m.Reply, now_us: int) -> None:
-        try:
-            self._budget -= exact.receive(peer, reply, now_us)
-        except Malformed:
-            self.useless_count += 1
-        self._budget -= exact.disputes.advance(now_us, self._budget)
-
-    def _receive_overdue(self, peer: int, reply: m.Reply, now_us: int) -> None:
-        asked, request = self._overdue.requests[reply.id]
-        if asked != peer:
-            return
-        del self._overdue.requests[reply.id]
-        if isinstance(request, m.Read):
-            if isinstance(reply, m.ReadReply):
-                self._overdue.answered(peer, request, reply, self._budget)
-            return
-        try:
-            self._take(request, reply, now_us)
-        except Malformed:
-            self.useless_count += 1
 
     def _take(self, request: m.Request, reply: m.Reply, now_us: int) -> None:
         if isinstance(request, m.ShardSums) and isinstance(reply, m.ShardSumsReply):
@@ -323,7 +287,7 @@ class AntiEntropy:
         if not found or len(reply.sums) % SUM_BYTES or len(found) > request.count:
             self._to_sum.clear()
             raise Malformed("no digests of shards")
-        self._budget -= len(reply.sums)
+        self.budget.left_bytes -= len(reply.sums)
         end = request.first + len(found)
         slots, work = self.node.slots, 0
         # The peer's shards may be empty, and this node's large. Further shards are asked for again.
@@ -358,13 +322,13 @@ class AntiEntropy:
         slots, configuration = self.node.slots, self.node.configuration
         shard, listed = slots.shards[request.shard], self._listed.get(request.shard)
         after = request.after
-        before = self._budget
+        before = self.budget.left_bytes
         for item in reply.items:
             slot_parts(item.slot)
             if item.slot <= after or configuration.shard_of(item.slot) != request.shard:
                 raise Malformed("listed keys that are out of order, or of another shard")
             after = item.slot
-            self._budget -= _NAME_COST
+            self.budget.left_bytes -= _NAME_COST
             if slots.type_of(item.slot) is not None and not is_base_slot(item.slot):
                 raise Malformed("a field in the place of a key")
             if slots.digest_at(item.slot) != item.digest:
@@ -380,7 +344,7 @@ class AntiEntropy:
             self._fetching[shard.number] = None
             self.missed.keep_only(shard.number, self._peer, listed)
             self._catch_up.lacks(shard.number, self._peer, [slot for slot in shard.slots if slot not in listed], now_us)
-        self._wasted_bytes += int(before - self._budget)
+        self._wasted_bytes += int(before - self.budget.left_bytes)
         if self._wasted_bytes > WASTED_BYTES_MAX + _WASTED_BYTES_EACH * len(slots.current):
             self._to_sum.clear()
             self._to_list.clear()
@@ -393,7 +357,8 @@ class AntiEntropy:
         # The commit of a young entry may still arrive. But that entry may hide an older one, which the floor must not
         # pass unless the node keeps something in the slot.
         is_young = item.time_us > now_us - configuration.op_time_us
-        if is_young and (is_exact or (here is not None and slot not in slots.keys and not needs_reaping(here.header))):
+        keeps_register = here is not None and slot not in slots.keys and not needs_reaping(here.header)
+        if is_young and (is_exact or keeps_register):
             return
         if here is None:
             self.stranded.listed(item, now_us)
@@ -408,7 +373,7 @@ class AntiEntropy:
         slots = self.node.slots
         self._store_of_key(base, slot, now_us)
         if slot not in slots.keys and not self._may_strand(slot, stamp_time(generation_of(base.header)), now_us):
-            self._budget -= sum(map(work_of, outline.entries))
+            self.budget.left_bytes -= sum(map(work_of, outline.entries))
             return
         for entry in outline.entries:
             self._store_of_key(entry, None, now_us)
@@ -470,7 +435,7 @@ class AntiEntropy:
     def _store(self, entry: Entry, slot: bytes | None, now_us: int) -> None:
         """Verify an entry, and store it by the rules of commit. Raises Malformed."""
         node = self.node
-        self._budget -= work_of(entry)
+        self.budget.left_bytes -= work_of(entry)
         header = check_entry(node, entry)
         if (slot is not None and header.slot != slot) or (
             node.index not in node.configuration.group_of(header.slot).members

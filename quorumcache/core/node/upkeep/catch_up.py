@@ -74,7 +74,7 @@ class CatchUp:
         by_peer[peer] = set(found)
         for slot in found:
             if sum(slot in each for each in by_peer.values()) > self._node.configuration.f:
-                self._node.suspects.add(slot)
+                self._node.suspects.add("leftover", slot)
 
     def _may_be_left_over(self, slot: bytes, now_us: int) -> bool:
         """Leave out keys with other rules, young ones, and those that the node reaps or evicts anyway."""

@@ -6,9 +6,6 @@ so the node asks about few slots.
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Final
-
 from quorumcache.core import messages as m
 from quorumcache.core.messages.verification import is_orphan_lock, verify_lock
 from quorumcache.core.model import (
@@ -24,83 +21,61 @@ from quorumcache.core.model import (
 from quorumcache.core.node import exact
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.store.held import Instance
-from quorumcache.core.node.store.instances import Instances
 from quorumcache.core.node.upkeep.adoption import is_vouched_lock
+from quorumcache.core.node.upkeep.question import Question
 from quorumcache.core.node.upkeep.received_entries import check_entry, held_of
 from quorumcache.core.proofs.lineage import successor_of
 
-#: The most slots that the node asks about in one op_time.
-SLOTS_ASKED_MAX: Final = 4
 
-
-class EntriesBesideLocks:
-    """Sends its requests with `send`. Answers count for op_time at most."""
-
-    def __init__(
-        self, node: Node, instances: Instances, new_id: Callable[[], int], send: Callable[[int, m.Request], None]
-    ) -> None:
-        self._node = node
-        self._instances = instances
-        self._new_id = new_id
-        self._send = send
-        self._end_us = 0
-        #: Request id -> the slot, and each peer's digest and lock.
-        self._questions: dict[int, tuple[bytes, dict[int, tuple[bytes, m.Locked | None]]]] = {}
-
-    def ask(self, slot: bytes, now_us: int) -> None:
-        """Ask all peers for their entry and lock in the empty `slot`, unless too many questions are open."""
-        configuration, untouched = self._node.configuration, self._instances.untouched_beside_locks
-        if now_us >= self._end_us:
-            self._end_us = now_us + configuration.op_time_us
-            self._questions.clear()
-            untouched.clear()
-        if len(self._questions) >= SLOTS_ASKED_MAX or any(asked == slot for asked, _ in self._questions.values()):
-            return
-        request = m.ExactReport(self._new_id(), configuration.digest, configuration.shard_of(slot), slot_before(slot))
-        self._questions[request.id] = slot, {}
-        untouched.add(slot)
-        for peer in configuration.group_of(slot).members:
-            if peer != self._node.index:
-                self._send(peer, request)
-
-    def receive(self, peer: int, reply: m.ExactReportReply, now_us: int) -> bool:
-        """Take a peer's answer, and return whether the node has stored the entry. Raises Malformed."""
-        if reply.id not in self._questions or now_us >= self._end_us or not reply.items:
-            return False
-        node, (slot, answers) = self._node, self._questions[reply.id]
-        entry, locked = reply.items[0].entry, reply.items[0].locked
-        if entry is None or peer in answers or peer not in node.configuration.group_of(slot).members:
-            return False
-        header = check_entry(node, entry)
-        if header.slot != slot:
-            return False
-        if locked is not None:
-            successor = verify_lock(node.verifier, node.configuration, locked)
-            if successor.slot != slot or successor.metadata != successor_of(header.raw):
-                raise Malformed("a lock that does not replace the entry beside it")
-        answers[peer] = header.digest, locked
-        locks = [lock for digest, lock in answers.values() if digest == header.digest]
-        shown, f = [lock for lock in locks if lock is not None], node.configuration.f
-        credible = (x for x in shown if is_vouched_lock(x, shown, f) or not is_orphan_lock(node.verifier, x))
-        highest = max(credible, key=lambda lock: lock.ballot, default=None)
-        return len(locks) >= node.configuration.q and self._take(header, entry, highest, now_us)
-
-    def _take(self, header: Header, entry: Entry, lock: m.Locked | None, now_us: int) -> bool:
-        node, instances, slot = self._node, self._instances, header.slot
-        if slot not in instances.untouched_beside_locks or slot in node.slots.current:
-            return False
-        if instances.is_silent(slot) or instances.get(slot).locked is not None:
-            return False
-        if header_is_delete(header.raw) or 0 < header.expires_at_us <= now_us:
-            return False
-        writers = [header.writer] if lock is None else [header.writer, parse_header(lock.header).writer]
-        if any(map(node.configuration.is_revoked, writers)) or not instances.make_room(slot, now_us, lock):
-            return False
-        if not exact.put_entry(node, instances, header, held_of(node, header, entry), now_us):
-            return False
+def take_below_floor(node: Node, header: Header, entry: Entry, lock: m.Locked | None, now_us: int) -> None:
+    """Store an entry that q peers hold, and the `lock` of its successor, if the slot has not changed meanwhile."""
+    instances, slot = exact.instances_of(node), header.slot
+    is_untouched = slot in instances.untouched and slot not in node.slots.current
+    is_unlocked = not instances.is_silent(slot) and instances.get(slot).locked is None
+    has_ended = header_is_delete(header.raw) or 0 < header.expires_at_us <= now_us
+    writers = [header.writer] if lock is None else [header.writer, parse_header(lock.header).writer]
+    is_live = not has_ended and not any(map(node.configuration.is_revoked, writers))
+    if not (is_untouched and is_unlocked and is_live):
+        return
+    has_room = lock is None or instances.make_room(slot, now_us, lock)
+    if has_room and exact.put_entry(node, instances, header, held_of(node, header, entry), now_us):
+        instances.settled_count += 1
         if lock is not None:
             instances.put(slot, Instance(max(instances.get(slot).promised, lock.ballot), b"", lock))
-        return True
+
+
+class EntriesBesideLocks(Question):
+    """Asks all peers for their entry and lock in one empty slot."""
+
+    topic = "dispute"
+    is_large = True
+
+    def __init__(self, node: Node, slot: bytes) -> None:
+        super().__init__(node, [slot])
+        #: The digest of an entry -> the lock beside it at each of its holders.
+        self._locks: dict[bytes, list[m.Locked | None]] = {}
+
+    def begin(self, request_id: int) -> m.Request:
+        configuration, (slot,) = self.node.configuration, self.slots
+        if slot not in self.node.slots.current:
+            exact.instances_of(self.node).untouched.add(slot)
+        return m.ExactReport(request_id, configuration.digest, configuration.shard_of(slot), slot_before(slot))
+
+    def take(self, peer: int, reply: m.Reply, now_us: int) -> None:
+        if not isinstance(reply, m.ExactReportReply) or not reply.items:
+            return
+        node, entry, locked = self.node, reply.items[0].entry, reply.items[0].locked
+        if entry is None or (header := check_entry(node, entry)).slot not in self.slots:
+            return
+        if locked is not None:
+            successor = verify_lock(node.verifier, node.configuration, locked)
+            if successor.slot != header.slot or successor.metadata != successor_of(header.raw):
+                raise Malformed("a lock that does not replace the entry beside it")
+        (locks := self._locks.setdefault(header.digest, [])).append(locked)
+        if len(locks) >= node.configuration.q:
+            shown, f = [lock for lock in locks if lock is not None], node.configuration.f
+            credible = (x for x in shown if is_vouched_lock(x, shown, f) or not is_orphan_lock(node.verifier, x))
+            take_below_floor(node, header, entry, max(credible, key=lambda lock: lock.ballot, default=None), now_us)
 
 
 def slot_before(slot: bytes) -> bytes:

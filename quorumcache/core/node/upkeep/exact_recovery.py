@@ -14,13 +14,13 @@ from typing import Final
 from quorumcache.core import messages as m
 from quorumcache.core.config import Configuration
 from quorumcache.core.messages.verification import is_orphan_lock, verify_lock
-from quorumcache.core.model import Entry, Header, Malformed, parse_header, stamp_time
+from quorumcache.core.model import Entry, Header, Malformed, parse_header
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.store.held import Held, Instance, Shard
 from quorumcache.core.node.store.instances import Instances
 from quorumcache.core.node.upkeep.adoption import is_vouched_lock, vouched_entry
+from quorumcache.core.node.upkeep.exact_verdicts import Known, SlotReport, verdict_on_exact_slot
 from quorumcache.core.node.upkeep.shard_reports import PeerReport, ReportCollector, Round
-from quorumcache.core.proofs.lineage import passes_over
 from quorumcache.core.proofs.orphans import has_right
 
 EXACT_SHARDS_AT_ONCE_MAX: Final = 4
@@ -28,62 +28,14 @@ EXACT_SHARDS_AT_ONCE_MAX: Final = 4
 UNCLEAR_MAX: Final = 64
 
 
-class _Found:
-    """The entry and the lock that one peer reports for a slot.
-
-    `floor_us` covers an entry or lock of a revoked writer that was left out. `is_unclear` means a lock that cannot be
-    verified, for example because it is older than EPOCHS_BACK epochs.
-    """
-
-    __slots__ = ("entry", "floor_us", "is_unclear", "locked")
-
-    def __init__(
-        self, entry: tuple[Header, Entry] | None, locked: tuple[Header, m.Locked] | None, *, is_unclear: bool = False
-    ) -> None:
-        self.entry = entry
-        self.locked = locked
-        self.floor_us = 0
-        self.is_unclear = is_unclear
-
-    @property
-    def headers(self) -> tuple[bytes, bytes]:
-        """Return the headers of the entry and the lock. A missing one is empty."""
-        return (
-            b"" if self.entry is None else self.entry[0].raw,
-            b"" if self.locked is None else self.locked[0].raw,
-        )
-
-    @property
-    def size(self) -> int:
-        """Return the bytes of both values."""
-        return sum(part[0].size for part in (self.entry, self.locked) if part is not None)
-
-    def shows(self, time_us: int | None) -> bool:
-        """Return whether the entry or the lock has this time."""
-        return any(part[0].time_us == time_us for part in (self.entry, self.locked) if part is not None)
-
-    def drop_revoked(self, configuration: Configuration) -> None:
-        """Replace the entry or lock of a revoked writer with a floor, as epoch_state.py does.
-
-        A peer still reports these if it has not entered the epoch of the revocation.
-        """
-        entry, locked = self.entry, self.locked
-        if entry is not None and configuration.is_revoked(entry[0].writer):
-            self.floor_us = max(entry[0].time_us, stamp_time(entry[1].certificate.ballot))
-            self.entry = None
-        if locked is not None and configuration.is_revoked(locked[0].writer):
-            self.floor_us = max(self.floor_us, locked[0].time_us, stamp_time(locked[1].ballot))
-            self.locked = None
-
-
-_NOTHING: Final = _Found(None, None)
+_NOTHING: Final = SlotReport(None, None)
 
 
 class _PeerReport(PeerReport):
     def __init__(self) -> None:
         super().__init__()
         self.unclear_count = 0
-        self.found: dict[bytes, _Found] = {}
+        self.found: dict[bytes, SlotReport] = {}
 
 
 class ExactRecovery(ReportCollector[_PeerReport, m.ExactReportReply]):
@@ -198,7 +150,7 @@ class ExactRecovery(ReportCollector[_PeerReport, m.ExactReportReply]):
             if configuration.shard_of(slot) != active.shard.number:
                 raise Malformed("an item of another shard")
             report.after = slot
-            report.found[slot] = found = _Found(entry, locked, is_unclear=is_unclear)
+            report.found[slot] = found = SlotReport(entry, locked, is_unclear=is_unclear)
             found.drop_revoked(configuration)
             others = [each for each in active.peers.values() if each is not report]
             agreeing = [each for each in others if each.found.get(slot, _NOTHING).headers == found.headers]
@@ -222,7 +174,7 @@ class ExactRecovery(ReportCollector[_PeerReport, m.ExactReportReply]):
         """A joining node asks the old group only once, so it also waits for members that have sent nothing yet."""
         return self._before is not None or super()._may_still_report(active, now_us)
 
-    def _credible(self, pair: tuple[Header, Entry], found: Iterable[_Found]) -> tuple[Header, Entry] | None:
+    def _credible(self, pair: tuple[Header, Entry], found: Iterable[SlotReport]) -> tuple[Header, Entry] | None:
         """Return a reported entry, or None if it is an orphan that at most f peers have `found`.
 
         After an accepted loss, one peer may have the last copy. The signature of a present writer is then enough.
@@ -274,58 +226,25 @@ class ExactRecovery(ReportCollector[_PeerReport, m.ExactReportReply]):
     def _recover(self, slot: bytes, reports: list[_PeerReport], now_us: int) -> bool:
         """Store the entry and lock that `reports` show for `slot`. Return False if the slot stays doubtful.
 
-        A peer's report causes doubt in three cases:
-
-        - It has the highest entry, which is not `_credible`.
-        - It has a lock that cannot be verified.
-        - It has no entry, and its floor is at or above the time of the entry or lock to be stored. The peer may have
-          forgotten a newer one. If administrators have accepted a loss, only `_Found.floor_us` counts here, not the
-          floor of the peer's whole shard.
-
-        Any q reports contain the decided header. So reports that cause doubt may be left out, as long as q remain.
-        If too few would remain, those that show the doubted header may be left out instead.
-        Headers that peers have ruled out count as not reported (disputes.py).
+        After an accepted loss, only `SlotReport.floor_us` casts doubt, and not the floor of a peer's whole shard.
         """
         assert self._instances is not None
-        own = self.node.slots.current.get(slot)
-        shard = self.node.slots.shard(slot)
-        gone_us, is_accepted = shard.slot_floors.get(slot, 0), self._is_loss_accepted(shard)
+        own, shard = self.node.slots.current.get(slot), self.node.slots.shard(slot)
+        is_accepted = self._is_loss_accepted(shard)
         found = [(each.found.get(slot, _NOTHING), 0 if is_accepted else each.floor_of(slot)) for each in reports]
         obsolete_us, refused_us = self._instances.ruled_out.get(slot, (0, 0))
-        ruled_out_us = refused_us if is_accepted else obsolete_us
-        while True:
-            entries = [each.entry for each, _ in found if each.entry and each.entry[0].time_us > ruled_out_us]
-            best = max(entries, key=lambda pair: (pair[0].stamp, pair[1].certificate.ballot), default=None)
-            if best is not None and (best[0].time_us <= gone_us or (own is not None and best[0].stamp <= own.stamp)):
-                best = None
-            if (claimed := best) is not None and (best := self._credible(claimed, (x for x, _ in found))) is None:
-                found = [pair for pair in found if pair[0].entry is not claimed]
-                if len(found) < self._q and not is_accepted:
-                    return False
-                continue
-            stamp, ballot = (b"", b"") if own is None else (own.stamp, own.ballot)
-            if best is not None:
-                stamp, ballot = best[0].stamp, best[1].certificate.ballot
-            locks = [each.locked for each, _ in found if each.locked and each.locked[0].time_us > ruled_out_us]
-            lock = self._highest_lock(locks, stamp)
-            if lock is not None and (lock[1].ballot <= ballot or stamp_time(lock[1].ballot) <= gone_us):
-                lock = None
-            least_us = min([taken[0].time_us for taken in (best, lock) if taken is not None], default=None)
-            sure = [
-                (each, floor_us)
-                for each, floor_us in found
-                if not each.is_unclear
-                and (least_us is None or each.entry is not None or max(each.floor_us, floor_us) < least_us)
-            ]
-            if len(sure) == len(found):
-                if best is not None and lock is not None and passes_over(lock[0].raw, best[0]):
-                    return False  # Either of the two may have been reported to a client.
-                return self._keep(slot, best, lock, now_us)
-            if len(sure) < self._q:
-                sure = [(each, floor_us) for each, floor_us in found if not each.shows(least_us)]
-            if not self._q <= len(sure) < len(found):
-                return False
-            found = sure
+        known = Known(
+            q=self._q,
+            stamp=b"" if own is None else own.stamp,
+            ballot=b"" if own is None else own.ballot,
+            floor_us=shard.slot_floors.get(slot, 0),
+            ruled_out_us=refused_us if is_accepted else obsolete_us,
+            is_loss_accepted=is_accepted,
+            credible_entry=self._credible,
+            highest_lock=self._highest_lock,
+        )
+        verdict = verdict_on_exact_slot(found, known)
+        return verdict is not None and self._keep(slot, *verdict, now_us)
 
     def _keep(
         self, slot: bytes, best: tuple[Header, Entry] | None, lock: tuple[Header, m.Locked] | None, now_us: int

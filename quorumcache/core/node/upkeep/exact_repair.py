@@ -15,7 +15,6 @@ from quorumcache.core.node.node import Node
 from quorumcache.core.node.store.held import Held
 from quorumcache.core.node.store.instances import Instances
 from quorumcache.core.node.store.slots import needs_reaping
-from quorumcache.core.node.upkeep.disputes import Disputes
 from quorumcache.core.quorum import reached_by
 
 
@@ -30,7 +29,6 @@ class ExactRepair:
         new_id: Callable[[], int],
         send: Callable[[int, m.Request], None],
     ) -> None:
-        self.disputes = Disputes(node, instances, new_id, send, sources=len(shards) + 1)
         #: When `advance` sends the next pings.
         self.ping_us = 0
         self._node = node
@@ -55,8 +53,8 @@ class ExactRepair:
         self._shared: dict[int, set[bytes]] = {}
         self._last_doubtful = b""
 
-    def advance(self, now_us: int, budget: float) -> int:
-        """Send the pings and questions that are due, and return their cost in bytes."""
+    def advance(self, now_us: int) -> None:
+        """Send the pings that are due."""
         if not self.ping_us:
             self._instances.isolation.contact(now_us)
             for peer in self._shards:
@@ -66,7 +64,6 @@ class ExactRepair:
             ping = m.Ping(self._new_id(), self._node.configuration.digest)
             for peer in self._shards:
                 self._send(peer, ping)
-        return self.disputes.advance(now_us, budget)
 
     def _ask_for_fences(self, peer: int) -> None:
         numbers, asked = self._shards[peer], self._asked[peer]
@@ -76,20 +73,15 @@ class ExactRepair:
             asked[request.id] = request.shards
             self._send(peer, request)
 
-    def receive(self, peer: int, reply: m.Reply, now_us: int) -> int:
-        """Take a reply if it is for this object, and return its cost in bytes. Raises Malformed."""
-        if self.disputes.awaits(reply.id):
-            return self.disputes.receive(peer, reply, now_us)
+    def receive(self, peer: int, reply: m.Reply, now_us: int) -> None:
+        """Take a reply if it is for this object."""
         if isinstance(reply, m.Pong):
             self._heard_us[peer] = now_us
             needed, heard_us = self._node.configuration.q - 1, self._heard_us
             times_us = [reached_by(needed, (heard_us.get(each, 0) for each in group)) for group in self._groups]
             self._instances.isolation.contact(min(times_us))
-        elif isinstance(reply, m.ExactReportReply):
-            self.disputes.settled_count += self.disputes.beside_locks.receive(peer, reply, now_us)
         elif isinstance(reply, m.FencesReply) and (numbers := self._asked.get(peer, {}).pop(reply.id, None)):
             self._take_fences(peer, numbers, reply, now_us)
-        return 0
 
     def _take_fences(self, peer: int, numbers: list[int], reply: m.FencesReply, now_us: int) -> None:
         compared = self._compared.pop(peer, ())
@@ -115,7 +107,7 @@ class ExactRepair:
         self._round_fences_us = dict(zip(named_us, map(min, named_us.values(), own_us), strict=True))
         # If not all slots can wait at once, the next round continues after the last one that could.
         for slot in sorted(self._instances.doubtful, key=lambda slot: (slot <= self._last_doubtful, slot)):
-            if not self.disputes.add(slot, self._node.index):
+            if not self._node.suspects.add("dispute", slot):
                 break
             self._last_doubtful = slot
 
@@ -155,13 +147,13 @@ class ExactRepair:
                 if not held.time_us < item.time_us < instances.get(item.slot).open_from_us:  # The lock may keep it out.
                     self._compare(number, held, item.time_us)
                 if held.time_us <= instances.ended_us(item.slot, self._round_us):
-                    self.disputes.add(item.slot, self._peer)
+                    self._node.suspects.add("dispute", item.slot, self._peer)
                 continue
             instances.comparisons.only_at_peer(number, self._peer, item.slot)
             if item.time_us > instances.floor_in(item.slot):
                 self._differ(number, item.slot, item.time_us)
             elif not instances.is_silent(item.slot):
-                self.disputes.add(item.slot, self._peer)
+                self._node.suspects.add("dispute", item.slot, self._peer)
         if reply.more and reply.items:
             return
         del self._shared[number]
@@ -169,7 +161,7 @@ class ExactRepair:
         old_us = self._round_us - instances.gap_us - instances.life_us
         for slot in self._node.slots.shards[number].slots if self._fences_us[self._peer].get(number) else ():
             if slot not in shared and instances.of(slot) and current[slot].time_us <= old_us:
-                self.disputes.add(slot, self._peer)
+                self._node.suspects.add("dispute", slot, self._peer)
 
     def _compare(self, shard: int, held: Held, listed_us: int) -> None:
         """End the agreement before the peer's later entry, or before a deletion or expiry that the peer has missed."""

@@ -11,29 +11,46 @@ from typing import Final
 from quorumcache.core import messages as m
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.reports import latest_at, time_at
-from quorumcache.core.node.upkeep.questions import Questions
+from quorumcache.core.node.upkeep.question import Question
 
 #: A question ends after this many grace times, because writers of its keys wait for the result.
 _GRACE_TIMES: Final = 3
 
 
-class Leftovers(Questions[int]):
-    """Asks the group about the keys in `node.suspects`. Its notes are the floors of the peers that lack a key."""
+def is_dropped(floors_us: list[int], begun_us: int, latest_us: int, f: int, *, has_evicted: bool) -> bool:
+    """Return whether f+1 peers have dropped a key. `floors_us` are the floors of the peers that lack it.
 
-    def __init__(self, node: Node, *, first_id: int) -> None:
-        super().__init__(node, node.suspects, first_id, _GRACE_TIMES * node.configuration.grace_us)
+    A node that `has_evicted` since the key began may evict it anyway, so it needs only one peer.
+    """
+    if has_evicted:
+        return max(floors_us) >= begun_us
+    # A floor may pass the generation of a failed creation before writers begin to use it.
+    return sum(floor_us >= latest_us for floor_us in floors_us) > f
 
-    def _take(self, slot: bytes, answer: m.FullAnswer, notes: list[int], clock_us: int, now_us: int) -> None:
-        if answer.entry is None and answer.floor_us < self.node.configuration.first_floor_us(clock_us):
-            notes.append(answer.floor_us)
-            if slot in self.node.slots.current and self._is_dropped(slot, notes):
-                self.node.slots.give_up(slot)
+
+class Leftovers(Question):
+    """Asks the group whether it has dropped keys that this node holds."""
+
+    topic = "leftover"
+    is_urgent = True
+
+    def __init__(self, node: Node, slots: list[bytes]) -> None:
+        super().__init__(node, slots)
+        self._floors_us = {slot: list[int]() for slot in slots}
+
+    @property
+    def patience_us(self) -> int:
+        return _GRACE_TIMES * self.node.configuration.grace_us
+
+    def take(self, peer: int, reply: m.Reply, now_us: int) -> None:
+        unknown_us = self.node.configuration.first_floor_us(reply.clock_us)
+        for slot, answer in self.full_answers(reply).items():
+            if answer.entry is None and answer.floor_us < unknown_us:
+                self._floors_us[slot].append(answer.floor_us)
+                if slot in self.node.slots.current and self._is_dropped(slot, self._floors_us[slot]):
+                    self.node.slots.give_up(slot)
 
     def _is_dropped(self, slot: bytes, floors_us: list[int]) -> bool:
-        """Return whether f+1 peers have dropped the key. A full node may evict anyway, so it needs only one."""
-        slots = self.node.slots
-        time_us = time_at(slots, slot)
-        if slots.has_evicted_since(slot, time_us):
-            return max(floors_us) >= time_us
-        # A floor may pass the generation of a failed creation before writers begin to use it.
-        return sum(floor_us >= latest_at(slots, slot) for floor_us in floors_us) > self.node.configuration.f
+        slots, f = self.node.slots, self.node.configuration.f
+        begun_us, latest_us = time_at(slots, slot), latest_at(slots, slot)
+        return is_dropped(floors_us, begun_us, latest_us, f, has_evicted=slots.has_evicted_since(slot, begun_us))

@@ -13,7 +13,9 @@ from typing import Final, NamedTuple
 from quorumcache.core.model import Header, header_is_delete
 from quorumcache.core.node import misbehaviour
 from quorumcache.core.node.node import Node
-from quorumcache.core.node.upkeep.recovery import EntryReport, Recovery, settling_us
+from quorumcache.core.node.upkeep.entry_collector import EntryCollector
+from quorumcache.core.node.upkeep.entry_verdicts import EntryReport
+from quorumcache.core.node.upkeep.recovery import SHARDS_AT_ONCE_MAX, settling_us
 from quorumcache.core.node.upkeep.shard_reports import Round
 from quorumcache.core.types.base import generation_of, rank_of
 
@@ -33,11 +35,11 @@ class _Note(NamedTuple):
     holders: set[int]
 
 
-class MissedKeys(Recovery):
+class MissedKeys(EntryCollector):
     """Asks for the reports of one shard at a time. Up to `sources` peers suggest slots."""
 
     def __init__(self, node: Node, *, first_id: int, sources: int) -> None:
-        super().__init__(node, 0, first_id=first_id, joined=range(len(node.slots.shards)))
+        super().__init__(node, first_id, None, SHARDS_AT_ONCE_MAX)
         self._notes: dict[int, dict[bytes, _Note]] = {}  # by shard and slot
         self._noted_bytes: Counter[int] = Counter()  # by source
         self._share_bytes = NOTED_BYTES_MAX // sources

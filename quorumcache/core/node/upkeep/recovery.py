@@ -6,61 +6,24 @@ accept the loss.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection
 from functools import partial
-from itertools import permutations
 from typing import Final
 
-from quorumcache.core import messages as m
 from quorumcache.core.config import Configuration
-from quorumcache.core.model import Entry, Header, Malformed, header_is_delete, stamp_time
-from quorumcache.core.node import commit, primary
+from quorumcache.core.model import header_is_delete, stamp_time
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.store.held import Shard
-from quorumcache.core.node.upkeep.received_entries import SharedCertificates, check_entry, held_of
-from quorumcache.core.node.upkeep.shard_reports import PeerReport, ReportCollector, Round
-from quorumcache.core.types.base import FieldType, base_slot_of, generation_of, is_base_slot, rank_of
-from quorumcache.core.types.checkpoints import (
-    Checkpoint,
-    is_checkpoint_slot,
-)
-from quorumcache.core.types.counter import writers_of
+from quorumcache.core.node.upkeep.entry_collector import EntryCollector
+from quorumcache.core.node.upkeep.entry_verdicts import EntryReport, doubts_count
+from quorumcache.core.node.upkeep.shard_reports import Round
+from quorumcache.core.types.base import generation_of
 
 #: This is small, so that clients' requests do not wait behind many reports.
 SHARDS_AT_ONCE_MAX: Final = 8
 #: Fewer shards are recovered at once if they are large, but at least one. Reports wait in memory until q are complete,
 #: and leave the memory fragmented afterwards.
 ENTRIES_AT_ONCE: Final = 4096
-#: Siblings replace each other, so recovery has to compare them in pairs. To bound that work, a report does not count
-#: for a key of which it has more than `REPLACING_MAX * fields_max` entries.
-REPLACING_MAX: Final = 4
-
-
-class EntryReport(PeerReport):
-    """The entries that one peer has reported so far."""
-
-    def __init__(self, verified: dict[bytes, tuple[Header, Entry]]) -> None:
-        super().__init__()
-        #: A header's bytes -> the first verified entry with this header. All reports of a round share this table.
-        self.verified = verified
-        self.partial = False
-        #: Keys that vanished or began again between two pages. The report may lack some of their fields.
-        self.broken: set[bytes] = set()
-        #: Keys with too many siblings.
-        self.crowded: set[bytes] = set()
-        #: The first 8 bytes of the digests of the last key's siblings.
-        self.siblings: list[bytes] = []
-        self.entries: dict[bytes, tuple[Header, Entry]] = {}
-
-    @property
-    def is_amid_siblings(self) -> bool:
-        """Whether the next page has to bring all siblings of the last key that the report lacks."""
-        return self.partial and bool(self.siblings) and base_slot_of(self.after) not in self.crowded
-
-    def shows(self, header: Header) -> bool:
-        """Return whether the report has the entry of `header`."""
-        found = self.entries.get(header.slot)
-        return found is not None and found[0].digest == header.digest
 
 
 def settling_us(configuration: Configuration) -> int:
@@ -72,7 +35,7 @@ def settling_us(configuration: Configuration) -> int:
     return max(2 * configuration.op_time_us, configuration.op_time_us + 3 * configuration.max_skew_us)
 
 
-class Recovery(ReportCollector[EntryReport, m.ReportReply]):
+class Recovery(EntryCollector):
     """Recovers the recovering shards of `node`, except those in `joined`.
 
     It begins `settling_us` after `started_us`. By then two kinds of writes have ended: writes that rely on an answer
@@ -90,9 +53,6 @@ class Recovery(ReportCollector[EntryReport, m.ReportReply]):
     next peer that recovers, this looks as if the node had evicted a newer entry. That peer might then not take the
     entry from the other nodes either (`_is_doubtful`).
     """
-
-    _page_type = m.ReportReply
-    _waits_for_quorum = True
 
     def __init__(
         self,
@@ -114,7 +74,6 @@ class Recovery(ReportCollector[EntryReport, m.ReportReply]):
             else:
                 node.slots.activate(shard)
         self._joined = joined
-        self._certificates = SharedCertificates(node)
         self._entries_in_one = 0  # The number of entries in the last shard.
         #: By this time all writes below the node's first floor have ended.
         self._settled_us = started_us + settling_us(configuration)
@@ -173,8 +132,14 @@ class Recovery(ReportCollector[EntryReport, m.ReportReply]):
     def _may_save_a_key(self, active: Round[EntryReport]) -> bool:
         """Return whether the missing reports could end the doubt about a key that the floor keeps out of this node."""
         slots, reports = self.node.slots, active.complete
+
+        def depends_on_missing_reports(doubts: int) -> bool:
+            is_vouched_for = len(reports) - doubts >= self._q
+            could_be_vouched_for = len(active.peers) - doubts >= self._q
+            return could_be_vouched_for and not is_vouched_for
+
         return any(
-            len(reports) - self._q < _doubts_count(slot, time_us, reports) <= len(active.peers) - self._q
+            depends_on_missing_reports(doubts_count(slot, time_us, reports))
             for report in reports
             for slot, (header, _) in report.entries.items()
             if slot == slots.place_of(slot) and slot not in slots.current and not self._asked.is_exact(slot)
@@ -189,103 +154,6 @@ class Recovery(ReportCollector[EntryReport, m.ReportReply]):
         Correct peers would not contradict the liar, because they leave out the replacement if it is older too.
         """
         return self._recent_us if shard.number in self._reported else 0
-
-    def _request(self, request_id: int, shard: Shard, report: EntryReport) -> m.Request:
-        page = request_id, self._asked.digest, shard.number, report.after, self._since_us(shard)
-        return m.ReportRest(*page, b"".join(report.siblings)) if report.is_amid_siblings else m.Report(*page)
-
-    def _take(self, active: Round[EntryReport], report: EntryReport, reply: m.ReportReply) -> None:
-        if reply.more and not reply.entries:
-            raise Malformed("an empty page that is not the last")
-        slots = self.node.slots
-        headers = [self._check(report, entry) for entry in reply.entries]
-        base = self._continued_base(report, headers, reply)
-        if reply.more and not headers:
-            raise Malformed("a page that only repeats a base")
-        unordered = base if report.is_amid_siblings else None
-        report.partial = reply.partial
-        for header, entry in zip(headers, reply.entries, strict=True):
-            may_go_back = unordered is not None and base is unordered and header.slot > unordered.slot
-            if header.slot <= report.after and (not may_go_back or report.shows(header)):
-                raise Malformed("a page out of order")
-            kind = slots.type_of(header.slot)
-            if kind is None or is_base_slot(header.slot):
-                base = header
-                report.siblings.clear()
-            elif (
-                base is None
-                or base_slot_of(header.slot) != base.slot
-                or generation_of(header.raw) != generation_of(base.raw)
-            ):
-                raise Malformed("a field without the base of its generation")
-            elif kind.replaces:
-                report.siblings.append(header.digest[:8])
-                if len(report.siblings) > REPLACING_MAX * kind.fields_max:
-                    report.crowded.add(base.slot)
-            if self.node.configuration.shard_of(header.slot) != active.shard.number:
-                raise Malformed("an entry of another shard")
-            report.after = max(report.after, header.slot)
-            report.entries[header.slot] = self._kept(active, report, header, entry)
-        if len(report.entries) > self._entries_max:
-            raise Malformed("a report with too many entries")
-
-    def _continued_base(self, report: EntryReport, headers: list[Header], reply: m.ReportReply) -> Header | None:
-        """If this page continues the previous page's last key, remove that key's base from the page and return it.
-
-        The key is marked as broken if it vanished or changed its generation.
-        """
-        if not report.after or self.node.slots.type_of(report.after) is None:
-            return None
-        base_slot = base_slot_of(report.after)
-        if not headers or headers[0].slot != base_slot:
-            if report.partial:
-                report.broken.add(base_slot)
-            return None
-        base, entry = headers.pop(0), reply.entries.pop(0)
-        if generation_of(base.raw) != generation_of(report.entries[base_slot][0].raw):
-            report.broken.add(base_slot)
-        report.entries[base_slot] = (base, entry)
-        return base
-
-    def _check(self, report: EntryReport, entry: Entry) -> Header:
-        """Verify `entry`, unless another peer has reported an identical one, and return its header."""
-        same = report.verified.get(entry.header)
-        return same[0] if same is not None and same[1] == entry else check_entry(self.node, entry)
-
-    def _kept(
-        self, active: Round[EntryReport], report: EntryReport, header: Header, entry: Entry
-    ) -> tuple[Header, Entry]:
-        """Return the header and entry to keep in `report`. Reports with the same header share them, to save memory."""
-        same = report.verified.get(header.raw)
-        if same is None:
-            same = report.verified[header.raw] = header, self._certificates.shared(entry)
-        others = [each for each in active.peers.values() if each.entries.get(header.slot) is same]
-        self._count_unconfirmed(report, others, header.size)
-        return same
-
-    def _has_doubts(self, reports: list[EntryReport]) -> bool:
-        if any(report.broken or report.crowded for report in reports):
-            return True
-        if any(self._without_hearsay(report.entries.values(), reports) is not reports for report in reports):
-            return True
-        return any(
-            self._is_doubtful(slot, one.entries[slot][0].time_us, reports)
-            for one, other in permutations(reports, 2)
-            for slot in one.entries.keys() - other.entries.keys()
-        )
-
-    def _without_hearsay(self, chosen: Iterable[tuple[Header, Entry]], reports: list[EntryReport]) -> list[EntryReport]:
-        """Find the first orphan in `chosen` that at most f `reports` show, and return the other reports.
-
-        If there is none, return `reports` itself. The orphan may be forged, but it may also be a complete write. So
-        the node may take something older only if q other reports remain.
-        """
-        for header, entry in chosen:
-            if self._is_orphan(entry):
-                others = [each for each in reports if not each.shows(header)]
-                if len(reports) - len(others) <= self._asked.f:
-                    return others
-        return reports
 
     def _conclude(self, active: Round[EntryReport], reports: list[EntryReport], now_us: int) -> None:
         self._certificates.clear()
@@ -333,20 +201,6 @@ class Recovery(ReportCollector[EntryReport, m.ReportReply]):
         self.node.slots.activate(shard)
         return True
 
-    def _recover_all(self, slots: Iterable[bytes], reports: list[EntryReport], now_us: int) -> None:
-        keys: dict[bytes, list[bytes]] = {}
-        for slot in slots:
-            if self.node.slots.type_of(slot) is None:
-                self._recover(slot, reports, now_us)
-            else:
-                keys.setdefault(base_slot_of(slot), []).append(slot)
-        for base_slot, found in keys.items():
-            self._recover_key(base_slot, [slot for slot in found if slot != base_slot], reports, now_us)
-
-    def _may_take(self, header: Header, now_us: int) -> bool:
-        """Return whether the node may store the highest reported entry of a register, or base of a key."""
-        return not self.node.configuration.is_revoked(header.writer)
-
     def _may_take_exact(self, shard: Shard) -> bool:
         """Return whether the node already votes in a shard that it joined.
 
@@ -354,137 +208,3 @@ class Recovery(ReportCollector[EntryReport, m.ReportReply]):
         """
         instances = self.node.slots.instances
         return shard.number in self._reported and instances is not None and not instances.is_unsure(shard.number)
-
-    def _recover(self, slot: bytes, reports: list[EntryReport], now_us: int) -> None:
-        node = self.node
-        is_primary = node.configuration.is_primary(slot)
-        if slot in node.slots.current and not is_primary:
-            return
-        found = [report.entries[slot] for report in reports if slot in report.entries]
-        if is_primary:
-            self._recover_primary(found, now_us)
-            return
-        if not found:
-            return
-        header, entry = max(found, key=lambda pair: pair[0].stamp + pair[0].digest)
-        if (others := self._without_hearsay([(header, entry)], reports)) is not reports:
-            self._recover(slot, others, now_us)
-            return
-        if entry.certificate.ballot and self._is_orphan(entry):
-            return  # Reports share the first certificate that arrived, so nobody vouches for its ballot.
-        if not self._may_take(header, now_us):
-            return  # The next-highest entry is no substitute: it may be older than a completed write.
-        if self._is_doubtful(slot, header.time_us, reports):
-            self._skip(slot, reports)
-            return
-        if node.slots.store_reported(slot, held_of(node, header, entry), now_us):
-            node.slots.settle_promises(slot, header.stamp)
-            if node.slots.instances is not None and node.slots.instances.of(slot):
-                node.slots.instances.stored(slot, header.stamp, entry.certificate.ballot)
-            self.recovered_count += 1
-
-    def _skip(self, slot: bytes, reports: list[EntryReport]) -> None:
-        """Strand a key that f+1 `reports` show, if the other reports did not count for it (§8, rule 12)."""
-        slots, count = self.node.slots, sum(slot in report.entries for report in reports)
-        if self._asked.f < count <= len(reports) < self._q and not self._asked.is_exact(slot):
-            slots.floors.strand(slots.shard(slot), slot, slots.floor_of(slot))
-
-    def _recover_primary(self, found: list[tuple[Header, Entry]], now_us: int) -> None:
-        """Store the highest of the entries that the rules of mode primary accept (§10).
-
-        Floors do not count in this mode, so the node may have stored an older entry since its start.
-        """
-        node = self.node
-        for header, entry in sorted(found, key=lambda pair: pair[0].stamp + pair[0].digest, reverse=True):
-            held = held_of(node, header, entry)
-            code = commit.store(node, header, held, now_us)
-            if code == m.REVOKED and self._is_vouched_for(header, found):
-                code = primary.keep(node, header, held, now_us)
-            if code == m.OK:
-                self.recovered_count += 1
-                return
-
-    def _is_vouched_for(self, header: Header, found: list[tuple[Header, Entry]]) -> bool:
-        """Return whether a correct reporter holds `header`, which was therefore written while its writer could."""
-        count = sum(other.digest == header.digest for other, _ in found)
-        return count > self._asked.f and not self.node.configuration.is_revoked(header.writer)
-
-    def _is_doubtful(self, slot: bytes, time_us: int, reports: list[EntryReport]) -> bool:
-        """Return whether the slot may have had an entry after `time_us` that no report shows."""
-        shard = self.node.slots.shard(slot)
-        if time_us < self._since_us(shard) or time_us <= shard.slot_floors.get(slot, 0):
-            return True
-        # Any q reports are enough, so reports whose floor causes doubt may be left out.
-        return len(reports) - _doubts_count(slot, time_us, reports) < self._q
-
-    def _recover_key(self, base_slot: bytes, fields: list[bytes], reports: list[EntryReport], now_us: int) -> None:
-        """Store the highest base of a key, and the highest entry of each field in its generation.
-
-        The key is stored completely or not at all. A node that reports a generation must have every field that it
-        confirmed.
-        """
-        node, slots = self.node, self.node.slots
-        is_revoked = node.configuration.is_revoked
-        if base_slot in slots.current:
-            return
-        reports = [each for each in reports if base_slot not in each.broken and base_slot not in each.crowded]
-        bases = [report.entries.get(base_slot) for report in reports]
-        if not any(bases):
-            return
-        header, entry = max((found for found in bases if found is not None), key=lambda pair: rank_of(pair[0].raw))
-        generation = generation_of(header.raw)
-        chosen: list[tuple[Header, Entry]] = [(header, entry)]
-        for slot in fields:
-            here = [report.entries[slot] for report in reports if slot in report.entries]
-            here = [pair for pair in here if generation_of(pair[0].raw) == generation]
-            if here:
-                chosen.append(max(here, key=lambda pair: pair[0].stamp))
-        kind = slots.type_of(base_slot)
-        assert kind is not None
-        checkpoints = [pair for pair in chosen if is_checkpoint_slot(pair[0].slot)]
-        if (others := self._without_hearsay(checkpoints, reports)) is not reports:
-            self._recover_key(base_slot, fields, others, now_us)  # A forged checkpoint must make nothing void.
-            return
-        chosen = [chosen[0], *_without_void(kind, chosen[1:])]
-        gone: list[Header] = []
-        if kind.replaces:
-            # One peer may report a field that another peer's field replaces. As in a commit, the replaced field only
-            # raises the barrier. A node that kept both would differ from all other nodes for ever.
-            left = {*kind.standing(header.raw for header, _ in chosen[1:]), chosen[0][0].raw}
-            gone = [header for header, _ in chosen if header.raw not in left]
-            chosen = [pair for pair in chosen if pair[0].raw in left]
-        if (others := self._without_hearsay(chosen, reports)) is not reports:
-            self._recover_key(base_slot, fields, others, now_us)
-            return
-        if not self._may_take(header, now_us):
-            return
-        if self._is_doubtful(base_slot, stamp_time(generation), reports):
-            self._skip(base_slot, reports)
-            return
-        writers = [writer for _, entry in chosen for writer in writers_of(entry.header, entry.salted)]
-        if any(map(is_revoked, [*writers, *(each.writer for each in gone)])):
-            return
-        for header, entry in chosen:
-            if not slots.store_reported(header.slot, held_of(node, header, entry), now_us):
-                if base_slot in slots.current:
-                    slots.drop(base_slot)
-                return
-            slots.settle_promises(header.slot, header.stamp, rank_of(header.raw))
-        for header in gone:
-            slots.keys[base_slot].raise_barrier(header.time_us)
-            slots.settle_promises(header.slot, header.stamp, rank_of(header.raw))
-        slots.note_waste(base_slot)
-        self.recovered_count += 1
-
-
-def _doubts_count(slot: bytes, time_us: int, reports: list[EntryReport]) -> int:
-    return sum(slot not in report.entries and report.floor_of(slot) >= time_us for report in reports)
-
-
-def _without_void(kind: FieldType, fields: list[tuple[Header, Entry]]) -> list[tuple[Header, Entry]]:
-    """Return `fields` without those that a checkpoint among them makes void."""
-    for header, entry in fields:
-        if is_checkpoint_slot(header.slot):
-            checkpoint = Checkpoint(entry.salted)
-            return [pair for pair in fields if pair[0] is header or not kind.is_void(checkpoint, pair[0].raw)]
-    return fields

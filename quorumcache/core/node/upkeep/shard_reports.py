@@ -92,7 +92,7 @@ class ReportCollector(ABC, Generic[R, P]):
     The driver sends the requests in `outbox`, passes replies to `receive`, and calls `wake` at `deadline_us`.
     """
 
-    deadline_us: int
+    deadline_us = 0
     #: The reply that carries a page.
     _page_type: type[P]
     #: Whether a round with fewer than q reports lasts until its end, even if no further report can come.

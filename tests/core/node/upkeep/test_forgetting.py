@@ -47,8 +47,8 @@ def test_a_recovering_peer_gives_no_evidence_against_a_key() -> None:
     group.live(20)
     group.nodes[1].slots.drop(slot("kept"))
     group.start(0)
-    group.nodes[3].suspects.add(slot("kept"))
-    group.ask_about_leftovers(3)
+    group.nodes[3].suspects.add("leftover", slot("kept"))
+    group.ask_questions(3)
     group.nodes[3].tick(group.now_us + S)
     assert slot("kept") in group.nodes[3].slots.current
 

@@ -48,6 +48,7 @@ class Group(Cluster):
                 if index in self.recoveries:
                     recover(self, self.recoveries[index], 3)
                 self._compare(index)
+                self.ask_questions(index, (m.ReadFullReply,) if index in self.starved else ())
 
     def _compare(self, index: int) -> None:
         machine = self.machines[index]
@@ -347,9 +348,9 @@ def test_a_peer_that_lists_invented_keys_does_not_keep_a_slot_doubtful() -> None
     group = missed_deletion({A})
     group.wipe(Z)
     group.instances(Z).doubtful.add(lock_slot())
-    disputes = group.machines[Z].exact.disputes
+    suspects = group.nodes[Z].suspects
     invented = (lock_slot(f"{number:01000}") for number in itertools.count())
-    assert sum(1 for _ in itertools.takewhile(lambda slot: disputes.add(slot, A), invented)) > 1000
+    assert sum(1 for _ in itertools.takewhile(lambda slot: suspects.add("dispute", slot, A), invented)) > 1000
     group.live(15)
     assert group.instances(Z).ruled_out[lock_slot()][0] > group.nodes[A].slots.current[lock_slot()].time_us
 
@@ -429,7 +430,7 @@ def test_nodes_that_had_no_room_for_a_deletion_vouch_for_it() -> None:
     deletion_without_room(group := Group())
     group.live(25)
     for index in (A, B):
-        group.machines[index].exact.disputes.add(lock_slot(), C)  # As when other keys of the shard differ.
+        group.nodes[index].suspects.add("dispute", lock_slot(), C)  # As when other keys of the shard differ.
     group.live(35)
     assert not group.holders()
 

@@ -1,0 +1,128 @@
+"""Decides which entries the reports of peers prove, for registers and keys with fields (§7). It changes nothing."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import NamedTuple
+
+from quorumcache.core.model import Entry, Header
+from quorumcache.core.node.upkeep.shard_reports import PeerReport
+from quorumcache.core.types.base import FieldType, base_slot_of, generation_of, rank_of
+from quorumcache.core.types.checkpoints import (
+    Checkpoint,
+    is_checkpoint_slot,
+)
+
+Reported = tuple[Header, Entry]
+
+
+class EntryReport(PeerReport):
+    """The entries that one peer has reported so far."""
+
+    def __init__(self, verified: dict[bytes, Reported]) -> None:
+        super().__init__()
+        #: A header's bytes -> the first verified entry with this header. All reports of a round share this table.
+        self.verified = verified
+        self.partial = False
+        #: Keys that vanished or began again between two pages. The report may lack some of their fields.
+        self.broken: set[bytes] = set()
+        #: Keys with too many siblings.
+        self.crowded: set[bytes] = set()
+        #: The first 8 bytes of the digests of the last key's siblings.
+        self.siblings: list[bytes] = []
+        self.entries: dict[bytes, Reported] = {}
+
+    @property
+    def is_amid_siblings(self) -> bool:
+        """Whether the next page has to bring all siblings of the last key that the report lacks."""
+        return self.partial and bool(self.siblings) and base_slot_of(self.after) not in self.crowded
+
+    def shows(self, header: Header) -> bool:
+        """Return whether the report has the entry of `header`."""
+        found = self.entries.get(header.slot)
+        return found is not None and found[0].digest == header.digest
+
+
+class Trust(NamedTuple):
+    """Up to `f` reporters may lie, and they can forge each entry that `is_orphan`."""
+
+    f: int
+    is_orphan: Callable[[Entry], bool]
+
+
+class Verdict(NamedTuple):
+    """The highest entries of a key, its base first, and the `reports` that count for them."""
+
+    chosen: list[Reported]
+    #: Reported siblings that chosen ones replace. As in a commit, they only raise the key's barrier.
+    replaced: list[Header]
+    reports: list[EntryReport]
+
+
+def verdict_on_register(slot: bytes, reports: list[EntryReport], trust: Trust) -> Verdict | None:
+    """Return the highest entry of `slot` that is no hearsay, or None."""
+    found = [report.entries[slot] for report in reports if slot in report.entries]
+    if not found:
+        return None
+    header, entry = max(found, key=lambda pair: pair[0].stamp + pair[0].digest)
+    if (others := without_hearsay([(header, entry)], reports, trust)) is not reports:
+        return verdict_on_register(slot, others, trust)
+    # Reports share the first certificate that arrived, so nobody vouches for its ballot.
+    may_have_forged_ballot = bool(entry.certificate.ballot) and trust.is_orphan(entry)
+    return None if may_have_forged_ballot else Verdict([(header, entry)], [], reports)
+
+
+def verdict_on_key(
+    kind: FieldType, base_slot: bytes, fields: list[bytes], reports: list[EntryReport], trust: Trust
+) -> Verdict | None:
+    """Return the highest base of a key, and the highest entry of each of `fields` in its generation, or None."""
+    reports = [each for each in reports if base_slot not in each.broken and base_slot not in each.crowded]
+    bases = [report.entries[base_slot] for report in reports if base_slot in report.entries]
+    if not bases:
+        return None
+    base = max(bases, key=lambda pair: rank_of(pair[0].raw))
+    generation, chosen = generation_of(base[0].raw), list[Reported]()
+    for slot in fields:
+        here = [report.entries[slot] for report in reports if slot in report.entries]
+        here = [pair for pair in here if generation_of(pair[0].raw) == generation]
+        if here:
+            chosen.append(max(here, key=lambda pair: pair[0].stamp))
+    checkpoints = [pair for pair in chosen if is_checkpoint_slot(pair[0].slot)]
+    if (others := without_hearsay(checkpoints, reports, trust)) is not reports:
+        return verdict_on_key(kind, base_slot, fields, others, trust)  # A forged checkpoint must make nothing void.
+    chosen, replaced = _without_void(kind, chosen), []
+    if kind.replaces:  # A node that kept a replaced field would differ from all other nodes for ever.
+        standing = set(kind.standing(header.raw for header, _ in chosen))
+        replaced = [header for header, _ in chosen if header.raw not in standing]
+        chosen = [pair for pair in chosen if pair[0].raw in standing]
+    if (others := without_hearsay([base, *chosen], reports, trust)) is not reports:
+        return verdict_on_key(kind, base_slot, fields, others, trust)
+    return Verdict([base, *chosen], replaced, reports)
+
+
+def without_hearsay(chosen: Iterable[Reported], reports: list[EntryReport], trust: Trust) -> list[EntryReport]:
+    """Find the first orphan in `chosen` that at most f `reports` show, and return the other reports.
+
+    If there is none, return `reports` itself. The orphan may be forged, but it may also be a complete write. So
+    the node may take something older only if q other reports remain.
+    """
+    for header, entry in chosen:
+        if trust.is_orphan(entry):
+            others = [each for each in reports if not each.shows(header)]
+            if len(reports) - len(others) <= trust.f:
+                return others
+    return reports
+
+
+def doubts_count(slot: bytes, time_us: int, reports: list[EntryReport]) -> int:
+    """Return how many reporters may have forgotten an entry of `slot` that is not before `time_us`."""
+    return sum(slot not in report.entries and report.floor_of(slot) >= time_us for report in reports)
+
+
+def _without_void(kind: FieldType, fields: list[Reported]) -> list[Reported]:
+    """Return `fields` without those that a checkpoint among them makes void."""
+    for header, entry in fields:
+        if is_checkpoint_slot(header.slot):
+            checkpoint = Checkpoint(entry.salted)
+            return [pair for pair in fields if pair[0] is header or not kind.is_void(checkpoint, pair[0].raw)]
+    return fields
