@@ -289,14 +289,15 @@ class Watch:
         if not self._values or not watching.told:
             told, watching.told = watching.told, []
             return [self._change_of(one) for one in told]
-        last = {one.slot: one for one in watching.told}
+        told = watching.told.copy()  # Nodes may report more during the read.
+        last = {one.slot: one for one in told}
         slots = list(map(self._slot_to_read, last.values()))
         with unrefused():
             outcomes = dict(zip(last, await self._operations.read_values(slots), strict=True))
         changes: list[Change] = []
         early: dict[Told, int] = {}
         present_us = now_us()
-        for one in watching.told:
+        for one in told:
             outcome, value = outcomes[one.slot], None
             if type(outcome) is Failed:
                 raise error_of(outcome)
@@ -314,11 +315,13 @@ class Watch:
                     watching.told.remove(one)
                     raise
             changes.append(msgspec.structs.replace(change, value=value))
-        watching.told, self._early = list(early), early
+        watching.told, self._early = [*early, *watching.told[len(told) :]], early
         return changes
 
     def _note_standings(self, watching: Watching) -> None:
         """Advance the token's positions, but not past a change that waits for its value (for `op_time` at most)."""
+        if any(one not in self._early for one in watching.told):
+            return
         present_us = now_us()
         standings = watching.standings_now(present_us)
         if not self._early:

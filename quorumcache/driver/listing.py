@@ -16,7 +16,7 @@ from typing import Final, cast
 import msgspec
 
 from quorumcache.core import messages as m
-from quorumcache.core.client.outcome import Failed, Found, Listed, Outcome
+from quorumcache.core.client.outcome import Failed, Found, Listed, Missed, Outcome
 from quorumcache.core.config import Configuration
 from quorumcache.core.model import DELETE, slot_of, slot_parts
 from quorumcache.driver.cursor import as_given, make_cursor, origin_of, prefix_bytes, read_cursor
@@ -131,19 +131,19 @@ class Pages:
         return await self._listing.page(self._prefix, LIMIT, self._cursor)
 
 
-async def scan(operations: Operations, prefix: Key, limit: int, cursor: str | None) -> Page:
-    """Return one page of keys, as `Client.scan` describes."""
-    return await (await _open_listing(operations, cursor)).page(prefix, limit, cursor)
+async def scan(operations: Operations, prefix: Key, limit: int, cursor: str | None, *, to_delete: bool = False) -> Page:
+    """Return one page of keys, as `Client.scan` describes. `to_delete`: as in `stored_keys`."""
+    return await (await _open_listing(operations, cursor, to_delete=to_delete)).page(prefix, limit, cursor)
 
 
-async def _open_listing(operations: Operations, cursor: str | None = None) -> Listing:
+async def _open_listing(operations: Operations, cursor: str | None = None, *, to_delete: bool = False) -> Listing:
     """Return the listing of the namespace, in the order of the cursor's epoch or else of the current one.
 
     Raises Misuse if its keys are *hidden*: with the setting `hide_keys`, nodes get only a hash of each key.
     """
     if operations.hides_keys:
         raise Misuse(f"clients hide the keys of the namespace {operations.namespace!r}: nodes cannot list them")
-    return await stored_keys(operations, cursor)
+    return await stored_keys(operations, cursor, to_delete=to_delete)
 
 
 async def delete_listed(operations: Operations, prefix: Key, is_wanted: Callable[[bytes], object] = bool) -> int:
@@ -151,7 +151,7 @@ async def delete_listed(operations: Operations, prefix: Key, is_wanted: Callable
     if prefix and operations.hides_keys:
         raise Misuse(f"clients hide the keys of the namespace {operations.namespace!r}: nodes cannot match a prefix")
     start, namespace = prefix_bytes(prefix), operations.namespace.encode()
-    pages = Pages(operations, start, await stored_keys(operations))
+    pages = Pages(operations, start, await stored_keys(operations, to_delete=True))
 
     def is_deleted(slot: Hashable) -> object:
         space, key, _ = slot_parts(cast("bytes", slot))
@@ -169,13 +169,16 @@ async def delete_listed(operations: Operations, prefix: Key, is_wanted: Callable
     return deleted
 
 
-async def stored_keys(operations: Operations, cursor: str | None = None) -> Listing:
-    """Return the listing of the keys as nodes store them: hidden keys appear as their hashes."""
+async def stored_keys(operations: Operations, cursor: str | None = None, *, to_delete: bool = False) -> Listing:
+    """Return the listing of the keys as nodes store them: hidden keys appear as their hashes.
+
+    A key whose miss is uncertain may exist. A listing `to_delete` has it. Other strict ones raise Unavailable.
+    """
     engine = await operations.open()
     origin = None if cursor is None else origin_of(cursor, engine.core.epoch_watcher.known)
     configuration = origin or engine.configuration
     part = partial(_list, operations, configuration)
-    return Listing(configuration, operations.namespace.encode(), part, partial(_are_there, operations))
+    return Listing(configuration, operations.namespace.encode(), part, partial(_are_there, operations, to_delete))
 
 
 async def _list(
@@ -215,8 +218,17 @@ def _shards_with(configuration: Configuration, shard: int) -> Sequence[int]:
     return configuration.shards_of_groups[configuration.shard_groups[shard].id]
 
 
-async def _are_there(operations: Operations, slots: list[bytes]) -> list[bool]:
-    return [type(outcome) is Found for outcome in await read_heads(operations, slots)]
+async def _are_there(operations: Operations, to_delete: bool, slots: list[bytes]) -> list[bool]:
+    def is_there(outcome: Outcome) -> bool:
+        if type(outcome) is not Missed:
+            return True
+        if to_delete:
+            return outcome.vouchers <= operations.configuration.f and not operations.is_primary
+        if operations.settings.strict:
+            operations.check_miss(outcome)
+        return False
+
+    return list(map(is_there, await read_heads(operations, slots)))
 
 
 async def read_heads(operations: Operations, slots: list[bytes]) -> list[Outcome]:

@@ -109,7 +109,8 @@ class Handle:
             self._operations.check_miss(outcome, strict=True)
             return False
         check_written(outcome)
-        return True
+        # If this client's deletion was queued too, only that was sent. It has no generation, and counts as earlier.
+        return not (isinstance(outcome, Written) and outcome.stamp and not outcome.generation)
 
     # --- for subclasses ---
 

@@ -17,17 +17,21 @@ from quorumcache.driver.values.arguments import Key
 _IN_ROOTS: Final = "~"
 
 
-async def scan(operations: Operations, prefix: Key, limit: int, cursor: str | None) -> listing.Page:
+async def scan(
+    operations: Operations, prefix: Key, limit: int, cursor: str | None, *, to_delete: bool = False
+) -> listing.Page:
     """Return one page of keys, as `Client.scan` describes."""
     if (exact := second_home(operations, prefix_bytes(prefix))) is None:
-        return await listing.scan(operations, prefix, limit, cursor)
+        return await listing.scan(operations, prefix, limit, cursor, to_delete=to_delete)
     keys: list[Key] = []
     if not (isinstance(cursor, str) and cursor.startswith(_IN_ROOTS)):
-        page = await listing.scan(operations, prefix, limit, cursor)
+        page = await listing.scan(operations, prefix, limit, cursor, to_delete=to_delete)
         keys, cursor = await _living(operations, page.keys, in_roots=False), page.cursor or _IN_ROOTS
         if page.cursor or len(keys) == limit:
             return listing.Page(keys, cursor)
-    page = await listing.scan(operations.with_settings(name=exact), prefix, limit - len(keys), cursor[1:] or None)
+    page = await listing.scan(
+        operations.with_settings(name=exact), prefix, limit - len(keys), cursor[1:] or None, to_delete=to_delete
+    )
     return listing.Page(
         keys + await _living(operations, page.keys, in_roots=True), page.cursor and _IN_ROOTS + page.cursor
     )
@@ -51,11 +55,13 @@ async def delete_listed(operations: Operations, prefix: Key, is_wanted: Callable
     """Delete the keys that begin with `prefix` and that `is_wanted` accepts. Return their number."""
     if second_home(operations, start := prefix_bytes(prefix)) is None:
         return await listing.delete_listed(operations, prefix, is_wanted)
-    pages, deleted = Pages(operations, start), 0
-    while (keys := await pages.next()) is not None:
-        deletions = [handle_of(operations, key).delete() for key in keys if is_wanted(prefix_bytes(key))]
+    cursor, deleted = None, 0
+    while True:
+        page = await scan(operations, start, listing.LIMIT, cursor, to_delete=True)
+        deletions = [handle_of(operations, key).delete() for key in page.keys if is_wanted(prefix_bytes(key))]
         for error in await asyncio.gather(*deletions, return_exceptions=True):
             if error is not None:
                 raise error
         deleted += len(deletions)
-    return deleted
+        if (cursor := page.cursor) is None:
+            return deleted

@@ -229,6 +229,7 @@ async def _load_with_lock(
 
     async def look() -> Cached | None:
         nonlocal seen
+        call.seen_us = time_of(seen)  # A caller that has seen a later entry must not get the result of this read.
         cached, seen = await read_cached(operations, slot, policy)
         return None if cached is None or cached.is_due else cached
 

@@ -9,9 +9,9 @@ import asyncio
 import inspect
 import random
 from collections.abc import Awaitable, Callable
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, NamedTuple, TypeVar, cast
 
-from quorumcache.core.client.exact.combined import DIGITS_MAX, Addition, Joining
+from quorumcache.core.client.exact.combined import DIGITS_MAX, Addition, Joining, number_of
 from quorumcache.core.client.exact.draft import Change, Changer, Creating
 from quorumcache.core.client.outcome import Decided, Found, Outcome, Unchanged, Written
 from quorumcache.core.model import PUT, SALT_BYTES, encode_header, header_expires_at, header_stamp, stamp_time
@@ -21,7 +21,7 @@ from quorumcache.driver.namespace.paging import is_root
 from quorumcache.driver.runtime.backoff import backoff_s
 from quorumcache.driver.runtime.outcomes import error_of
 from quorumcache.driver.values.arguments import Duration, Key, integer_of
-from quorumcache.driver.values.envelope import ROOT_MARK, parse, parse_value
+from quorumcache.driver.values.envelope import MAGIC, ROOT_MARK, escape, parse
 from quorumcache.errors import InvalidValue, Unavailable
 
 T = TypeVar("T")
@@ -34,9 +34,27 @@ UPDATE_TRIES: Final = 64
 LARGE_CHANGE_TRIES: Final = 16
 
 
+class _Present(NamedTuple):
+    """A value as `get` shows it, without its envelope. `data` is None for a loader's None."""
+
+    data: bytes | None
+    expires_at_us: int
+
+
+def _present(header: bytes, salted: bytes, cluster_us: int) -> _Present | None:
+    """Return the value of an entry. A value that is kept only in case its loader fails counts as none."""
+    stored = parse(salted[SALT_BYTES:])
+    if not header or 0 < stored.fresh_until_us <= cluster_us:
+        return None
+    return _Present(stored.data, stored.fresh_until_us or header_expires_at(header))
+
+
 async def add(operations: Operations, key: Key, value: Any, ttl: Duration | None) -> int | None:
     slot, data, expires_at_us = operations.exact_slot(key), operations.encode_whole(value), await operations.expiry(ttl)
-    change = _in_place_of(b"", Change(PUT, data, expires_at_us))
+
+    def change(header: bytes, salted: bytes, cluster_us: int) -> Change | None:
+        return None if _present(header, salted, cluster_us) else Change(PUT, data, expires_at_us)
+
     if operations.is_large(data):
         return _token(await change_value(operations, slot, change))
     return _token(await operations.compare_and_set(slot, Creating(change)))
@@ -47,9 +65,8 @@ async def cas(operations: Operations, key: Key, expected: Any, new: Any, ttl: Du
     wanted = None if expected is ABSENT else operations.serialize_any_size(expected)
 
     def change(header: bytes, salted: bytes, cluster_us: int) -> Change | None:
-        if header:
-            here = parse(salted[SALT_BYTES:]).data
-            is_expected = expected is None if here is None else here == wanted
+        if old := _present(header, salted, cluster_us):
+            is_expected = expected is None if old.data is None else old.data == wanted
         else:
             is_expected = expected is ABSENT
         return Change(PUT, data, expires_at_us) if is_expected else None
@@ -60,7 +77,16 @@ async def cas(operations: Operations, key: Key, expected: Any, new: Any, ttl: Du
 async def incr(operations: Operations, key: Key, by: int, ttl: Duration | None) -> int:
     slot, expires_at_us = operations.exact_slot(key), await operations.expiry(ttl)
     by = integer_of(by, "by", 1 - 10**DIGITS_MAX, 10**DIGITS_MAX - 1)
-    outcome = await operations.compare_and_set(slot, Joining(Creating(Addition(by, expires_at_us))))
+    addition = Addition(by, expires_at_us)
+
+    def change(header: bytes, salted: bytes, cluster_us: int) -> Change | None:
+        if not salted.startswith(MAGIC, SALT_BYTES):
+            return addition(header, salted, cluster_us)
+        old = _present(header, salted, cluster_us) or _Present(b"0", expires_at_us)
+        number = number_of(old.data or b"")
+        return None if number is None else Change(PUT, b"%d" % (number + by), old.expires_at_us)
+
+    outcome = await operations.compare_and_set(slot, Joining(Creating(change)))
     if isinstance(outcome, Decided):
         return int(outcome.salted[SALT_BYTES:])
     if isinstance(outcome, Unchanged):
@@ -72,21 +98,23 @@ async def append(operations: Operations, key: Key, data: bytes) -> int:
     slot = operations.exact_slot(key)
     if type(data) is not bytes:
         raise InvalidValue(f"the data to append has to be bytes, not a {type(data).__name__}: encode it")
+    empty = _Present(b"", 0 if operations.settings.ttl is None else await operations.expiry(None))
     wrong: list[str] = []
 
     def change(header: bytes, salted: bytes, cluster_us: int) -> Change | None:
         if header and salted.startswith(ROOT_MARK, SALT_BYTES):
             wrong.append("the key has a Redis collection: change it through a Redis gateway")
             return None
-        joined = (salted[SALT_BYTES:] if header else b"") + data
+        old = _present(header, salted, cluster_us) or empty
+        joined = (old.data or b"") + data
         if len(joined) > operations.value_bytes_max and len(joined) > (most := operations.whole_bytes_max):
             wrong.append(f"the value would have {len(joined)} bytes; the namespace takes at most {most}")
             return None
-        return Change(PUT, joined, header_expires_at(header) if header else 0)
+        return Change(PUT, escape(joined), old.expires_at_us)
 
     outcome = await change_value(operations, slot, change, Joining)
     if isinstance(outcome, Decided):
-        return len(outcome.salted) - SALT_BYTES
+        return len(parse(outcome.salted[SALT_BYTES:]).data or b"")
     if isinstance(outcome, Unchanged):
         raise InvalidValue(wrong[-1])
     raise error_of(outcome)
@@ -97,8 +125,8 @@ async def update(
 ) -> T:
     slot, expires_at_us = operations.exact_slot(key), await operations.expiry(ttl)
 
-    def expiry_after(header: bytes) -> int:
-        return header_expires_at(header) if header and ttl is None and not expires_at_us else expires_at_us
+    def expiry_after(old: _Present | None) -> int:
+        return old.expires_at_us if old and ttl is None and not expires_at_us else expires_at_us
 
     if not inspect.iscoroutinefunction(function):
         update = _Update(operations, function, expiry_after)
@@ -111,8 +139,9 @@ async def update(
         operations.check_miss(found)
     pause_s = CONTENTION_PAUSE_S
     for _ in range(UPDATE_TRIES):
-        new = await cast("Awaitable[T]", function(_value_of(operations, header, salted)))
-        change = _in_place_of(header, Change(PUT, operations.encode_whole(new), expiry_after(header)))
+        old = _present(header, salted, operations.cluster_us())
+        new = await cast("Awaitable[T]", function(_value_of(operations, old)))
+        change = _in_place_of(header, Change(PUT, operations.encode_whole(new), expiry_after(old)))
         outcome = await change_value(operations, slot, change)
         if isinstance(outcome, Decided):
             return new
@@ -181,7 +210,7 @@ class _Update:
     """
 
     def __init__(
-        self, operations: Operations, function: Callable[[Any], Any], expiry_after: Callable[[bytes], int]
+        self, operations: Operations, function: Callable[[Any], Any], expiry_after: Callable[[_Present | None], int]
     ) -> None:
         self._operations = operations
         self._function = function
@@ -191,9 +220,9 @@ class _Update:
         self.is_async = False
 
     def __call__(self, header: bytes, salted: bytes, cluster_us: int) -> Change | None:
-        self._error = None
+        self._error, old = None, _present(header, salted, cluster_us)
         try:
-            new = self._function(_value_of(self._operations, header, salted))
+            new = self._function(_value_of(self._operations, old))
             if inspect.isawaitable(new):
                 self.is_async = True
                 if inspect.iscoroutine(new):
@@ -204,7 +233,7 @@ class _Update:
             self._error = error
             return None
         self._new = new
-        return Change(PUT, data, self._expiry_after(header))
+        return Change(PUT, data, self._expiry_after(old))
 
     def result(self, outcome: Outcome) -> Any:
         """Return the stored value, or raise the error of the function or the operation."""
@@ -215,9 +244,8 @@ class _Update:
         raise error_of(outcome)
 
 
-def _value_of(operations: Operations, header: bytes, salted: bytes) -> Any:
-    data = parse_value(salted[SALT_BYTES:]).data if header else None
-    return None if data is None else operations.serializer.loads(data)
+def _value_of(operations: Operations, old: _Present | None) -> Any:
+    return None if old is None or old.data is None else operations.serializer.loads(old.data)
 
 
 def _in_place_of(before: bytes, change: Change) -> Changer:

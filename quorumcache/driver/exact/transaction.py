@@ -157,7 +157,8 @@ class Transaction:
         slot, by = self._slot(key), integer_of(by, "by", 1 - 10**DIGITS_MAX, 10**DIGITS_MAX - 1)
         if slot not in self._writes:
             await self._load([slot])
-        text = b"0" if (stored := self._stored(slot)) is None else stored
+        stored = parse(b"0" if (data := self._stored(slot)) is None else data)
+        text = b"0" if self._operations.left_s(stored.fresh_until_us) is None else stored.data or b""
         if (number := number_of(text)) is None:
             raise InvalidValue(f"the value of the key is not an integer: {text[:40]!r}")
         self._put(slot, _Write(b"%d" % (number + by), ttl, keeps_ttl=True))

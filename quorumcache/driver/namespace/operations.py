@@ -15,6 +15,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 from quorumcache.core.client.exact.combined import Joining
 from quorumcache.core.client.exact.draft import Change, Changer, Creating, Swap
+from quorumcache.core.client.failures import CLOSED
 from quorumcache.core.client.outcome import Decided, Found, Missed, Outcome, Written
 from quorumcache.core.client.pending_write import Fence
 from quorumcache.core.config import Configuration, NamespaceInfo
@@ -220,10 +221,17 @@ class Operations:
         if len(small) == len(writes):
             return outcomes
         ended = iter(outcomes)
-        return [
-            next(ended) if len(stored) <= most else await self.write_value(slot, kind, stored, expires_at_us)
-            for slot, stored in writes
-        ]
+        engine = self.engine if small else await self.open()
+
+        async def write_alone(slot: bytes, stored: bytes) -> Outcome:
+            try:
+                return await self.write_value(slot, kind, stored, expires_at_us)
+            except Misuse:
+                if not engine.closed:
+                    raise
+                return CLOSED  # The error would hide that other keys are written.
+
+        return [next(ended) if len(stored) <= most else await write_alone(slot, stored) for slot, stored in writes]
 
     async def release(self, slots: Iterable[bytes]) -> None:
         """Do `Paging.release`. It costs nothing for slots in which the client has seen no large value."""

@@ -118,7 +118,7 @@ class RetryingRunner:
         return (await self.many(1, lambda token, _: begin(token), is_write=is_write))[0]
 
     async def many(self, count: int, begin: Begin, *, is_write: bool) -> list[Outcome]:
-        await self._direct.open()  # Connecting has its own deadline. If it is missed, nothing was sent.
+        engine = await self._direct.open()  # Connecting has its own deadline. If it is missed, nothing was sent.
         outcomes: list[Any] = [None] * count
         left: Sequence[int] = range(count)
         why = "too few nodes answered"
@@ -131,6 +131,8 @@ class RetryingRunner:
                         break
                     why = printable(outcomes[left[0]].detail)
                     await self._direct.pause(backoff_s(attempt, RETRY_PAUSE_S_MIN, RETRY_PAUSE_S_MAX))
+                    if engine.closed:
+                        break
                     for i in left:
                         outcomes[i] = None
         except TimeoutError:

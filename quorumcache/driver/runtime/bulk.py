@@ -82,7 +82,7 @@ Begin = Callable[[Token, int], None]
 class InLine:
     """The operations of `many` that have not begun (`Waiter` in line.py). They need no task to begin.
 
-    `future` gets the error if `begin` raises one, or the client is closed. Without it, the operations fail.
+    `future` gets the error if `begin` raises one, or the client is closed before the first. Otherwise they fail.
     """
 
     __slots__ = ("_begin", "_begun", "_engine", "_future", "_indexes", "_many", "patience_s")
@@ -122,7 +122,8 @@ class InLine:
         self._many.set_result(REFUSED)
 
     def close(self, error: Exception) -> None:
-        if self._future is not None:
+        # The error would say that nothing was sent.
+        if self._future is not None and not (self._begun and self._engine.closed):
             self._future.set_exception(error)
         else:
             failed = CLOSED if self._engine.closed else Failed(UNAVAILABLE, f"nothing was sent: {error!r}")
