@@ -7,7 +7,7 @@ import dataclasses
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from quorumcache.client import Client
+from quorumcache.client import Client, DataKeys
 from quorumcache.core.config import Configuration, NamespaceInfo, NodeInfo, SignedConfiguration, WriterInfo
 from quorumcache.core.config.amend import successor_of
 from quorumcache.core.node.state import NodeLimits
@@ -23,6 +23,9 @@ from sim.product.processor import FiniteProcess
 from sim.product.stage import HEALING_S_MAX, Stage
 
 _WRITER_NAMES: Final = ("app", "leaked")
+#: For encrypted namespaces.
+DATA_SECRETS: Final = (b"1" * 32, b"2" * 32)
+DATA_KEYS: Final = DataKeys(DATA_SECRETS)
 _NODES: Final = 4
 #: Few, because nodes look at each shard regularly.
 _SHARDS: Final = 2
@@ -93,7 +96,12 @@ class Cluster:
 
     def client(self, writer: str = "app", namespace: str = "default") -> Client:
         """Return a client for the running process."""
-        client = Client(self.signed, key=FastKey(writer), namespace=namespace)
+        encrypts = any(space.encryption == "client" for space in self.signed.configuration.namespaces)
+        data_keys = DATA_KEYS if encrypts else None
+        return self.adopt(Client(self.signed, key=FastKey(writer), namespace=namespace, data_keys=data_keys))
+
+    def adopt(self, client: Client) -> Client:
+        """Return `client`, which then ends with the running process."""
         connection = client._operations.connection
         current().on_end.append(lambda: connection.engine.abandon() if connection.engine.has_begun else None)
         return client
@@ -120,10 +128,15 @@ class Cluster:
             for number in numbers:
                 await wait_to_join(before, infos[number].key, self._machines[number].record)
                 self.nodes[number] = self._start(number)
-            while not all(node.is_recovered for node in self.nodes):  # noqa: ASYNC110
-                await asyncio.sleep(0.25)
+            await self.recovered()
         for node in leaving:
             node.process.kill()
+
+    async def recovered(self) -> None:
+        """Wait until all nodes say that they are whole. Raises TimeoutError."""
+        async with asyncio.timeout(HEALING_S_MAX):
+            while not all(node.is_recovered for node in self.nodes):  # noqa: ASYNC110
+                await asyncio.sleep(0.25)
 
     def start_faults(self) -> None:
         """Let nodes lie and fail as the plan says, for as long as the stage is faulty.

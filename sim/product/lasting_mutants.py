@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from functools import partial
-
 from quorumcache.core.config import amend
 from quorumcache.core.node.upkeep import epoch_state
 from quorumcache.core.proofs.certificate import Verifier
@@ -30,7 +28,7 @@ def _former_database_trusted(patches: Patches) -> None:
 
 @add("9: the removal of a namespace drops the entries of all namespaces", workload="removal")
 def _removal_drops_all(patches: Patches) -> None:
-    patches.set(amend, "remove_namespace", partial(amend.remove_namespace, empty_the_cache=True))
+    patches.wrap(amend, "remove_namespace", lambda remove: lambda last, name: remove(last, name, empty_the_cache=True))
 
 
 @add("9: nodes keep the entries of a removed namespace", workload="removal")

@@ -19,12 +19,17 @@ REQUEST_STEPS: Final = ("Read", "Prepare", "Vote", "Lock", "Commit")
 CROWD_CALLS: Final = ("get", "set", "incr", "counter", "member", "field", "transaction", "large", "bulk", "gateway")
 #: A quiet client has the crowd's key, and a quiet writer has its own. Distant clients stay below the capacity.
 PEAK_VARIANTS: Final = ("crowd", "quiet", "quiet-writer", "slow-node", "lying-node", "distant", "distant-node")
+#: The subjects of most calls in the workload `whole`, and the commands of its administrator.
+FOCUSES: Final = ("plain", "exact", "large", "loaders", "collections", "locks")
+ADMIN_COMMANDS: Final = ("nothing", "settings", "nodes", "rotation", "revocation", "rights", "namespaces", "backup")
 #: The values of each setting that is no number.
 PLAN_CHOICES: Final = {
     "node_fault": ("correct", "lying", "wiped"),
     "weak_step": REQUEST_STEPS,
     "crowd_call": CROWD_CALLS,
     "peak_variant": PEAK_VARIANTS,
+    "focus": FOCUSES,
+    "admin_command": ADMIN_COMMANDS,
 }
 
 
@@ -60,7 +65,7 @@ class Plan:
     #: The share of the nodes' faults that cut the network, and the share that cut the power of all nodes.
     partition_share: float = 0
     power_cut_share: float = 0
-    #: The rest is for the workload `peaks`: one of CROWD_CALLS, and the number of clients that make it.
+    #: For the workload `peaks`: one of CROWD_CALLS, and the number of clients that make it.
     crowd_call: str = "set"
     crowd_size: int = 16
     #: The load of the peak as a multiple of the capacity, its length, and one of PEAK_VARIANTS.
@@ -71,6 +76,9 @@ class Plan:
     slowness: int = 30
     #: The further time of each message from or to a distant client or node.
     distance_us: int = 0
+    #: For the workload `whole`: one of FOCUSES, and one of ADMIN_COMMANDS.
+    focus: str = "plain"
+    admin_command: str = "nothing"
 
     def duration_us(self, draw: random.Random) -> int:
         """Return the length of a fault: half of them are longer than a sweep, and the others have any magnitude."""
@@ -116,5 +124,7 @@ def plan_of(seed: int) -> Plan:
         peak_factor=draw.choice((3, 10)),
         peak_variant=draw.choice(PEAK_VARIANTS),
         distance_us=draw.choice((40_000, 150_000)),
+        focus=draw.choice((*FOCUSES, "exact", "collections", "collections", "collections")),
+        admin_command=draw.choice((*ADMIN_COMMANDS, "nothing", "nothing")),
     )
     return replace(plan, node_fault_s=3) if plan.long_chance else plan

@@ -10,7 +10,6 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
 
-from quorumcache.errors import Unavailable
 from sim.product.history import NEVER
 from sim.product.stage import Stage
 from sim.world.clock import START_US
@@ -45,24 +44,6 @@ class Registers:
         report.event(f"{who} has written {self._title} {dict(values)}")
         for write in writes.values():
             write.end_us = world.now_us + self._margin_us
-
-    @contextmanager
-    def perhaps_writing(self, values: Mapping[str, object]) -> Iterator[None]:
-        """Note an open write that counts only if the block never ends, or ends with another error than Unavailable."""
-        writes = {name: _Access(value, self._stage.world.now_us) for name, value in values.items()}
-        for name, write in writes.items():
-            self._writes[name].append(write)
-
-        def take_back() -> None:
-            for name, write in writes.items():
-                self._writes[name].remove(write)
-
-        try:
-            yield
-        except Unavailable:
-            take_back()
-            raise
-        take_back()
 
     def note_read(self, names: Iterable[str], found: Mapping[str, object], start_us: int, who: str) -> None:
         """Note a read of `names` that ends now."""

@@ -20,7 +20,7 @@ from sim.product.pages import forbid_damage
 from sim.product.plan import plan_of
 from sim.product.report import Report, Result
 from sim.product.stage import HEALING_S_MAX, Stage
-from sim.product.workloads import WITH_REAL_LIMITS, WORKLOADS
+from sim.product.workloads import PARTS_OF_WHOLE, WITH_REAL_LIMITS, WORKLOADS, workload_of
 from sim.world.clock import START_US, World
 from sim.world.self_check import SelfCheck
 
@@ -37,9 +37,10 @@ def run_seed(
     By default, the seed chooses the workload too. `mutant` names a fault to put in. `show` gets each event as a line.
     `settings` replace those of the seed's `Plan`. The run ends soon after the first violation.
     """
-    result = Result(seed, workload or list(WORKLOADS)[seed % len(WORKLOADS)], mutant, settings=settings)
+    result = Result(seed, workload or workload_of(seed), mutant, settings=settings)
     world, patches = World(seed), Patches()
-    stage = Stage(world, replace(plan_of(seed), **settings), Report(world, result, show), patches)
+    plan = replace(plan_of(seed), **PARTS_OF_WHOLE.get(workload, {}) | settings)
+    stage = Stage(world, plan, Report(world, result, show), patches)
     with ExitStack() as stack:
         if gc.isenabled():  # The collector would run finalizers at times that the seed does not decide.
             gc.disable()

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
+from dataclasses import replace
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, Final, TypeVar
@@ -119,6 +120,18 @@ class Stage:
     def is_faulty(self) -> bool:
         """Whether users still work, and new faults begin."""
         return self.world.now_us < self._end_us
+
+    def hasten(self, factor: float) -> None:
+        """Make the load and the faults of processes `factor` times shorter, and those of nodes more frequent."""
+        plan = self.plan
+        self.plan = replace(
+            plan,
+            load_s=plan.load_s / factor,
+            fault_s_max=plan.fault_s_max / factor,
+            sweep_s=plan.sweep_s / factor,
+            node_fault_s=plan.node_fault_s / factor / 2,
+            long_chance=plan.long_chance / factor / 2,
+        )
 
     def start_faults(self, share: float = 1.0) -> None:
         """Allow faults for this share of the time that the plan says."""

@@ -10,7 +10,6 @@ from sim.product.workloads import (
     backends,
     backups,
     behind,
-    cached,
     collections,
     commands,
     disks,
@@ -18,22 +17,27 @@ from sim.product.workloads import (
     former,
     full,
     journal,
-    large,
-    lasting,
     leak,
     lifetimes,
-    locks,
     maps,
     peaks,
     plain,
     queues,
-    removal,
     revocation,
     skew,
     strings,
     wear,
+    whole,
 )
 
+#: Further names of the workload `whole`, each with the settings that it stands for.
+PARTS_OF_WHOLE: Final[dict[str, dict[str, Any]]] = {
+    "locks": {"focus": "locks"},
+    "cached": {"focus": "loaders"},
+    "large": {"focus": "large"},
+    "lasting": {"focus": "collections"},
+    "removal": {"admin_command": "namespaces"},
+}
 WORKLOADS: Final[dict[str, Callable[[Stage], Coroutine[Any, Any, None]]]] = {
     "collections": collections.run,
     "lifetimes": lifetimes.run,
@@ -42,8 +46,6 @@ WORKLOADS: Final[dict[str, Callable[[Stage], Coroutine[Any, Any, None]]]] = {
     "revocation": revocation.run,
     "backups": backups.run,
     "full": full.run,
-    "locks": locks.run,
-    "cached": cached.run,
     "behind": behind.run,
     "leak": leak.run,
     "commands": commands.run,
@@ -53,13 +55,25 @@ WORKLOADS: Final[dict[str, Callable[[Stage], Coroutine[Any, Any, None]]]] = {
     "expiries": expiries.run,
     "journal": journal.run,
     "backends": backends.run,
-    "large": large.run,
-    "lasting": lasting.run,
     "former": former.run,
     "wear": wear.run,
     "disks": disks.run,
-    "removal": removal.run,
     "peaks": peaks.run,
+    "whole": whole.run,
+    **dict.fromkeys(PARTS_OF_WHOLE, whole.run),
 }
 #: These workloads keep the product's real limits.
 WITH_REAL_LIMITS: Final = ("peaks",)
+#: One seed in so many runs another workload than `whole`. They take turns, and the costly ones get fewer turns.
+_OTHER_EVERY: Final = 5
+_COSTLY: Final = ("full", "peaks")
+#: These reach rules of the core that `whole` rarely does.
+_OF_CORE: Final = ("wear", "former", "skew", "wear", "disks", "wear")
+_REST: Final = [name for name, run in WORKLOADS.items() if run is not whole.run and name not in _COSTLY + _OF_CORE]
+_TURNS: Final = [*(*_OF_CORE, *_REST) * 4, *_COSTLY]
+
+
+def workload_of(seed: int) -> str:
+    """Return the name of the workload that a seed runs by default."""
+    turn, rest = divmod(seed, _OTHER_EVERY)
+    return _TURNS[turn % len(_TURNS)] if rest == _OTHER_EVERY - 1 else "whole"

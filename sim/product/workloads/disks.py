@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from functools import partial
 from typing import Final
 
@@ -10,7 +9,7 @@ from quorumcache.client import Client
 from sim.product.cluster import Cluster
 from sim.product.nodes import Machine
 from sim.product.programs import Programs
-from sim.product.stage import HEALING_S_MAX, Stage
+from sim.product.stage import Stage
 
 _WRITTEN_SPACES: Final = ("default", "exact")
 _TURNS: Final = 3
@@ -27,12 +26,6 @@ async def _check(stage: Stage, key: str, value: bytes | None, client: Client) ->
         stage.report.verdict("old-disks", "" if found == value else f"{key} of {name} is {found!r}, not {value!r}")
 
 
-async def _recovered(cluster: Cluster) -> None:
-    async with asyncio.timeout(HEALING_S_MAX):
-        while not all(node.is_recovered for node in cluster.nodes):  # noqa: ASYNC110
-            await asyncio.sleep(0.25)
-
-
 async def run(stage: Stage) -> None:
     """Check that no write or deletion is undone, if the operator goes on whenever all nodes say that they are whole."""
     cluster, draw = Cluster(stage), stage.world.random("workload")
@@ -46,14 +39,14 @@ async def run(stage: Stage) -> None:
     if draw.random() < 0.5:  # The copies are then of other databases. Otherwise they equal a log without its end.
         for number in numbers:
             await cluster.stop([number], 0, Machine.wipe)
-            await _recovered(cluster)
+            await cluster.recovered()
     stage.start_faults(0.5)
     values = {"changed": b"new", "deleted": None, "added": b"new"}
     for key, value in values.items():
         await programs.insist(partial(_write, key, value))
     for number, copy in zip(numbers, copies, strict=True):
         await cluster.stop([number], draw.randrange(20_000), partial(Machine.roll_back, copy=copy))
-        await _recovered(cluster)
+        await cluster.recovered()
     await cluster.stop(sorted(set(range(len(cluster.nodes))) - set(numbers)), 0, Machine.wipe)
     for key, value in values.items():
         await programs.insist(partial(_check, stage, key, value))

@@ -18,6 +18,7 @@ from sim.product.runner import run_seed
 from sim.product.workloads import WORKLOADS
 
 CHECKERS = {
+    "whole": {"model", "results"},
     "collections": {"linearizable", "pages-whole", "pages-freed"},
     "lifetimes": {"linearizable", "pages-whole", "pages-freed"},
     "queues": {"jobs", "linearizable"},
@@ -28,9 +29,8 @@ CHECKERS = {
     "skew": {"serializable"},
     "expiries": {"expiries", "pages-whole"},
     "locks": {"locks"},
-    "cached": {"cached"},
     "backends": {"backends"},
-    "large": {"large-values", "pages-freed"},
+    "large": {"model", "pages-freed"},
     "behind": {"write-behind"},
     "leak": {"leaked-key", "pages-whole"},
     "commands": {"linearizable", "listings"},
@@ -39,13 +39,11 @@ CHECKERS = {
     "former": {"former-keys"},
     "wear": {"worn-keys"},
     "disks": {"old-disks"},
-    "removal": {"removed-namespace"},
     "peaks": {"below-capacity", "successes", "known-outcomes", "recovery", "refusals"},
-    "lasting": {"lasting-data"},
     "strings": {"linearizable", "pages-whole", "pages-freed"},
 }
 LIKELY_SEEDS = tomllib.loads(Path(__file__).with_name("likely_seeds.toml").read_text())
-QUICK = ("maps", "locks", "cached", "behind")
+QUICK = ("whole", "maps", "behind")
 
 
 @pytest.mark.parametrize(
@@ -54,7 +52,8 @@ QUICK = ("maps", "locks", "cached", "behind")
 def test_a_seed_passes_and_its_checkers_give_a_verdict(workload: str) -> None:
     result = run_seed(127, workload)
     assert not result.violations, result.replay
-    assert result.verdicts - result.undecided >= CHECKERS[workload] | {"no-crash", "progress", "writable"}
+    own = CHECKERS.get(workload, CHECKERS["whole"])
+    assert result.verdicts - result.undecided >= own | {"no-crash", "progress", "writable"}
     assert result.counts["kills"] + result.counts["pauses"] + result.counts["peaks"] > 0
     assert engine.time is time
 
@@ -77,7 +76,7 @@ def test_a_failure_prints_the_command_that_replays_it(capsys: pytest.CaptureFixt
     assert main(["mutants", "loader-without-lease"]) == 0
     replay = shlex.split(capsys.readouterr().out.partition("python -m sim.product")[2])
     assert main(replay) == 1
-    assert "VIOLATION cached" in capsys.readouterr().out
+    assert "VIOLATION model" in capsys.readouterr().out
 
 
 @pytest.mark.thorough

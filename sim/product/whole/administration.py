@@ -1,0 +1,181 @@
+"""The administrator's commands. They run while users work and nodes fail, and must leave all other data alone."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import Any, Final
+
+from quorumcache.client import Client
+from quorumcache.core.client.full_read import commit_of
+from quorumcache.core.config import Configuration, NamespaceInfo, RightInfo, amend
+from quorumcache.core.model import slot_parts
+from quorumcache.errors import PermissionDenied
+from quorumcache.ops.backup import back_up
+from quorumcache.ops.backup_file import create_backup, open_backup
+from quorumcache.ops.restore import Restorer
+from sim.product.cluster import DATA_KEYS, Cluster
+from sim.product.environment import FastKey
+from sim.product.programs import until_done
+from sim.product.whole import collections, values
+from sim.product.whole.model import Span
+from sim.product.whole.program import Program
+from sim.product.whole.records import MORE_SPACES, Family
+from sim.product.whole.turn import Turn
+from sim.product.whole.users import Users
+
+_WRITES: Final = {
+    "counters": collections.count,
+    "sets": collections.add,
+    "maps": collections.add,
+    "siblings": collections.write_sibling,
+}
+_DENIED: Final = "denied"
+
+
+class Administrator:
+    """Has a method for each of `ADMIN_COMMANDS` in plan.py."""
+
+    def __init__(self, users: Users) -> None:
+        self._users = users
+        self._records = users.records
+        self._cluster = users.records.cluster
+        self._stage = users.records.stage
+        self._draw = self._stage.world.random("administrator")
+
+    async def nothing(self) -> None:
+        """Leave the cluster in its first epoch."""
+
+    async def settings(self) -> None:
+        """Change settings that no call of the users reaches."""
+        space, change = self._draw.choice(self._users.spaces), self._change
+        changes: list[Callable[[], Awaitable[None]]] = [
+            lambda: change(amend.set_quota, space, 1 << 26),
+            lambda: change(amend.set_limits, "app", {"keys_max": 5000, "fields_max": 5000, "bytes_max": 1 << 24}),
+            lambda: change(amend.set_node, "n0", weight=2),
+            lambda: change(amend.set_writers, space, ["app", "leaked"]),
+            lambda: change(amend.set_cluster, grace_us=30_000),
+            lambda: change(amend.form_teams),
+        ]
+        for each in self._draw.sample(changes, 2):
+            await each()
+
+    async def nodes(self) -> None:
+        """Replace a node. A new node counts as faulty, so the other faults end first."""
+        await self._stage.healed()
+        await self._cluster.recovered()
+        replacing = self._stage.spawn(self._cluster.replace([self._draw.randrange(len(self._cluster.nodes))]))
+        for _ in range(3):
+            await self._users.rush()
+        await replacing
+
+    async def rotation(self) -> None:
+        """Retire a key with which programs are writing. Its data stays."""
+        self._records.writers.remove("leaked")
+        if self._draw.random() < 0.5:
+            await self._change(amend.retire_writer, "leaked")
+        else:
+            await self._change(amend.rotate_key, "leaked", FastKey("rotated").public)
+            self._records.writers.append("rotated")
+        await self._expect("leaked", "locks", lambda client: client.set("late", b""), _DENIED)
+
+    async def revocation(self) -> None:
+        """Let a guest fill keys of its own, and revoke it. These keys go, and others can write them again."""
+        records = self._records
+        await self._change(amend.add_writer, "guest", FastKey("guest").public)
+        guest = Program(records, "guest")
+        families = [Family(x, next(records.numbers)) for x in dict.fromkeys(self._users.spaces) if x != "locks"]
+        records.families += families
+        for family in families * 3:
+            await self._users.insist(_WRITES.get(family.space, values.set_value), family, program=guest)
+        guest.process.kill()
+        t = Turn(records, guest, Family("all namespaces", 0), "revocation")
+        with t.writing({key: t.may(key, "is dropped", lambda old: None) for each in families for key in each.keys}):
+            await self._change(amend.revoke_writer, "guest")
+        await self._stage.healed()
+        for family in families:
+            await self._users.insist(_WRITES.get(family.space, values.set_value), family)
+
+    async def rights(self) -> None:
+        """Give a writer some rights to a prefix, and take them away."""
+        may = self._draw.choice((("read",), ("read", "write"), ("read", "write", "delete")))
+        right = RightInfo(("leaked",), "guarded", may, "own:")
+        calls: dict[str, Callable[[Client], Awaitable[object]]] = {
+            "read": lambda client: client.get("own:none"),
+            "write": lambda client: client.set("own:key", b""),
+            "delete": lambda client: client.delete("own:key"),
+            "read others": lambda client: client.get("own"),
+            "write others": lambda client: client.set("own", b""),
+            "list others": lambda client: client.scan("ow"),
+            "watch others": lambda client: client.watch("ow").next(),
+        }
+        for change, allowed in ((amend.add_right, may), (amend.remove_right, ())):
+            await self._change(change, right)
+            for role, call in calls.items():
+                await self._expect("leaked", "guarded", call, None if role in allowed else _DENIED)
+
+    async def namespaces(self) -> None:
+        """Remove a namespace and add it again. Its entries never return, even if a liar shows them to a reader."""
+        space = NamespaceInfo("passing", type=self._draw.choice(("register", "exact", "map")))
+
+        def holder(client: Client) -> Any:
+            return client.map_("map") if space.type == "map" else client
+
+        await self._change(amend.add_namespace, space)
+        await self._expect("app", space.name, lambda client: holder(client).set("old", b"old"), None)
+        stored = {slot: held for node in self._cluster.nodes for slot, held in node.node.slots}
+        entries = [stored[slot].entry() for slot in sorted(stored) if slot_parts(slot)[0] == space.name.encode()]
+        await self._change(amend.remove_namespace, space.name)
+        await self._change(amend.add_namespace, space)
+        await self._stage.healed()
+        for node in self._cluster.nodes:
+            for entry in entries:
+                commit = commit_of(0, node.node.configuration.digest, entry)
+                node.lifecycle.handle(commit, self._stage.world.now_us + node.process.offset_us, None)
+        await self._expect("app", space.name, lambda client: holder(client).set("new", b"new"), None)
+        await self._expect("app", space.name, lambda client: holder(client).get_many(["old", "new"]), {"new": b"new"})
+
+    async def backup(self) -> None:
+        """Restore a backup into a second cluster. Each key there has a state from the time of the backup."""
+        stage, names, file = self._stage, sorted(set(self._users.spaces)), self._stage.directory() / "backup"
+
+        async def save() -> Span:
+            start_us = stage.world.now_us
+            with create_backup(file) as writer:
+                await back_up(self._cluster.signed, FastKey("app"), names, writer, timeout_s=3, directory=file.parent)
+            return Span(start_us, stage.world.now_us)
+
+        async def restore() -> None:
+            with open_backup(file) as backup:
+                backup.verify(lambda text: None)
+                async with target.client() as client:
+                    await Restorer(backup, client, (), DATA_KEYS, overwrite=self._draw.random() < 0.5).run(names)
+
+        copied = await until_done(stage, "backup", save)
+        await stage.healed()
+        target = Cluster(stage, "second", more=MORE_SPACES)
+        for _ in range(self._draw.randint(1, 2)):
+            await until_done(stage, "restore", restore)
+        await self._users.read_all(reader := Program(self._records, "app", target), copied)
+        stage.clusters.remove(target)
+        for process in (reader.process, *(node.process for node in target.nodes)):
+            process.kill()
+
+    async def _change(self, change: Callable[..., Configuration], /, *arguments: Any, **options: Any) -> None:
+        self._stage.report.event(f"the administrator begins {change.__name__}")
+        await self._cluster.change(lambda last: change(last, *arguments, **options))
+        self._stage.report.event(f"the administrator has done {change.__name__}", "epochs")
+
+    async def _expect(
+        self, writer: str, space: str, call: Callable[[Client], Awaitable[object]], right: object
+    ) -> None:
+        """Check the result of a call in a new program."""
+
+        async def probe(t: Turn) -> None:
+            try:
+                result = await call(t.client)
+            except PermissionDenied:
+                result = _DENIED
+            t.expect(result == right, f"{writer} gets {result!r}, and not {right!r}")
+
+        await self._users.insist(probe, Family(space, 0), program=(program := Program(self._records, writer)))
+        program.process.kill()

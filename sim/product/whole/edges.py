@@ -1,0 +1,50 @@
+"""Actions at the limits of arguments, which need no model."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from typing import Any, Final
+
+from quorumcache.errors import Misuse
+from sim.product.whole.records import VALUES
+from sim.product.whole.turn import MISSING, Actions, Turn
+
+ACTIONS: Final = Actions()
+_KEY_BYTES_MAX: Final = 1024
+_SAMPLES: Final[dict[Any, tuple[Any, ...]]] = {
+    "str": ("", "é\0"),
+    "json": (None, False, 0, {"a": [1.5, "é"]}),
+    "msgpack": (None, {7: b"\xc1"}, -(1 << 63)),
+    "pickle": (None, (1, 2j)),
+}
+
+
+@ACTIONS.on(*VALUES, weight=0.2)
+async def _check_arguments(t: Turn) -> None:
+    client = t.client
+    client.check("k" * _KEY_BYTES_MAX, b"", ttl=1e-6)
+    wrong: dict[str, Callable[[], None]] = {
+        "an empty key": lambda: client.check_key(""),
+        "a long key": lambda: client.check_key("é" * (_KEY_BYTES_MAX // 2) + "k"),
+        "text as bytes": lambda: client.check("k", "text"),
+        "a wrong ttl": lambda: client.check_ttl(t.draw.choice((0, -1, math.nan, 1e30, "soon"))),
+    }
+    for text, call in wrong.items():
+        try:
+            call()
+        except Misuse:
+            continue
+        t.expect(False, f"it accepts {text}")
+
+
+@ACTIONS.on("default", weight=0.2)
+async def _visit(t: Turn) -> None:
+    """Connect, store an object under the longest key, and close."""
+    serializer, key = t.draw.choice(list(_SAMPLES)), str(next(t.records.numbers)).ljust(_KEY_BYTES_MAX)
+    value = t.draw.choice(_SAMPLES[serializer])
+    async with await t.program.connect() as connected:
+        client = connected.within("locks").namespace(serializer=serializer)
+        await client.set(key, value)
+        found = await client.get(key, MISSING)
+    t.expect(repr(found) == repr(value), f"{serializer} turns {value!r} into {found!r}")

@@ -1,0 +1,97 @@
+"""Actions of `get_or_set` and cached functions, on the keys that all other calls use too."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Any, Final
+
+from sim.product.plan import log_uniform
+from sim.product.whole import listings
+from sim.product.whole.model import FOR_EVER, Life, Span, Step
+from sim.product.whole.records import VALUES
+from sim.product.whole.turn import MISSING, Actions, Turn
+from sim.product.whole.values import put
+
+ACTIONS: Final = Actions()
+
+
+class _SourceFailed(Exception):
+    """A loader fails."""
+
+
+def _cached(t: Turn, loader: Callable[[], Awaitable[Any]], **options: Any) -> Any:
+    """Return a cached function whose argument is the rest of a key after the family's prefix."""
+
+    async def function(rest: str) -> Any:
+        return await loader()
+
+    return t.client.cached(function, key=t.family.prefix + "{rest}", **options)
+
+
+def _options(t: Turn, life: Life) -> dict[str, Any]:
+    choice = t.draw.choice
+    return {
+        "eagerness": choice((0, 0, 1, 1e6)),
+        "stale": choice((0, 0.5)) if life.ttl_s < math.inf else 0,
+        "timeout": choice((None, None, 0.2)),
+        "cache_timeout": choice((0.1, 2)),
+        "on_unavailable": choice(("load", "raise")),
+        "lock": choice((None, None, None, "locks")),
+        "lock_ttl": 0.5,
+        "keep_none": t.flip(),
+    }
+
+
+@ACTIONS.on(*VALUES, weight=3)
+async def load(t: Turn) -> None:
+    """Get a value from the cache or from a loader. A result is never stored over a write that began after its load."""
+    key, (ttl, life) = t.key, t.ttl()
+    options = _options(t, life)
+    # The results of this program's loaders, each with its time.
+    loaded: list[tuple[bytes | None, Span]] = t.program.kept(("loaded", key), list)
+
+    async def loader() -> bytes | None:
+        if options["on_unavailable"] == "raise" and not options["eagerness"]:
+            t.saw(
+                key, "a reason to load", lambda old: old is None or (old.content is None and not options["keep_none"])
+            )
+        content, running = None if t.flip(0.1) else t.content(), Span(t.now_us)
+        await asyncio.sleep(log_uniform(t.draw, 0.001, 0.1 if t.flip(0.8) else 2))
+        if t.flip(0.1):
+            raise _SourceFailed
+        running.end_us = t.now_us
+        loaded.append((content, running))
+        if content is not None or options["keep_none"]:
+            kept = FOR_EVER if life is FOR_EVER else Life(Span(t.now_us, t.now_us), life.ttl_s, options["stale"])
+            step = put(t, key, content, kept)
+            step.span.start_us, step.is_leased = running.start_us, True
+        return content
+
+    with suppress(_SourceFailed):
+        if t.flip():
+            found = await t.client.get_or_set(key.name, loader, ttl, **options)
+        else:
+            found = await _cached(t, loader, ttl=ttl, **options)(key.name.removeprefix(t.family.prefix))
+        # A call may share a load of its own program, unless the program has overwritten the key since that began.
+        own_us = max((x.span.start_us for x in t.overwrites(key) if _ended_before(x, t.span)), default=0)
+        if not any(content == found and running.start_us >= own_us for content, running in loaded):
+            t.saw(key, found).sees_stale = bool(options["stale"])
+
+
+def _ended_before(step: Step, span: Span) -> bool:
+    return step.is_certain and step.span.end_us < span.start_us
+
+
+@ACTIONS.on(*VALUES)
+async def invalidate(t: Turn) -> None:
+    """Let a cached function forget one result, or all."""
+    function, rest = _cached(t, lambda: asyncio.sleep(0)), t.key.name.removeprefix(t.family.prefix)
+    t.expect(function.key_of(rest) in (t.key.name, t.key.name.encode()), f"the key is {function.key_of(rest)}")
+    if t.flip(0.2):
+        await listings.deleting(t, t.family.keys, function.clear)
+        return
+    with t.writing(put(t, t.key, MISSING)):
+        await function.invalidate(rest)

@@ -1,0 +1,90 @@
+"""A user's process, with a client whose options the seed draws."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
+from functools import cached_property
+from typing import Any, TypeVar
+
+from quorumcache.client import Client, DataKeys
+from quorumcache.errors import QuorumCacheError
+from sim.product.cluster import DATA_SECRETS, Cluster
+from sim.product.environment import FastKey
+from sim.product.whole.records import Records
+
+T = TypeVar("T")
+
+
+class _Trace:
+    def operation(self, name: str, namespace: str, keys: int) -> AbstractContextManager[Callable[[str], None]]:
+        return nullcontext(lambda outcome: None)
+
+
+class Program:
+    """A process that writes with the key called `writer`. Use its clients only in that process."""
+
+    def __init__(self, records: Records, writer: str | None, cluster: Cluster | None = None) -> None:
+        self.writer = writer
+        self.process = records.stage.process(f"python{next(records.numbers)}")
+        self.is_closed = False
+        self._cluster = cluster or records.cluster
+        self._draw = draw = records.draw
+        self._kept: dict[object, Any] = {}
+        #: The time to live of calls that give none.
+        self.ttl_s = draw.choice((None, None, None, 5000))
+        self._options: dict[str, Any] = {
+            "key": writer and FastKey(writer),
+            "namespace": draw.choice((None, "exact")),
+            "serializer": draw.choice(("bytes", "json")),
+            "timeout": draw.choice((2, "10s")),
+            "call_timeout": draw.choice((None, None, 3)),
+            "compress": draw.random() < 0.5,
+            "data_keys": DataKeys(draw.sample(DATA_SECRETS, 2)),
+            "strict": True,
+            "outage_loaders_max": draw.choice((1, 16)),
+        }
+
+    @cached_property
+    def client(self) -> Client:
+        """The client, which connects at its first call."""
+        return self._cluster.adopt(Client(self._cluster.signed, **self._options))
+
+    async def connect(self) -> Client:
+        """Return a further client."""
+        return self._cluster.adopt(await Client.connect(self._cluster.signed, **self._options))
+
+    async def enter(self) -> None:
+        """Begin an `async with` statement, in which transactions answer early. A failure closes the client."""
+        try:
+            await self.client.__aenter__()
+        except QuorumCacheError:
+            self.is_closed = True
+
+    async def close(self) -> None:
+        """Close the client, whatever it is doing."""
+        self.is_closed = True
+        await self.client.close()
+
+    def within(self, space: str) -> Client:
+        """Return the client for a namespace."""
+        choice = self._draw.choice
+        return self.kept(
+            space,
+            lambda: self.client.namespace(
+                space,
+                serializer="bytes",
+                ttl=self.ttl_s,
+                timeout=choice((None, None, 0.3)),
+                attempts=choice((None, 3)),
+                trace=choice((None, None, _Trace())),
+                strict=choice((None, True)),
+            ),
+        )
+
+    def kept(self, name: object, make: Callable[[], T]) -> T:
+        """Return the program's object called `name`. The first call makes it."""
+        if name not in self._kept:
+            self._kept[name] = make()
+        found: T = self._kept[name]
+        return found

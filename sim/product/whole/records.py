@@ -1,0 +1,123 @@
+"""The keys of a run, with all that happened to them."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from itertools import count
+from typing import Any, Final, NamedTuple
+
+from quorumcache.core.config import NamespaceInfo
+from sim.product.cluster import Cluster
+from sim.product.whole.model import Life, Span, Step, unexplained
+
+#: The namespaces in addition to those of every `Cluster`.
+MORE_SPACES: Final = (
+    NamespaceInfo("siblings", type="siblings"),
+    NamespaceInfo("secret", encryption="client"),
+    NamespaceInfo("locks", type="exact"),
+    NamespaceInfo("guarded", writers=("app",), readers=("app",)),
+)
+#: The namespaces of the model.
+VALUES: Final = ("default", "exact", "secret")
+NAMED: Final = ("sets", "maps")
+COLLECTIONS: Final = ("counters", *NAMED, "siblings")
+#: One key is the prefix of another, and one is not ASCII.
+_ENDINGS: Final = ("a", "ab", "é")
+#: A family rests after so many calls, or calls without a known outcome. Both make the search longer.
+_CALLS_MAX: Final = 60
+_UNKNOWN_MAX: Final = 9
+
+
+class Write(NamedTuple):
+    """A step that writes some fields of a key, or without `names` the whole key."""
+
+    step: Step
+    names: tuple[Any, ...] = ()
+    #: Whether the step changes the key in any state, so that a watch has to report it.
+    is_news: bool = False
+
+
+@dataclass(eq=False)
+class Key:
+    """A key. Exact keys of one family share their `steps`, because transactions connect them."""
+
+    space: str
+    name: str
+    steps: list[Step]
+    writes: list[Write] = field(default_factory=list)
+    #: The amounts of a counter, the contexts of siblings, or the contents of other keys.
+    known: list[Any] = field(default_factory=list)
+    tokens: list[tuple[Span, int]] = field(default_factory=list)
+    #: The times to live that may end a key with fields during the run.
+    lives: list[Life] = field(default_factory=list)
+
+    def note_life(self, life: Life) -> None:
+        """Note a time to live that the key may get."""
+        if life.is_short:
+            self.lives.append(life)
+
+
+class Family:
+    """A few keys with a common prefix. A busy key hides a loss, so users soon go on to the next family."""
+
+    def __init__(self, space: str, number: int) -> None:
+        self.space = space
+        self.prefix = f"{number}:"
+        self.calls_count = self.unknown_count = 0
+        shared = list[Step]()
+        self.keys = [Key(space, self.prefix + each, shared if space == "exact" else []) for each in _ENDINGS]
+
+    @property
+    def is_spent(self) -> bool:
+        """Whether users should leave these keys alone."""
+        return self.calls_count >= _CALLS_MAX or self.unknown_count >= _UNKNOWN_MAX
+
+
+@dataclass
+class Claim:
+    """A time for which `Lock.left` told a holder that it certainly has the lock."""
+
+    holder: int
+    token: int
+    span: Span
+
+
+class Records:
+    """All that the users of one run share."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self.cluster = cluster
+        self.stage = cluster.stage
+        self.draw = draw = self.stage.world.random("actions")
+        self.numbers = count(1)
+        self.families: list[Family] = []
+        self.claims: list[Claim] = []
+        #: The names of the keys with which programs may write.
+        self.writers = ["app", "leaked"]
+        #: The chances that a value needs pages, and that a time to live ends within the run.
+        self.large_chance = 0.6 if self.stage.plan.focus == "large" else draw.choice((0, 0, 0.1))
+        self.expiry_chance = draw.choice((0, 0.1, 0.4))
+        self._current: dict[str, Family] = {}
+
+    def family(self, space: str) -> Family:
+        """Return the family that users of `space` work on."""
+        if space not in self._current or self._current[space].is_spent:
+            self._current[space] = Family(space, next(self.numbers))
+            self.families.append(self._current[space])
+        return self._current[space]
+
+    def keys_of(self, space: str) -> list[Key]:
+        """Return all keys of a namespace so far."""
+        return [key for family in self.families if family.space == space for key in family.keys]
+
+    def expect(self, is_right: object, text: str, checker: str = "results") -> None:
+        """Give a verdict. `text` describes the fault."""
+        self.stage.report.verdict(checker, "" if is_right else text)
+
+    def check(self) -> None:
+        """Give the verdicts on all steps."""
+        for steps in {id(key.steps): key.steps for family in self.families for key in family.keys}.values():
+            if (problem := unexplained(steps)) is None:
+                self.stage.report.result.undecided.add("model")
+            else:
+                self.stage.report.verdict("model", problem)

@@ -1,0 +1,206 @@
+"""Actions on keys with one value: single and bulk calls, through the client or through a near cache."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import Final
+
+from quorumcache.client import NearCache
+from quorumcache.core.client.outcome import Found
+from quorumcache.driver.runtime.outcomes import check_written
+from quorumcache.errors import ConfigurationError, InvalidValue
+from quorumcache.files.proof import check_proof
+from sim.product.whole.model import FOR_EVER, Life, Span, Step, Value
+from sim.product.whole.records import VALUES, Key
+from sim.product.whole.turn import MISSING, SMALL_BYTES_MAX, Actions, Turn
+
+ACTIONS: Final = Actions()
+#: The client's own formats add up to so many bytes to a value.
+_WRAPPING_BYTES: Final = 32
+
+
+def may_have_pages(content: object) -> bool:
+    """Return whether the content may be stored as a large value."""
+    return isinstance(content, bytes) and len(content) > SMALL_BYTES_MAX - _WRAPPING_BYTES
+
+
+def put(t: Turn, key: Key, content: bytes | None, life: Life = FOR_EVER) -> Step:
+    """Note a write of `content`, or a deletion for MISSING."""
+    value = None if content is MISSING else Value(content, life)
+    step = t.may(key, f"= {content!r:.40} for {life.ttl_s}", lambda old: value, is_news=not life.is_short)
+    step.overwrites = True
+    key.known.append(content)
+    t.overwrites(key).append(step)
+    if may_have_pages(content):
+        _may_leave_miss(t, key, step)
+    return step
+
+
+def _may_leave_miss(t: Turn, key: Key, step: Step) -> None:
+    """A plain write of a large value may leave a miss if its outcome is unknown (redis-storage.md, large values)."""
+    if key.space != "exact":
+        t.beside(key, step, lambda old: None if step.effects and not step.is_certain else old)
+
+
+def _strictness(t: Turn) -> tuple[bool | None, bool]:
+    """Return an argument `strict`, and whether a miss is certain with it."""
+    strict = t.draw.choice((None, None, True, False))
+    return strict, strict is not False or t.is_calm
+
+
+@ACTIONS.on(*VALUES, weight=5)
+async def get(t: Turn) -> None:
+    """Read one value."""
+    strict, is_sure = _strictness(t)
+    if (found := await t.client.get(t.either(t.key.name), MISSING, strict=strict)) is not MISSING or is_sure:
+        t.saw(t.key, found)
+
+
+@ACTIONS.on(*VALUES, weight=2)
+async def ttl(t: Turn) -> None:
+    """Read a time to live."""
+    t.saw_ttl(t.key, await t.client.ttl(t.key.name))
+
+
+@ACTIONS.on(*VALUES, weight=2)
+async def _get_many(t: Turn) -> None:
+    strict, is_sure = _strictness(t)
+    keys = {t.either(key.name): key for key in t.keys}
+    found = await t.client.get_many(iter([*keys, *keys]), strict=strict)
+    t.expect(found.keys() <= keys.keys(), f"it gives other keys: {found}")
+    for name, key in keys.items():
+        if name in found or is_sure:
+            t.saw(key, found.get(name, MISSING))
+
+
+@ACTIONS.on(*VALUES)
+async def _exists(t: Turn) -> None:
+    strict, is_sure = _strictness(t)
+    if (exists := await t.client.exists(t.key.name, strict=strict)) or is_sure:
+        t.saw_existence(t.key, exists)
+
+
+@ACTIONS.on(*VALUES, weight=0.3)
+async def _prove(t: Turn) -> None:
+    try:
+        found = await t.client.get(t.key.name, with_proof=True)
+    except ConfigurationError:
+        t.expect(t.client.configuration.epoch > 1, "it lacks the only configuration")
+    except InvalidValue:
+        t.saw(t.key, "no proof", lambda value: value is not None and may_have_pages(value.content))
+    else:
+        t.saw(t.key, found[0] if found else MISSING)
+        if found:
+            check_proof(found[1])
+
+
+@ACTIONS.on(*VALUES, weight=0.5)
+async def _audit(t: Turn) -> None:
+    if isinstance(found := await t.client.read(t.key.name), Found):
+        data = t.client.data_of(t.key.name, found)
+        t.saw(t.key, data, lambda value: value is not None and (value.content or b"") == data).sees_stale = True
+
+
+@ACTIONS.on(*VALUES, weight=5)
+async def set_value(t: Turn) -> None:
+    """Write one value."""
+    content, (given, life) = t.content(), t.ttl()
+    with t.writing(put(t, t.key, content, life)):
+        if t.flip(0.8):
+            await t.client.set(t.either(t.key.name), content, ttl=given)
+        else:
+            check_written(await t.client.write(t.key.name, content, ttl=given))
+
+
+@ACTIONS.on(*VALUES, weight=1.5)
+async def _delete(t: Turn) -> None:
+    with t.writing(put(t, t.key, MISSING)):
+        await t.client.delete(t.either(t.key.name))
+
+
+@ACTIONS.on(*VALUES, weight=1.5)
+async def _set_many(t: Turn) -> None:
+    items, (given, life) = {key.name: t.content() for key in t.keys}, t.ttl()
+    with t.writing({key.name: put(t, key, items[key.name], life) for key in t.keys}):
+        await t.client.set_many(items, ttl=given)
+
+
+@ACTIONS.on(*VALUES, weight=0.5)
+async def _delete_many(t: Turn) -> None:
+    with t.writing({key.name: put(t, key, MISSING) for key in t.keys}):
+        await t.client.delete_many(key.name for key in t.keys * 2)
+
+
+@ACTIONS.on(*VALUES, weight=1.5)
+async def _touch(t: Turn) -> None:
+    given, life = t.ttl()
+    with t.writing(step := t.may(t.key, f"lives for {life.ttl_s}", lambda old: old and old._replace(life=life))):
+        if any(map(may_have_pages, t.key.known)):
+            _may_leave_miss(t, t.key, step)
+        existed = await t.client.touch(t.key.name, given)
+    t.found(step, existed, lambda old: existed == (old is not None))
+
+
+@ACTIONS.on(*VALUES)
+async def _sweep(t: Turn) -> None:
+    if t.records.large_chance:
+        await t.client.sweep()
+
+
+@dataclass
+class _Near:
+    cache: NearCache
+    staleness_s: float
+    entries_max: int
+    #: Key -> when the cache was last told to forget it.
+    forgotten_us: dict[Key, int] = field(default_factory=dict)
+
+
+def _near(t: Turn) -> _Near:
+    def make() -> _Near:
+        staleness_s, most = t.draw.choice((0, 0, 0.1, 1)), t.draw.choice((2, 100))
+        cache = t.client.near(staleness=staleness_s, entries_max=most, bytes_max=t.draw.choice((1000, 1 << 20)))
+        return _Near(cache, staleness_s, most)
+
+    return t.program.kept(("near", t.family.space), make)
+
+
+@ACTIONS.on(*VALUES, weight=5)
+async def _near_get(t: Turn) -> None:
+    near, name, keys = _near(t), t.key.name, [t.key]
+    forgotten_us, oldest_us = dict(near.forgotten_us), t.now_us - round(near.staleness_s * 1e6)
+    if t.flip(0.3):
+        found = await near.cache.get_many(key.name for key in t.keys)
+        keys = t.keys
+    elif t.flip() and (entry := near.cache.peek(name)):
+        found = {name: near.cache.value_of(entry, MISSING)}
+    else:
+        found = {name: await near.cache.get(name, MISSING)}
+    for key in keys:
+        t.saw(key, found.get(key.name, MISSING)).span = Span(max(oldest_us, forgotten_us.get(key, 0)), t.now_us)
+    t.expect(near.cache.counts["entries"] <= near.entries_max, f"it has outgrown its bound: {near.cache.counts}")
+
+
+@ACTIONS.on(*VALUES, weight=2)
+async def _near_write(t: Turn) -> None:
+    near, (given, life), is_bulk, deletes = _near(t), t.ttl(), t.flip(0.3), t.flip(0.3)
+    keys, cache, name = t.keys if is_bulk else [t.key], near.cache, t.key.name
+    items: dict[str | bytes, bytes] = {key.name: MISSING if deletes else t.content() for key in keys}
+    with t.writing({key.name: put(t, key, items[key.name], life) for key in keys}):
+        if deletes:
+            await (cache.delete_many(items) if is_bulk else cache.delete(name))
+        else:
+            await (cache.set_many(items, ttl=given) if is_bulk else cache.set(name, items[name], ttl=given))
+    near.forgotten_us |= dict.fromkeys(keys, t.now_us + 1)
+
+
+@ACTIONS.on(*VALUES, weight=0.5)
+async def _near_forget(t: Turn) -> None:
+    near = _near(t)
+    if t.flip():
+        near.cache.forget(t.key.name)
+    elif t.is_calm:
+        await near.cache.close()
+    else:
+        near.cache.clear()
+    near.forgotten_us[t.key] = t.now_us
