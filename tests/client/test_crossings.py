@@ -59,6 +59,11 @@ async def test_expire_beside_a_deletion_does_not_invent_the_key(client: Client) 
     assert (await asyncio.gather(counter.delete(), counter.expire(60)))[1] is False
 
 
+async def test_an_addition_creates_its_key_even_if_a_removal_replaces_it(client: Client) -> None:
+    await asyncio.gather(client.set_("k", ttl=1000).add("m"), client.set_("k").remove("m"))
+    assert 0 < (await client.set_("k").ttl() or 0) <= 1000
+
+
 @pytest.mark.parametrize("space", ["default", "sets"])
 async def test_an_uncertain_miss_hides_no_key_from_clear_or_a_strict_listing(
     client: Client, monkeypatch: pytest.MonkeyPatch, space: str

@@ -172,6 +172,8 @@ class WriteQueue:
             write.was_sent |= before.may_take_effect
             if isinstance(write, FieldWrite) and isinstance(before, FieldWrite):
                 write.committed = write.committed or before.committed
+                if write.kind == DELETE and before.details == b"":  # The replaced write would have created the key.
+                    write.details, write.base_expires_at_us = b"", before.base_expires_at_us
         queue[write.slot] = write
 
     def _ends_as_forbidden(self, write: PendingWrite) -> bool:
