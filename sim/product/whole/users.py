@@ -9,13 +9,14 @@ from typing import Final
 from quorumcache.errors import Misuse, OutcomeUnknown, PermissionDenied, Unavailable
 from sim.product.plan import log_uniform
 from sim.product.stage import HEALING_S_MAX, Died
-from sim.product.whole import collections, edges, exact, listings, loaders, locks, values
+from sim.product.whole import collections, duties, edges, exact, listings, loaders, locks, values
 from sim.product.whole.model import Span
 from sim.product.whole.program import Program
 from sim.product.whole.records import VALUES, Family, Key, Records
 from sim.product.whole.turn import Act, Turn
 
-_ACTIONS: Final = [x for part in (values, exact, collections, loaders, listings, locks, edges) for x in part.ACTIONS]
+_PARTS: Final = (values, exact, collections, loaders, listings, locks, edges, duties)
+_ACTIONS: Final = [x for part in _PARTS for x in part.ACTIONS]
 _PROGRAMS: Final = 3
 #: After this time without a reply, a user makes the next call.
 _PATIENCE_S: Final = 0.3

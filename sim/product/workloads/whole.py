@@ -6,27 +6,22 @@ The parts are in sim/product/whole/.
 from __future__ import annotations
 
 import asyncio
-from contextlib import ExitStack
 from typing import Final
 
 from quorumcache.core.client.outcome import Found
 from quorumcache.core.model import SALT_BYTES
-from quorumcache.core.types import FieldType
 from quorumcache.driver.namespace.paging import PAGE_PREFIX, is_root
-from quorumcache.driver.runtime import increments
 from quorumcache.errors import Unavailable
-from quorumcache.redis_store.executor import sweeper
 from quorumcache.redis_store.large_layout import layout_of
 from quorumcache.redis_store.listings import stored_keys
-from quorumcache.redis_store.structures import long_string
 from sim.product.cluster import Cluster
 from sim.product.stage import Stage
 from sim.product.whole.administration import Administrator
+from sim.product.whole.limits import draw_limits
 from sim.product.whole.records import COLLECTIONS, MORE_SPACES, VALUES, Records
-from sim.product.whole.turn import SMALL_BYTES_MAX, Turn
+from sim.product.whole.turn import Turn
 from sim.product.whole.users import Users
 from sim.product.whole.watches import Watcher
-from sim.world.small_limits import small_limits
 
 #: The namespaces for each of `FOCUSES` in plan.py. A run takes one of them, and any other.
 _SPACES: Final = {
@@ -39,18 +34,6 @@ _SPACES: Final = {
 }
 #: Idle nodes cost as much as calls do, so a run is short and dense.
 _LOAD_S: Final = 4.0
-
-
-def _lower_limits(stage: Stage) -> None:
-    draw, patches, limits = stage.world.random("limits"), stage.patches, ExitStack()
-    stage.director.on_end.append(limits.close)
-    limits.enter_context(small_limits([each for each in ("large", "tight") if draw.random() < 0.4], draw))
-    patches.set(long_string, "STRING_PAGE_BYTES", 64)
-    patches.set(long_string, "SHORT_BYTES_MAX", SMALL_BYTES_MAX)
-    patches.set(sweeper, "STAGING_S_MAX", 2.0)
-    patches.set(sweeper, "PAGE_SWEEP_S", 3 * stage.plan.sweep_s)
-    patches.set(FieldType, "waste_min", draw.choice((1, 2)))
-    patches.set(increments, "_USE_US_MAX", draw.choice((1, 300_000, increments._USE_US_MAX)))
 
 
 async def _sweep(t: Turn) -> None:
@@ -71,7 +54,7 @@ async def _sweep(t: Turn) -> None:
 
 async def run(stage: Stage) -> None:
     """Check all results against the model, during the faults and after them."""
-    _lower_limits(stage)
+    draw_limits(stage)
     draw, plan = stage.world.random("workload"), stage.plan
     main, other = draw.choice(_SPACES[plan.focus]), draw.choice((*VALUES, *COLLECTIONS))
     records = Records(Cluster(stage, more=MORE_SPACES))

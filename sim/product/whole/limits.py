@@ -1,0 +1,50 @@
+"""Draws small limits for one run, so that three keys reach the code for thousands."""
+
+from __future__ import annotations
+
+from contextlib import ExitStack
+from typing import Final
+
+from quorumcache.client.collections import homes
+from quorumcache.core.types import FieldType
+from quorumcache.driver import listing
+from quorumcache.driver.exact import compare_and_set
+from quorumcache.driver.runtime import connection, increments, window
+from quorumcache.ops import restore
+from quorumcache.redis_store import large_pages, large_values
+from quorumcache.redis_store.executor import sweeper
+from quorumcache.redis_store.structures import long_string
+from sim.product.stage import Stage
+from sim.product.whole.turn import SMALL_BYTES_MAX
+from sim.world.small_limits import small_limits
+
+#: A run has a random third of these.
+_OF_DRIVER: Final[tuple[tuple[object, dict[str, int]], ...]] = (
+    (homes, {"_ROOTS_AT_ONCE": 2}),
+    (listing, {"LIMIT": 2}),
+    (listing, {"PARTS_MAX": 1, "HEADS_MAX": 1}),
+    (compare_and_set, {"UPDATE_TRIES": 2, "LARGE_CHANGE_TRIES": 2}),
+    (connection, {"LARGE_READS_MAX": 1}),
+    (increments, {"ADDERS_MAX": 1}),
+    (window, {"COUNT_MAX": 4, "COUNT_IDLE": 4, "COUNT_MIN": 4}),
+    (restore, {"ROUND_ENTRIES": 2}),
+    (large_pages, {"ROUND_PAGES": 2, "_ROUND_DELETES": 2}),
+    (large_values, {"KNOWN_ROOTS_MAX": 1, "ROOT_TRIES": 2}),
+)
+
+
+def draw_limits(stage: Stage) -> None:
+    """Lower limits until the run ends."""
+    draw, patches, limits = stage.world.random("limits"), stage.patches, ExitStack()
+    stage.director.on_end.append(limits.close)
+    limits.enter_context(small_limits([each for each in ("large", "tight") if draw.random() < 0.4], draw))
+    patches.set(long_string, "STRING_PAGE_BYTES", 64)
+    patches.set(long_string, "SHORT_BYTES_MAX", SMALL_BYTES_MAX)
+    patches.set(sweeper, "STAGING_S_MAX", 2.0)
+    patches.set(sweeper, "PAGE_SWEEP_S", 3 * stage.plan.sweep_s)
+    patches.set(FieldType, "waste_min", draw.choice((1, 2)))
+    patches.set(increments, "_USE_US_MAX", draw.choice((1, 300_000, increments._USE_US_MAX)))
+    for module, values in _OF_DRIVER:
+        if draw.random() < 1 / 3:
+            for name, value in values.items():
+                patches.set(module, name, value)
