@@ -9,10 +9,12 @@ ARGS ?=
 ifeq ($(VENV),.venv)
 READY := .venv/.installed
 RUNS := .venv/.runs
+TESTS := .venv/.tests
 LAB := .venv/.lab
 else
 READY := $(PY)
 RUNS := $(PY)
+TESTS := $(PY)
 LAB := $(PY)
 endif
 
@@ -20,7 +22,7 @@ endif
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help demo up lab test test-thorough test-ci test-slow test-lowest test-postgres test-programs test-like-redis test-deploy attack fuzz check docs reference bench sim model soak coverage notebooks notebooks-save
+.PHONY: help demo up lab test test-all test-thorough test-ci test-slow test-lowest test-postgres test-programs test-like-redis test-deploy attack fuzz check docs reference bench sim model soak coverage notebooks notebooks-save
 
 help:  ## Show this list.
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  make \1\t\2/' | expand -t 22
@@ -39,13 +41,16 @@ lab: $(LAB)  ## Install JupyterLab and open the notebooks, beginning with a live
 # Without root certificates, processes start faster.
 PYTEST := SSL_CERT_FILE=/dev/null $(PY) -m pytest -q -n 3 --dist worksteal -p no:nbmake
 
-test: $(READY)  ## Run the tests, except those marked slow or thorough.
-	$(PYTEST) -rfE -m "not slow and not thorough" $(ARGS)
+test: $(if $(ARGS),$(READY),$(TESTS))  ## Run the quick tests of every folder, or a whole folder: make test ARGS=tests/net
+	$(PYTEST) -rfE -m "not slow and not thorough" $(or $(ARGS),--part quick)
+
+test-all: $(READY)  ## Run the tests that make test leaves out, except those marked slow.
+	$(PYTEST) -rfE -m "not slow" --part rest $(ARGS)
 
 test-thorough: $(READY)  ## Run the tests marked thorough: more seeds, mutants and searches.
 	$(PYTEST) -m "thorough and not slow" $(ARGS)
 
-test-ci: $(READY)  ## Run test and test-thorough in one go, and fail if redis-server is missing.
+test-ci: $(READY)  ## Run test and test-all in one go, and fail if redis-server is missing.
 	$(PYTEST) -m "not slow" --require-redis $(ARGS)
 
 test-slow: $(READY)  ## Run all tests that CI leaves out: long loads, browsers, PostgreSQL.
@@ -97,8 +102,9 @@ notebooks: $(READY)  ## Execute the notebooks: they fail if their text is no lon
 notebooks-save: $(READY)  ## Execute the notebooks and save them with their outputs.
 	$(PY) notebooks/save.py $(ARGS)
 
-sim: $(READY)  ## Run 500 seeds in the cluster simulator; make sim ARGS="--help" for more.
-	$(PY) -m sim $(or $(ARGS),seeds --count 500 --jobs 2)
+sim: $(READY)  ## Run seeds of both simulators; make sim ARGS="--help" for more.
+	$(PY) -m sim $(or $(ARGS),seeds --count 300 --jobs 2)
+	$(if $(ARGS),,$(PY) -m sim.product seeds --count 100 --jobs 2)
 
 soak: $(READY)  ## Run fresh seeds of all scenarios, and kill real nodes under load: make soak MINUTES=60, or SEEDS=10000.
 	$(PY) -m tests.soak --page soak.txt $(if $(MINUTES),--minutes $(MINUTES)) $(if $(SEEDS),--seeds $(SEEDS)) $(ARGS)
@@ -120,7 +126,12 @@ INSTALL := $(PY) -m pip install --quiet --disable-pip-version-check -c constrain
 	@$(INSTALL) --no-compile -e '.[cli,scripts]'
 	@touch $@
 
-.venv/.installed: .venv/.runs
+.venv/.tests: .venv/.runs
+	@echo "Installing pytest into .venv, this once: a few seconds."
+	@$(INSTALL) --no-compile -e '.[test]'
+	@touch $@
+
+.venv/.installed: .venv/.tests
 	@echo "Installing the tools of developers into .venv, this once: a minute or two."
 	@$(INSTALL) -e '.[all,dev,docs]'
 	@touch $@

@@ -27,13 +27,12 @@ from hypothesis.internal.conjecture import providers
 from nacl.bindings import crypto_sign_open
 
 from tests.support import companions
-from tests.support.costly import costly_tests
 from tests.support.drivers import is_for_both_drivers, use_blocking_driver
 from tests.support.forked import Forked
 from tests.support.virtual_time import CLOCK, VirtualLoop
 from tests.support.watchdog import Watchdog
 
-pytest_plugins = ["tests.support.left_out", "tests.support.liars", "tests.support.seeded"]
+pytest_plugins = ["tests.support.left_out", "tests.support.liars", "tests.support.quick", "tests.support.seeded"]
 
 _WATCHDOG = pytest.StashKey[Watchdog]()
 _LIMIT_S = pytest.StashKey[float]()
@@ -45,6 +44,9 @@ settings.load_profile("quorumcache")
 # Hypothesis would also draw the constants of all imported modules. Then a test would get other examples in another run.
 providers.is_local_module_file = lambda _path: False
 companions.install()
+# Each of these makes Typer print colours into a pipe, and tests compare its text.
+for _name in ("GITHUB_ACTIONS", "FORCE_COLOR", "PY_COLORS"):
+    os.environ.pop(_name, None)
 
 
 def pytest_asyncio_loop_factories() -> dict[str, type[VirtualLoop]]:
@@ -111,14 +113,6 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
         metafunc.parametrize("_driver", drivers, indirect=True)
 
 
-@pytest.hookimpl(tryfirst=True)
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    costly = costly_tests()
-    for item in items:
-        if not costly.isdisjoint((item.nodeid, item.nodeid.partition("[")[0], item.nodeid.partition("::")[0])):
-            item.add_marker(pytest.mark.thorough)
-
-
 def pytest_addoption(parser: pytest.Parser) -> None:
     for what in ("vectors", "scenarios"):
         parser.addoption(f"--update-{what}", action="store_true", help=f"rewrite the golden files in tests/{what}")
@@ -160,6 +154,7 @@ def _compile_own_share(config: pytest.Config) -> None:
     """Import a share of the test files first. Otherwise every worker would compile every file in a fresh clone."""
     if hasattr(config, "workerinput") and config.args == ["tests"]:
         paths = sorted(config.rootpath.glob("tests/**/test_*.py"))
+        paths = [path for path in paths if not config.hook.pytest_ignore_collect(collection_path=path, config=config)]
         for path in paths[int(config.workerinput["workerid"].removeprefix("gw")) :: config.workerinput["workercount"]]:
             with contextlib.suppress(Exception, pytest.skip.Exception):  # The collection reports it again.
                 importlib.import_module(".".join(path.relative_to(config.rootpath).with_suffix("").parts))

@@ -135,13 +135,13 @@ def test_the_wait_ends_a_fixed_time_after_the_previous_batch_was_sent() -> None:
 
 
 @pytest.mark.parametrize(("delay_s", "held_s"), [(0, 0.001), (0.003, 0.007), (0.5, 1.001), (60, HOLD_S_MAX)])
-def test_the_wait_grows_with_the_delay_at_the_nodes(delay_s: float, held_s: float) -> None:
+async def test_the_wait_grows_with_the_delay_at_the_nodes(delay_s: float, held_s: float) -> None:
     paced = _Paced()
     paced.window.fit(delay_s, 1)
     assert paced.next_wait_s() == pytest.approx(held_s, rel=0.01)
 
 
-def test_a_slow_key_holds_nobody_once_the_nodes_are_quick_again() -> None:
+async def test_a_slow_key_holds_nobody_once_the_nodes_are_quick_again() -> None:
     paced = _Paced()
     paced.window.fit(1.0, 1)
     paced.pace.sent([_Batch()])

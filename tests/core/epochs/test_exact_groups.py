@@ -294,7 +294,7 @@ def test_a_joining_node_ignores_an_entry_that_q_old_members_have_lost(first: lis
     assert lock_slot() not in joining.node.slots.current
 
 
-@pytest.mark.parametrize("rule", ["_Found.shows", "ExactRecovery._may_still_report"])
+@pytest.mark.parametrize("rule", ["SlotReport.shows", "ExactRecovery._may_still_report"])
 def test_mutant_that_does_without_the_last_old_member_is_caught(monkeypatch: pytest.MonkeyPatch, rule: str) -> None:
     monkeypatch.setattr(f"{ExactRecovery.__module__}.{rule}", lambda *_: False)
     with pytest.raises(AssertionError, match="is_silent"):
