@@ -7,6 +7,6 @@ def test_each_pattern_names_a_file() -> None:
     assert [pattern for pattern in PATTERNS if not any(TESTS.glob(pattern))] == []
 
 
-def test_each_folder_has_a_quick_file_unless_it_needs_other_programs() -> None:
+def test_each_folder_has_a_quick_file_unless_all_its_tests_take_long() -> None:
     folders = {path.relative_to(TESTS).parts[0] for path in TESTS.glob("*/**/test_*.py")}
-    assert folders - {path.relative_to(TESTS).parts[0] for path in QUICK_FILES} <= {"machine", "programs"}
+    assert folders - {path.relative_to(TESTS).parts[0] for path in QUICK_FILES} <= {"machine", "programs", "soak"}

@@ -33,7 +33,7 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: p
         for words, target in _TARGETS.items()
         if words in config.getoption("markexpr")
     ]
-    if config.getoption("part") == "quick":
+    if config.getoption("part", None) == "quick":
         parts[:1] = ["longer tests (make test-all)"]
     if redis_count := sum(map(_lacks_redis, skipped)):
         parts.append(f"{redis_count} that need redis-server")

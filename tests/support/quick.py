@@ -52,7 +52,6 @@ QUICK = {
     "sim": "invariants world",
     "sim/checkers": "linearizability",
     "sim/product": "checkers process",
-    "soak": "command",
     "storage": "database distrust syncing",
     "telemetry": "*",
     "testing": "history timeline",
