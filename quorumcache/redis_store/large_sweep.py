@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from typing import Final
 
-from quorumcache.core.client.outcome import Found
+from quorumcache.core.client.outcome import Found, Outcome
 from quorumcache.core.model import KEY_BYTES_MAX, SALT_BYTES, header_time, slot_of
 from quorumcache.driver.listing import Pages, stored_keys
 from quorumcache.driver.namespace.operations import Operations
@@ -64,10 +64,24 @@ async def _has_ended(space: Operations, value_id: bytes, owner_slot: bytes, list
                 await space.whole(slot, root)  # This drops the value if nodes have evicted a page.
             return False
     if not space.is_exact:
-        return is_certain(space, root)
+        pages = [each for each in listed if each != owner_slot]
+        return is_certain(space, root) and not await _may_still_replace(space, root, owner, pages)
     database = Database(0, space, None, None, shared=False)
     await sweeper.fence(database, owner_slot)
     return id_in(await sweeper.fence(database, slot)) != value_id
+
+
+async def _may_still_replace(space: Operations, current: Outcome, owner: Found, pages: list[bytes]) -> bool:
+    """Return whether a plain root that only a few nodes have could replace the `current` value of its key.
+
+    A writer announces its root by writing the `owner` record again, after the `pages`.
+    """
+    if type(current) is not Found or not pages or header_time(current.header) > header_time(owner.header):
+        return False
+    raise_if_failed(page := await space.read(pages[0]))
+    if type(page) is not Found:
+        return not is_certain(space, page)
+    return header_time(page.header) < header_time(owner.header)
 
 
 def _may_be_staging(space: Operations, owner: Found) -> bool:

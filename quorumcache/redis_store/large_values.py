@@ -191,6 +191,7 @@ class _Write:
         """Write the root into a plain slot."""
         assert not isinstance(only_if, bytes)
         space, (slot, root, *_) = self._space, self._layout
+        await self._announce_root()
         if type(before := await space.read(slot)) is Found:
             self.replaced = before.salted
         leased = None
@@ -206,6 +207,12 @@ class _Write:
         if space.cluster_us() > self._end_us + space.configuration.op_time_us:
             raise OutcomeUnknown("the process paused during the write of a large value, so the key may be missing")
         return outcome
+
+    async def _announce_root(self) -> None:
+        """Write the owner record again. A sweep then knows that a node which it cannot reach may have the root."""
+        record = self._layout.owner_record(is_exact=False)
+        with _before_root():
+            raise_if_failed(await self._space.write(self._layout.owner, PUT, record, self._expires_at_us))
 
     async def swap_root(self, only_if: bytes | LeaseCheck | None) -> Outcome:
         """Write the root into an exact slot.

@@ -14,8 +14,9 @@ from quorumcache.client import Client, DataKeys
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.core.model import DELETE, PUT, SALT_BYTES, slot_of
 from quorumcache.driver.listing import stored_keys
+from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.namespace.paging import PAGE_PREFIX
-from quorumcache.errors import InvalidValue, Unavailable
+from quorumcache.errors import InvalidValue, OutcomeUnknown, Unavailable
 from quorumcache.gateway.http import HttpGateway
 from quorumcache.ops.backup import back_up
 from quorumcache.ops.backup_file import create_backup, open_backup
@@ -105,6 +106,32 @@ async def test_a_sweep_frees_the_pages_of_a_sleeping_writer_which_then_fails(
     with pytest.raises(Unavailable, match="took too long"):
         await client.set_many({"k": SECOND})
     assert await client.get("k") == FIRST
+
+
+@pytest.mark.parametrize("arrives", [True, False])
+async def test_a_sweep_keeps_the_pages_of_a_root_that_may_still_replace_a_value(
+    cluster: LocalCluster, arrives: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sweeper, "STAGING_S_MAX", 1)
+    client, late = await client_of(cluster, "default"), []
+    await client.set("k", b"old")
+    space, write = client._operations, Operations.write
+
+    async def hiding_the_root(self: Operations, slot: bytes, *rest: Any) -> Any:
+        if slot == space.slot("k"):
+            late.extend((slot, *rest))
+            raise OutcomeUnknown("only one node has the root, and it is down")
+        return await write(self, slot, *rest)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Operations, "write", hiding_the_root)
+        with pytest.raises(OutcomeUnknown):
+            await client.set_many({"k": FIRST})
+    await asyncio.sleep(15)
+    assert await client.sweep() == 0
+    await (space.write(*late) if arrives else client.set("k", b"new"))
+    await client.sweep()
+    assert (await client.get("k"), bool(await pages_of(client))) == (FIRST if arrives else b"new", arrives)
 
 
 async def test_a_root_under_another_key_neither_shows_nor_frees_encrypted_pages(cluster: LocalCluster) -> None:
