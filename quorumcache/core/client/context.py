@@ -202,7 +202,7 @@ class Context(WriteQueue):
 
     def is_orphan(self, entry: Entry) -> bool:
         """Return whether former keys could have made the verified `entry`. One node's word is then no proof (§9)."""
-        return self.verifier.is_orphan(entry.certificate, entry.position)
+        return self.verifier.needs_holders(entry.header, entry.certificate, entry.position)
 
     def keep_evidence(self, first: Entry, second: Entry) -> None:
         """Keep the proofs that follow from two verified entries with the same stamp, one for each convicted key."""

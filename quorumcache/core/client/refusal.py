@@ -74,7 +74,7 @@ def judge(verifier: Verifier, slot: bytes, stamp: bytes, refusals: dict[int, m.R
                     liars.append(node)
                 else:
                     bounds.append(header.time_us)
-                    if verifier.is_orphan(refusal.proof.certificate, refusal.proof.position):
+                    if verifier.needs_holders(refusal.proof.header, refusal.proof.certificate, refusal.proof.position):
                         floors.append(header.time_us)
                         continue
                     proved.append(header.stamp)

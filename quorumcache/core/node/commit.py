@@ -106,7 +106,8 @@ def offer(node: NodeState, header: Header, held: Held, now_us: int, *, is_urgent
     An orphan is not even confirmed as outdated, because a reader would count that and return it. A late base
     needs holders too.
     """
-    if node.verifier.is_orphan(held.batch.certificate, held.position) or fields.is_late_base(node, header, now_us):
+    is_orphan = node.verifier.needs_holders(held.header, held.batch.certificate, held.position)
+    if is_orphan or fields.is_late_base(node, header, now_us):
         before = node.slots.current.get(header.slot)
         if (before is None or before.digest != held.digest) and not node.configuration.is_revoked(header.writer):
             node.suspects.add("orphan", header.slot, CLIENT if is_urgent else ITSELF)

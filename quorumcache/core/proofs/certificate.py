@@ -32,7 +32,13 @@ from quorumcache.core.model import (
 )
 from quorumcache.core.proofs import ballots
 from quorumcache.core.proofs.lineage import check_lineage, is_ballot
-from quorumcache.core.proofs.orphans import check_comparable, grants_for, has_correct_signer, has_right
+from quorumcache.core.proofs.orphans import (
+    check_comparable,
+    grants_for,
+    has_correct_signer,
+    has_right,
+    is_end_by_former_writer,
+)
 from quorumcache.core.quorum import is_bitmap
 
 _INTENT_TAG: Final = b"quorumcache intent 1\x00"
@@ -138,6 +144,14 @@ class Verifier:
         if certificate.configuration == self._latest.digest or not certificate.grants:
             return False
         return self.are_former(grants_for(certificate, position), self.chain[certificate.configuration], since)
+
+    def needs_holders(
+        self, raw: bytes, certificate: Certificate, position: int, since: Configuration | None = None
+    ) -> bool:
+        """Return whether the rules for orphans apply to the header `raw`. `is_orphan` has the other arguments."""
+        if certificate.configuration == self._latest.digest:
+            return False
+        return self.is_orphan(certificate, position, since) or is_end_by_former_writer(self._latest, raw)
 
     def are_former(self, signers: Sequence[Grant], then: Configuration, since: Configuration | None = None) -> bool:
         """Do the same as `is_orphan` for verified votes or grants of the epoch `then`."""

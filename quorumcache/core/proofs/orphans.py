@@ -2,6 +2,7 @@
 
 A certificate is an *orphan* if at most f of its signers are still nodes. All of those may lie, and anybody may have the
 other keys. So an orphan proves nothing, and its entry counts only if more than f nodes hold it.
+The same rules apply if a former writer ends a key with fields.
 """
 
 from __future__ import annotations
@@ -10,7 +11,17 @@ from collections.abc import Iterable, Sequence
 
 from quorumcache.core.config import Configuration
 from quorumcache.core.config.rights import DELETE_ROLE, WRITE
-from quorumcache.core.model import DELETE, Certificate, Grant, Header, Malformed, slot_parts
+from quorumcache.core.model import (
+    DELETE,
+    Certificate,
+    Grant,
+    Header,
+    Malformed,
+    header_expires_at,
+    header_is_delete,
+    parse_header,
+    slot_parts,
+)
 from quorumcache.core.types import FIELD_TYPES
 from quorumcache.core.types.base import is_base_slot
 from quorumcache.core.types.checkpoints import (
@@ -37,6 +48,19 @@ def has_right(configuration: Configuration, header: Header) -> bool:
     namespace, name, _ = slot_parts(header.slot)
     role = DELETE_ROLE if header.kind == DELETE else WRITE
     return configuration.rights_table.may(header.writer, role, namespace, name)
+
+
+def is_end_by_former_writer(present: Configuration, raw: bytes) -> bool:
+    """Return whether the header `raw` ends a key with fields, although its writer no longer has that right.
+
+    The writer may have kept the certificate, and it would end all fields that others have written since.
+    """
+    if not (header_is_delete(raw) or header_expires_at(raw)):
+        return False
+    header = parse_header(raw)
+    namespace = present.namespace(header.namespace)
+    is_base = namespace is not None and namespace.type in FIELD_TYPES and is_base_slot(header.slot)
+    return is_base and not has_right(present, header)
 
 
 def check_comparable(then: Configuration, header: Header) -> None:

@@ -95,7 +95,7 @@ def _without_hearsay(verifier: Verifier, refusals: dict[int, m.Refusal], f: int)
             verifier.check_entry(proof, with_value=False)
         except Malformed:
             continue  # The caller names the liar.
-        if verifier.is_orphan(proof.certificate, proof.position):
+        if verifier.needs_holders(proof.header, proof.certificate, proof.position):
             kept[node] = msgspec.structs.replace(kept[node], proof=None)
     return kept
 

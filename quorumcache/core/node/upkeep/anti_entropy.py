@@ -446,7 +446,7 @@ class AntiEntropy:
             return
         code = commit.offer(node, header, held_of(node, header, entry), now_us)
         # No floor keeps a late base out, because the node has the key.
-        is_orphan = code == m.ORPHAN and node.verifier.is_orphan(entry.certificate, entry.position)
+        is_orphan = code == m.ORPHAN and node.verifier.needs_holders(entry.header, entry.certificate, entry.position)
         is_full = code == m.COMMIT_FULL and node.slots.limiting_pool(header.slot) is None
         if (is_full or is_orphan) and not node.configuration.is_exact(header.slot):
             number = node.configuration.shard_of(header.slot)  # The node has not caught up on this shard.

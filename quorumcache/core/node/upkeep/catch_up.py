@@ -52,7 +52,7 @@ class CatchUp:
     def _keep_for_peer(self, slot: bytes) -> None:
         """End the comparison before the key's deletion or expiry, unless the peer cannot take that base anyway."""
         base, number = self._node.slots.current[slot], self._node.configuration.shard_of(slot)
-        if not self._node.verifier.is_orphan(base.batch.certificate, base.position):
+        if not self._node.verifier.needs_holders(base.header, base.batch.certificate, base.position):
             self._unspread_us[number] = min(ended_at_us(base), self._unspread_us.get(number, TIME_US_MAX))
 
     def compared(self, number: int, peer: int, began_us: int) -> None:

@@ -188,7 +188,7 @@ class ReportCollector(ABC, Generic[R, P]):
 
     def _is_orphan(self, entry: Entry) -> bool:
         """Return whether keys that had left before the asked epoch could have made the certificate of `entry`."""
-        return self.node.verifier.is_orphan(entry.certificate, entry.position, self._before)
+        return self.node.verifier.needs_holders(entry.header, entry.certificate, entry.position, self._before)
 
     def _needed(self, active: Round[R]) -> int:
         """Return how many complete reports are enough. After that, the round ends within the grace time."""
