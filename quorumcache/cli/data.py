@@ -37,6 +37,9 @@ QUIET_S = 2.0
 _WAITING_WORDS = "Waiting for enough nodes to answer ..."
 
 KeyArgument = Annotated[str, typer.Argument(metavar="KEY", help="The key, 1 to 1024 bytes.", show_default=False)]
+FieldTtlOption = Annotated[
+    float | None, typer.Option(help="The seconds after which these members or this name expire.", show_default=False)
+]
 FieldOption = Annotated[
     str | None, typer.Option(metavar="NAME", help="Only this name of a map, or member of a set.", show_default=False)
 ]
@@ -95,6 +98,7 @@ def set_(
     data_keys: DataKeysOption = None,
     timeout: TimeoutOption = 5.0,
     field: FieldOption = None,
+    field_ttl: FieldTtlOption = None,
 ) -> None:
     """Set a key to a value, signed with a writer's key.
 
@@ -108,7 +112,7 @@ def set_(
     data = _standard_input() if value == "-" else bytes_of(value)
     connect = _connecting(writer, namespace, data_keys, timeout)
     _run(
-        _set(path, connect, bytes_of(key), data, ttl, field),
+        _set(path, connect, bytes_of(key), data, ttl, field, field_ttl),
         f"Writing {len(data) >> 20} MiB ..." if len(data) >> 20 else _WAITING_WORDS,
     )
     if sys.stderr.isatty():
@@ -128,6 +132,7 @@ def add(
         float | None, typer.Option(help="The time to live in seconds, if this creates the key.", show_default=False)
     ] = None,
     timeout: TimeoutOption = 5.0,
+    field_ttl: FieldTtlOption = None,
 ) -> None:
     """Add to a counter, a set or siblings. The changes of concurrent writers all stay.
 
@@ -143,7 +148,7 @@ def add(
 
     async def run() -> None:
         async with await Client.connect(path, **connect) as client:
-            await add_to(handle_of(client._operations, bytes_of(key), ttl), list(map(bytes_of, items)))
+            await add_to(handle_of(client._operations, bytes_of(key), ttl), list(map(bytes_of, items)), field_ttl)
 
     _run(run())
 
@@ -223,14 +228,22 @@ async def _get(
 
 
 async def _set(
-    cluster: Path, connect: dict[str, Any], key: bytes, value: bytes, ttl: float | None, field: str | None
+    cluster: Path,
+    connect: dict[str, Any],
+    key: bytes,
+    value: bytes,
+    ttl: float | None,
+    field: str | None,
+    field_ttl: float | None,
 ) -> None:
     from quorumcache.cli.fields import set_value
     from quorumcache.client import Client
+    from quorumcache.client.collections.any_type import check_field_ttl
 
     async with await Client.connect(cluster, **connect) as client:
-        if (handle := _handle(client, key, field, ttl)) is not None:
-            await set_value(handle, None if field is None else bytes_of(field), value)
+        check_field_ttl(handle := _handle(client, key, field, ttl), field_ttl)
+        if handle is not None:
+            await set_value(handle, None if field is None else bytes_of(field), value, field_ttl)
         else:
             await _replace(client, key, lambda: client.set(key, value, ttl=ttl))
 

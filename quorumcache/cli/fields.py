@@ -28,10 +28,10 @@ async def text_of(handle: AnyHandle) -> bytes | None:
     return "".join("\t".join(map(shown, row)) + "\n" for row in rows).encode()
 
 
-async def set_value(handle: AnyHandle, field: bytes | None, value: bytes) -> None:
+async def set_value(handle: AnyHandle, field: bytes | None, value: bytes, field_ttl: float | None = None) -> None:
     """Set a name of a map, or replace the present siblings."""
     if isinstance(handle, MapHandle) and field is not None:
-        await handle.set(field, value)
+        await handle.set(field, value, ttl=field_ttl)
     elif isinstance(handle, SiblingsHandle) and field is None:
         await handle.write(value, (await handle.read()).context)
     else:

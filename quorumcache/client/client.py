@@ -627,8 +627,8 @@ class Client(Generic[V]):
         - `resume`: the token of an earlier watch, to go on from there.
         - `values`: read each changed key and give its value.
         - `interval`: the least time between two polls of a node.
-        - `expired`: also report each key whose time to live ends. The watch reads all its keys at its start and after
-          a gap, and follows up to 1,000,000 keys with a time to live. With `resume`, it begins with a `Gap`.
+        - `expired`: also report each key, member or name whose time to live ends. The watch reads all its keys at its
+          start and after a gap, and follows up to 1,000,000 such times. With `resume`, it begins with a `Gap`.
 
         Raises Misuse for a token from a watch of other keys.
         """

@@ -49,7 +49,7 @@ class Change(msgspec.Struct, frozen=True):
     - `value`: with `values=True`, the value that a read found right after the change: that of the key, or of the
       name in a map. For an element of a set, whether the set has it.
     - `expires_at_us`: when the written value expires, in microseconds since 1970; 0 for never.
-    - `expired`: with `expired=True`, whether the key's time to live has ended. `deleted` is then true too.
+    - `expired`: with `expired=True`, whether the key or field has expired. `deleted` is then true too.
     """
 
     key: Key
@@ -355,7 +355,7 @@ class Watch:
     def _change_of(self, told: Told) -> Change:
         _, key, field = slot_parts(told.slot)
         name: Key | None = None
-        if self._operations.type in ("map", "set") and not is_base_slot(told.slot):
+        if self._operations.type in ("map", "set", "exact") and not is_base_slot(told.slot):
             data = field_name(field)
             name = data.decode("utf-8", "surrogateescape")
         given = self._prefix if self._subject.whole else as_given(key, self._prefix)

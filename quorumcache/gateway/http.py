@@ -11,6 +11,7 @@ import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from typing import Final
 from urllib.parse import quote
 
@@ -165,7 +166,8 @@ class HttpGateway:
         check_unconditional(request)
         body = await self._uploads.read(request, operations.value_bytes_max)
         adds = handle.type in ("counter", "siblings") and method != "DELETE"
-        return await self._write(request, body, lambda: http_fields.write(handle, method, asked, body), adds=adds)
+        write = partial(http_fields.write, handle, method, asked, body, ttl_of(asked, "field_ttl"))
+        return await self._write(request, body, write, adds=adds)
 
     async def _write(
         self, request: web.Request, body: bytes, write: Callable[[], Awaitable[None]], *, adds: bool = False

@@ -8,7 +8,7 @@ from urllib.parse import quote
 
 from aiohttp import web
 
-from quorumcache.client.collections.any_type import AnyHandle, add_to, read_field, with_names
+from quorumcache.client.collections.any_type import AnyHandle, add_to, check_field_ttl, read_field, with_names
 from quorumcache.client.collections.maps import MapHandle
 from quorumcache.client.collections.siblings import Context, SeenInKey, SiblingsHandle
 from quorumcache.core.types.siblings import decode_seen, encode_seen
@@ -18,8 +18,8 @@ from quorumcache.errors import Misuse
 FIELD_PARAMETERS: Final = {
     "GET": frozenset(("field",)),
     "HEAD": frozenset(("field",)),
-    "PUT": frozenset(("field", "context", "ttl")),
-    "PATCH": frozenset(("ttl",)),
+    "PUT": frozenset(("field", "context", "ttl", "field_ttl")),
+    "PATCH": frozenset(("ttl", "field_ttl")),
     "DELETE": frozenset(("field",)),
 }
 
@@ -32,9 +32,10 @@ async def read(handle: AnyHandle, field: bytes | None) -> web.Response | None:
     return None if value is None else web.Response(body=value, content_type="application/octet-stream")
 
 
-async def write(handle: AnyHandle, method: str, asked: dict[str, bytes], body: bytes) -> None:
+async def write(handle: AnyHandle, method: str, asked: dict[str, bytes], body: bytes, field_ttl: float | None) -> None:
     """Make the change that a request asks for."""
     field = asked.get("field")
+    check_field_ttl(handle, field_ttl)
     if method == "DELETE":
         if body and field is None:
             raise Misuse(
@@ -43,9 +44,9 @@ async def write(handle: AnyHandle, method: str, asked: dict[str, bytes], body: b
             )
         await (handle.delete() if field is None else with_names(handle).remove(field))
     elif method == "PATCH":
-        await add_to(handle, [body])
+        await add_to(handle, [body], field_ttl)
     elif isinstance(handle, MapHandle) and field is not None and "context" not in asked:
-        await handle.set(field, body)
+        await handle.set(field, body, ttl=field_ttl)
     elif isinstance(handle, SiblingsHandle) and field is None:
         await handle.write(body, _context_in(asked.get("context", b"")))
     else:

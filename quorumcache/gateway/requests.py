@@ -67,17 +67,17 @@ def parameters_of(request: web.Request, known: frozenset[str], otherwise: str) -
     return found
 
 
-def ttl_of(parameters: dict[str, bytes]) -> float | None:
-    """Return the time to live in seconds, or None if the key never expires."""
-    if "ttl" not in parameters:
+def ttl_of(parameters: dict[str, bytes], name: str = "ttl") -> float | None:
+    """Return the time to live in the parameter `name`, in seconds, or None."""
+    if name not in parameters:
         return None
-    text = parameters["ttl"].decode("utf-8", "replace")
+    text = parameters[name].decode("utf-8", "replace")
     try:
-        return seconds_of(float(text) if _NUMBER.fullmatch(text) else text, "ttl")
+        return seconds_of(float(text) if _NUMBER.fullmatch(text) else text, name)
     except InvalidValue:
         raise InvalidValue(
-            f"ttl={text[:40]!r}: give a number of seconds above 0, or text such as 90s or 1h30m. Without ttl, the key "
-            "never expires"
+            f"{name}={text[:40]!r}: give a number of seconds above 0, or text such as 90s or 1h30m. Leave it out for "
+            "no limit"
         ) from None
 
 

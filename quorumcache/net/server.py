@@ -21,6 +21,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from quorumcache.core.config import Configuration
 from quorumcache.core.messages import ChangesReply, Reply, Request
 from quorumcache.core.node.pieces import SplitRequest
+from quorumcache.core.types.checkpoints import CHECKPOINT_PROTOCOL
 from quorumcache.net import tls
 from quorumcache.net.admission import Admission
 from quorumcache.net.answers import Answers, Responder
@@ -121,8 +122,10 @@ class NodeServer:
             self._binding = tls.binding_of(certificate.public_bytes(Encoding.DER))
         self._listener = Listener(host, port, context=context, for_sessions=True)
         self.sessions_count = 0
-        #: Open sessions of clients and nodes that speak only earlier versions of the protocol.
+        #: Open sessions of clients and nodes that speak only protocols before 5.
         self.outdated_count = 0
+        #: The sessions of any earlier protocol than the node's own.
+        self.earlier_count = 0
         self.sessions_refused_count = 0
         #: The reason for the last refusal, for the log.
         self.last_refusal = ""
@@ -153,6 +156,7 @@ class NodeServer:
             "open": self.sessions_count,
             "clients": self._admission.clients_count,
             "outdated": self.outdated_count,
+            "earlier": self.earlier_count,
             "refused": self.sessions_refused_count,
             "broken": self.sessions_broken_count,
         }
@@ -284,7 +288,8 @@ class NodeServer:
                     admission.enter_extra(client, websocket, give_up)
                 else:
                     admission.enter(client)
-                self.outdated_count += PROTOCOL not in protocols
+                self.outdated_count += CHECKPOINT_PROTOCOL not in protocols
+                self.earlier_count += PROTOCOL not in protocols
                 await self._serve(websocket, channel, connection, protocols[-1])
         except Unreadable as fault:
             # The client caused this error, so only its session ends.
@@ -303,7 +308,8 @@ class NodeServer:
                     admission.leave_extra(client, websocket)
                 else:
                     admission.leave(client)
-                self.outdated_count -= PROTOCOL not in protocols
+                self.outdated_count -= CHECKPOINT_PROTOCOL not in protocols
+                self.earlier_count -= PROTOCOL not in protocols
             self._sockets.discard(websocket)
             connection.on_large = None
             self._large.discard(connection)

@@ -400,7 +400,7 @@ class Keeper:
             check_written(await operations.write(key.slot, PUT, value, key.content.expires_at_us))
         elif not _has_own_fields(operations):
             changes = [(header_slot(x.header), x.header[KIND_AT], x.value, b"") for x in self._theirs(fields)]
-            await rewrite.write_all(operations, changes, key.content.expires_at_us)
+            await rewrite.write_all(operations, changes, key.content.expires_at_us, rewrite.fields_of(key))
             if self._theirs([base]):
                 await rewrite.write_base(operations, key)
         elif is_crowded(rewrite.value_of_fields(operations, key)):

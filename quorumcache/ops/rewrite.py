@@ -14,9 +14,9 @@ from quorumcache.client.collections.handle import FieldChange
 from quorumcache.core.client.exact.draft import Change, Changer, Swap
 from quorumcache.core.client.outcome import Committed, Decided, Failed, Found, Missed
 from quorumcache.core.client.transaction.marks import Content, version_of
-from quorumcache.core.model import PUT, SALT_BYTES, header_expires_at, slot_of, slot_parts
+from quorumcache.core.model import PUT, SALT_BYTES, header_expires_at, header_slot, slot_of, slot_parts
 from quorumcache.core.types import FIELD_TYPES
-from quorumcache.core.types.base import FieldEntry, field_slot
+from quorumcache.core.types.base import FieldEntry, as_of, field_slot
 from quorumcache.driver.exact.transaction import commit, read_versions
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.namespace.paging import CLIENT_ID_MARK
@@ -154,12 +154,22 @@ async def _write_pages(operations: Operations, pages: Iterable[tuple[bytes, byte
     await write_all(operations, part)
 
 
-async def write_all(operations: Operations, changes: Sequence[FieldChange], base_expires_at_us: int = 0) -> None:
-    """Write entries without an expiry time of their own. A key that a field creates gets `base_expires_at_us`."""
+async def write_all(
+    operations: Operations,
+    changes: Sequence[FieldChange],
+    base_expires_at_us: int = 0,
+    originals: Iterable[FieldEntry] = (),
+) -> None:
+    """Write entries. A key that a field creates gets `base_expires_at_us`.
+
+    A put expires with the one of `originals` that has its slot, and otherwise never.
+    """
+    expiries_us = {header_slot(raw): header_expires_at(raw) for raw, _ in originals}
 
     def begin(token: Token, i: int) -> None:
         slot, kind, value, details = changes[i]
-        operations.queue_write(slot, kind, value, 0, token, details, base_expires_at_us)
+        expires_at_us = expiries_us.get(slot, 0) if kind == PUT else 0
+        operations.queue_write(slot, kind, value, expires_at_us, token, details, base_expires_at_us)
 
     for outcome in await operations.runner.many(len(changes), begin, is_write=True) if changes else ():
         check_written(outcome)
@@ -170,7 +180,7 @@ async def write_all(operations: Operations, changes: Sequence[FieldChange], base
 
 def value_of_fields(operations: Operations, key: Key) -> object:
     """Return the map, set, sum or siblings that a key with fields has."""
-    return FIELD_TYPES[operations.type].value_of(_fields_of(key))
+    return FIELD_TYPES[operations.type].value_of(as_of(fields_of(key), operations.cluster_us()))
 
 
 async def exists(operations: Operations, slot: bytes) -> bool:
@@ -200,14 +210,14 @@ async def write_fields(operations: Operations, key: Key, present: Sequence[Field
     That takes several writes. Until the last one, an expiry time that no program would choose marks it as unfinished.
     """
     kind, writer = FIELD_TYPES[operations.type], operations.writer or b""
-    value, unfinished_us = kind.value_of(_fields_of(key)), _unfinished_us(key)
+    value, unfinished_us = value_of_fields(operations, key), _unfinished_us(key)
 
     def own_field(size: int) -> bytes:
         return writer + os.urandom(size - len(writer))
 
     for fields in kind.writes_for(value, present, own_field):
         changes: list[FieldChange] = [(field_slot(key.slot, name), PUT, item, more) for name, item, more in fields]
-        await write_all(operations, changes, unfinished_us)
+        await write_all(operations, changes, unfinished_us, fields_of(key))
     await write_base(operations, key)
 
 
@@ -220,7 +230,8 @@ async def write_base(operations: Operations, key: Key) -> None:
         check_written(outcome)
 
 
-def _fields_of(key: Key) -> list[FieldEntry]:
+def fields_of(key: Key) -> list[FieldEntry]:
+    """Return the stored fields of `key`, also the expired ones."""
     return [(entry.header, entry.salted) for entry in key.entries[1:]]
 
 

@@ -21,7 +21,7 @@ from quorumcache.core.config import Configuration, SignedConfiguration
 from quorumcache.core.model import Entry, Malformed, header_is_delete, header_slot, header_stamp, slot_of
 from quorumcache.core.proofs.certificate import Verifier
 from quorumcache.core.types import FIELD_TYPES
-from quorumcache.core.types.base import field_slot, generation_of, name_field
+from quorumcache.core.types.base import field_slot, generation_of, name_field, tombstone_of
 from quorumcache.core.types.checkpoints import (
     is_checkpoint,
 )
@@ -239,7 +239,7 @@ class KeyReader:
 
         def counts(entry: Entry) -> bool:
             """Leave out what the read does not lead to. It may be void, or only this node may vouch for it."""
-            if entry.header in read:
+            if entry.header in read or tombstone_of(entry.header) in read:
                 return True
             if is_checkpoint(entry.header) or self._verifier.is_orphan(entry.certificate, entry.position):
                 return False

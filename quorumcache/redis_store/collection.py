@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, NamedTuple, TypeVar, cast
 from weakref import WeakKeyDictionary
 
 from quorumcache.core.client.exact.draft import Change
@@ -21,10 +21,11 @@ from quorumcache.redis_store.executor.executor import Executor
 from quorumcache.redis_store.executor.job import Job
 from quorumcache.redis_store.executor.memory import ReplyBudget, ReplyMemory
 from quorumcache.redis_store.executor.store import change_record
-from quorumcache.redis_store.keyspace.hashes import open_hash
+from quorumcache.redis_store.keyspace.hashes import Hash, open_hash
 from quorumcache.redis_store.keyspace.items import read_items
 from quorumcache.redis_store.keyspace.keys import Keys
-from quorumcache.redis_store.keyspace.trees import members_in, store
+from quorumcache.redis_store.keyspace.sets import Members, expiry_ms_in
+from quorumcache.redis_store.keyspace.trees import store
 from quorumcache.redis_store.keyspace.view import Name, NotLoaded, Snapshot, View, names_of
 from quorumcache.redis_store.records import Record
 from quorumcache.redis_store.salts import renewed
@@ -33,6 +34,17 @@ from quorumcache.redis_store.whole_values import HASH
 
 T = TypeVar("T")
 _LOG: Final = logging.getLogger(__name__)
+
+
+class Member(NamedTuple):
+    """The value of a name, and its expiry time or 0."""
+
+    value: bytes
+    expires_at_ms: int
+
+    def is_live(self, now_ms: int) -> bool:
+        """Return whether the name has not expired."""
+        return not 0 < self.expires_at_ms <= now_ms
 
 
 class _Embedded:
@@ -92,26 +104,35 @@ class RedisCollection:
         """Return the value of each name, or None."""
         return await self._run(lambda keys: read_items(keys, self._key, self._kind).values(names))
 
-    async def change(self, changes: Mapping[bytes, bytes | None]) -> bool:
+    async def members(self, names: Sequence[bytes]) -> list[Member | None]:
+        """Do the same as `values`, with the expiry times."""
+        return await self._run(lambda keys: self._members(keys, names))
+
+    async def expiries_ms(self) -> dict[bytes, int]:
+        """Return the expiry time of each name that has one."""
+        kind = Hash if self._kind == HASH else Members
+        return await self._run(lambda keys: kind(keys, keys.open(self._key, self._kind)).expiries_ms())
+
+    async def change(self, changes: Mapping[bytes, Member | None]) -> bool:
         """Set names, and remove those with None. Return False, and change nothing, if the key has no root."""
 
         def change_hash(keys: Keys) -> None:
             found = open_hash(keys, self._key, changes)
-            for name, value in changes.items():
-                if value is None:
+            for name, member in changes.items():
+                if member is None or not member.is_live(keys.now_ms):
                     found.delete(name)
                 else:
-                    found.set(name, value)
+                    found.set(name, *member)
             found.store("hset")
 
         def change_set(keys: Keys) -> None:
-            tree = members_in(found := keys.open(self._key, self._kind))
+            tree = Members(keys, found := keys.open(self._key, self._kind))
             tree.prefetch(changes)
-            for name, value in changes.items():
-                if value is None:
+            for name, member in changes.items():
+                if member is None or not member.is_live(keys.now_ms):
                     tree.pop(name)
                 else:
-                    tree.put(name)
+                    tree.set(name, member.expires_at_ms)
             store(keys, found, tree, "sadd")
 
         return await self._write(change_hash if self._kind == HASH else change_set)
@@ -145,16 +166,16 @@ class RedisCollection:
 
         return await self._use(write, is_write=True)
 
-    async def values_in(self, root: Record, names: Sequence[bytes]) -> list[bytes | None] | None:
-        """Do the same as `values` for a root that may have been replaced. Return None if its pages are gone."""
+    async def values_in(self, root: Record, names: Sequence[bytes]) -> list[Member | None] | None:
+        """Do the same as `members` for a root that may have been replaced. Return None if its pages are gone."""
 
-        async def read(embedded: _Embedded) -> list[bytes | None] | None:
+        async def read(embedded: _Embedded) -> list[Member | None] | None:
             database, snapshot = embedded.database, Snapshot(lambda slot: None)
             snapshot.roots[database.string_slot(self._key)] = root
             while True:
                 view = View(snapshot, self._operations.cluster_us())
                 try:
-                    return read_items(Keys(view, database, 0, 0), self._key, self._kind).values(names)
+                    return self._members(Keys(view, database, 0, 0), names)
                 except NotLoaded:
                     if not await load_pages(database, view):
                         return None
@@ -173,13 +194,21 @@ class RedisCollection:
 
         return await self._use(write, is_write=True)
 
+    def _members(self, keys: Keys, names: Sequence[bytes]) -> list[Member | None]:
+        if self._kind == HASH:
+            fields = map(open_hash(keys, self._key, names).field, names)
+            return [None if field is None else Member(field.value, field.expires_at_ms) for field in fields]
+        tree = Members(keys, keys.open(self._key, self._kind))
+        tree.prefetch(names)
+        return [None if stored is None else Member(b"", expiry_ms_in(stored)) for stored in map(tree.get, names)]
+
     def _open(self, keys: Keys) -> tuple[Section | PagedMap, Callable[[bytes], bytes | None]]:
         """Return the tree of the names, and the function that returns a name's value."""
         if self._kind == HASH:
             found = open_hash(keys, self._key)
             return found.fields, found.get
-        tree = members_in(keys.open(self._key, self._kind))
-        return tree, tree.get
+        tree = Members(keys, keys.open(self._key, self._kind))
+        return tree, lambda member: b""
 
     async def _write(self, change: Callable[[Keys], object]) -> bool:
         def if_it_exists(keys: Keys) -> bool:

@@ -60,7 +60,7 @@ class Head(NamedTuple):
     revision: int = 0
     pages_count: int = 0
     pages_bytes: int = 0
-    #: When the last field of a hash expires, or 0. The whole key expires no later than this.
+    #: When the last item of a hash or set expires, or 0. The whole key expires no later than this.
     ends_at_us: int = 0
     #: The expiry time that EXPIRE gave the key. Used only if `ends_at_us` is set, because `Record.expires_at_us` is
     #: then the earlier of the two times. A move uses it too (homes.py).

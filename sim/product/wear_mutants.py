@@ -1,14 +1,22 @@
-"""Mutants of the rules of checkpoints (§6)."""
+"""Mutants of the rules of checkpoints and expiring members (§6)."""
 
 from __future__ import annotations
 
+import asyncio
 from functools import partial
 
-from quorumcache.core.model import header_time
+from quorumcache.client.collections.member_times import TimesInFields
+from quorumcache.core.client.fields import full_read
+from quorumcache.core.model import TIME_US_MAX, header_time
 from quorumcache.core.node import checkpoints
+from quorumcache.core.node.store import field_keys
 from quorumcache.core.node.store.field_keys import Key
 from quorumcache.core.node.store.slots import Slots
+from quorumcache.core.types import map as named
 from quorumcache.core.types import siblings
+from quorumcache.core.types.base import is_dead
+from quorumcache.core.types.ranges import contents_at
+from quorumcache.redis_store.keyspace.sets import Members
 from sim.mutants.base import Catalogue, Patches
 
 catalogue = Catalogue()
@@ -39,3 +47,33 @@ def _grant_does_not_bind(patches: Patches) -> None:
 @add("6, siblings: a node drops a hidden sibling at once, and its vector with it")
 def _hidden_sibling_dropped(patches: Patches) -> None:
     patches.set(siblings, "covers", lambda seen, raw: seen.get(siblings.author_of(raw), 0) >= header_time(raw))
+
+
+@add("6, expiry: a count includes expired members", workload="members")
+def _expired_member_counted(patches: Patches) -> None:
+    patches.set(field_keys, "EXPIRIES_MARK", b"")
+
+
+@add("6, expiry: a full read shows expired members", workload="members")
+def _expired_member_shown(patches: Patches) -> None:
+    patches.set(full_read, "contents_at", lambda fields, time_us: contents_at(fields, 0))
+
+
+@add("6, expiry: a checkpoint drops members that have yet to expire", workload="members")
+def _expiring_member_dropped(patches: Patches) -> None:
+    patches.set(named, "is_dead", lambda raw, time_us: is_dead(raw, TIME_US_MAX))
+
+
+@add("6, expiry: expired members are no waste", workload="members")
+def _expired_member_kept(patches: Patches) -> None:
+    patches.set(named, "is_dead", lambda raw, time_us: is_dead(raw, 0))
+
+
+@add("a moved set loses the expiry times of its members", workload="members")
+def _moved_member_eternal(patches: Patches) -> None:
+    patches.set(Members, "set", lambda self, member, expires_at_ms: self.put(member))
+
+
+@add("a watch misses the expiry of members that are older than itself", workload="members")
+def _older_member_unwatched(patches: Patches) -> None:
+    patches.set(TimesInFields, "of_key", lambda self, slot: asyncio.sleep(0, {}))

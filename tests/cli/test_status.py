@@ -58,7 +58,7 @@ def test_nodes_with_full_disks_are_named_and_count_as_failed(founded: Path, monk
     ("differences", "named"),
     [
         ([{"protocol": 4}, {"sessions": {"outdated": 2}}, {"protocol": None}], "n0 (protocol 4), n2 (protocol 1)."),
-        ([{}, {"sessions": {"outdated": 1}}], "some clients of n1."),
+        ([{}, {"sessions": {"earlier": 1}}], "some clients of n1."),
         ([{"protocol": PROTOCOL + 1, "sessions": "nonsense"}], ""),
     ],
 )

@@ -27,7 +27,7 @@ async def presence(cluster):
     await asyncio.sleep(30)
     async with sim.calm():
         await asyncio.sleep(35)
-        assert shown[-1] == {"online:ada"}
+        assert shown[-1] == {"ada"}
     for task in tasks:
         task.cancel()
 

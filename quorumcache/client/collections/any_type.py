@@ -35,6 +35,12 @@ def with_names(handle: AnyHandle) -> MapHandle | SetHandle:
     return handle
 
 
+def check_field_ttl(handle: AnyHandle | None, field_ttl: Duration | None) -> None:
+    """Raise Misuse if `field_ttl` is given for a key that is no map or set."""
+    if field_ttl is not None and not isinstance(handle, MapHandle | SetHandle):
+        raise Misuse("only members of sets and names of maps expire by themselves: give the whole key a time to live")
+
+
 async def read_field(handle: AnyHandle, name: bytes) -> bytes | None:
     """Return the value of a name in a map, or empty bytes for a member of a set. None if it is absent."""
     named = with_names(handle)
@@ -44,15 +50,16 @@ async def read_field(handle: AnyHandle, name: bytes) -> bytes | None:
     return value
 
 
-async def add_to(handle: AnyHandle, items: Sequence[bytes]) -> None:
+async def add_to(handle: AnyHandle, items: Sequence[bytes], field_ttl: Duration | None = None) -> None:
     """Add amounts to a counter, members to a set, or values beside the siblings."""
+    check_field_ttl(handle, field_ttl)
     if isinstance(handle, CounterHandle):
         for item in items:
             if not re.fullmatch(rb"\s*[+-]?\d{1,20}\s*", item):
                 raise InvalidValue(f"a counter takes a whole number, not {item[:40].decode(errors='replace')!r}")
         await handle.add(sum(map(int, items)))
     elif isinstance(handle, SetHandle):
-        await handle.add(*items)
+        await handle.add(*items, ttl=field_ttl)
     elif isinstance(handle, SiblingsHandle):
         for item in items:
             await handle.write(item)

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Callable, Sequence
 from typing import Any, ClassVar, Final, NamedTuple
+
+from msgspec.structs import replace
 
 from quorumcache.client.collections.strictness import always_strict
 from quorumcache.core.client.fields.generations import only_if_present
@@ -13,6 +16,7 @@ from quorumcache.core.model import DELETE, KIND_AT, PUT, header_expires_at
 from quorumcache.core.types.base import (
     KEY_IS_FULL,
     NAME_BYTES_MAX,
+    NO_EXPIRING_FIELDS,
     ROOM_COMES,
     FieldEntry,
     field_name,
@@ -40,6 +44,7 @@ PAGE: Final = 1000
 #: A write to a full key waits this many times the age at which a checkpoint drops waste.
 _ROOM_WAIT_FACTOR: Final = 4
 _ROOM_PAUSE_S: Final = 0.5
+_TOO_OLD: Final = "a time to live for a member or name needs protocol 6: upgrade all nodes"
 
 
 class Snapshot(NamedTuple):
@@ -178,15 +183,17 @@ class Handle:
         slots = [field_slot(self._base, name_field(name)) for name in names]
         return [live_field(found) for found in await self._read_many(slots)]
 
-    async def _change(self, changes: Sequence[FieldChange], names: Sequence[Name]) -> None:
-        """Write fields in one batch. Raises as `Client.set_many` does, with `names` as the keys of `failed`."""
+    async def _change(self, changes: Sequence[FieldChange], names: Sequence[Name], ttl: Duration | None = None) -> None:
+        """Write fields that live for `ttl`. Raises as `Client.set_many` does, with `names` as the keys of `failed`."""
+        # The client's default time to live is for keys, so it does not apply.
+        expires_at_us = 0 if ttl is None or ttl == math.inf else await self._operations.expiry(ttl)
         if not changes:
             return
         if len(changes) > FIELDS_IN_CALL_MAX:
             raise Misuse(f"{len(changes)} fields in one call; at most {FIELDS_IN_CALL_MAX} are allowed: split it")
-        outcomes = await self._write(changes, 0, await self._expiry_for(changes))
+        outcomes = await self._write(changes, expires_at_us, await self._expiry_for(changes))
         if any(type(outcome) is not Written for outcome in outcomes):
-            outcomes = await self._after_refusals(changes, list(outcomes))
+            outcomes = await self._after_refusals(changes, list(outcomes), expires_at_us)
         if len(outcomes) == 1:
             check_written(outcomes[0])
         else:
@@ -200,7 +207,9 @@ class Handle:
         slots = [field_slot(self._base, name_field(self._name(name))) for name in names]
         await self._change([(slot, DELETE, b"", only_if_present) for slot in slots], names)
 
-    async def _after_refusals(self, changes: Sequence[FieldChange], outcomes: list[Outcome]) -> list[Outcome]:
+    async def _after_refusals(
+        self, changes: Sequence[FieldChange], outcomes: list[Outcome], expires_at_us: int
+    ) -> list[Outcome]:
         """Return the final outcomes. Repeat the writes for which a checkpoint will make room, for a bounded time."""
         operations, configuration = self._operations, self._operations.configuration
         wait_s = _ROOM_WAIT_FACTOR * (configuration.op_time_us + 3 * configuration.max_skew_us) / 1e6
@@ -214,9 +223,12 @@ class Handle:
                 outcomes[i] = Missed(0) if field is None else outcomes[i]
         while (refused := _denied(outcomes, ROOM_COMES)) and now_us() + 1e6 * _ROOM_PAUSE_S < end_us:
             await asyncio.sleep(_ROOM_PAUSE_S)
-            again = await self._write([changes[i] for i in refused], 0, await self._expiry_for(changes))
+            again = await self._write([changes[i] for i in refused], expires_at_us, await self._expiry_for(changes))
             for i, outcome in zip(refused, again, strict=True):
                 outcomes[i] = outcome
+        for i, outcome in enumerate(outcomes):
+            if type(outcome) is Failed and NO_EXPIRING_FIELDS in outcome.detail:
+                outcomes[i] = replace(outcome, detail=outcome.detail.replace(NO_EXPIRING_FIELDS, _TOO_OLD))
         return [Written(b"") if type(outcome) is Missed else outcome for outcome in outcomes]
 
     async def _write(

@@ -11,7 +11,7 @@ from quorumcache.client.collections.strictness import always_strict
 from quorumcache.core.model import DELETE, KIND_AT, PUT, header_slot
 from quorumcache.core.types.base import field_slot, name_field
 from quorumcache.driver.runtime.outcomes import values_of
-from quorumcache.driver.values.arguments import distinct_keys
+from quorumcache.driver.values.arguments import Duration, distinct_keys
 
 
 class MapHandle(SharedHandle):
@@ -73,18 +73,21 @@ class MapHandle(SharedHandle):
         found = await self._found()
         return None if found is None else Snapshot(self._value_of(found.fields or []), generation_text(found))
 
-    async def set(self, name: Name, value: Any) -> None:
-        """Set the value of `name`. When this returns, every reader sees it. Raises as `Client.set` does."""
-        await self.set_many({name: value})
+    async def set(self, name: Name, value: Any, *, ttl: Duration | None = None) -> None:
+        """Set the value of `name`. When this returns, every reader sees it. Raises as `Client.set` does.
 
-    async def set_many(self, items: Mapping[Name, Any]) -> None:
-        """Set many names: one batch, one signature; not atomic. Raises as `Client.set_many` does."""
+        With `ttl`, the name expires by itself. Setting it again replaces that time, or removes it.
+        """
+        await self.set_many({name: value}, ttl=ttl)
+
+    async def set_many(self, items: Mapping[Name, Any], *, ttl: Duration | None = None) -> None:
+        """Set many names, each for `ttl`: one batch, one signature; not atomic. Raises as `Client.set_many` does."""
         operations = self._operations
         changes = [
             (field_slot(self._base, name_field(self._name(name))), PUT, operations.serialize(value), b"")
             for name, value in items.items()
         ]
-        await self._change(changes, list(items))
+        await self._change(changes, list(items), ttl)
 
     async def remove(self, *names: Name) -> None:
         """Remove names, whether they are there or not. This never creates the key."""

@@ -9,6 +9,7 @@ from quorumcache.client.collections.shared import SharedHandle
 from quorumcache.client.collections.strictness import always_strict
 from quorumcache.core.model import DELETE, KIND_AT, PUT, header_slot
 from quorumcache.core.types.base import field_slot, name_field
+from quorumcache.driver.values.arguments import Duration
 
 
 class SetHandle(SharedHandle):
@@ -19,10 +20,14 @@ class SetHandle(SharedHandle):
 
     type: ClassVar[str] = "set"
 
-    async def add(self, *elements: Name) -> None:
-        """Add `elements` in one batch. When this returns, every reader sees them."""
+    async def add(self, *elements: Name, ttl: Duration | None = None) -> None:
+        """Add `elements` in one batch. When this returns, every reader sees them.
+
+        With `ttl`, each element expires by itself. Adding it again replaces that time, or removes it.
+        """
         wanted = list(dict.fromkeys(elements))
-        await self._change([(field_slot(self._base, name_field(self._name(x))), PUT, b"", b"") for x in wanted], wanted)
+        changes = [(field_slot(self._base, name_field(self._name(x))), PUT, b"", b"") for x in wanted]
+        await self._change(changes, wanted, ttl)
 
     async def remove(self, *elements: Name) -> None:
         """Remove elements, whether they are there or not. This never creates the key."""

@@ -22,6 +22,7 @@ from quorumcache.core.model import (
     SALT_BYTES,
     STAMP_BYTES,
     encode_header,
+    header_expires_at,
     header_is_delete,
     header_stamp,
     slot_parts,
@@ -32,7 +33,7 @@ from quorumcache.driver.runtime.engine import now_us
 from quorumcache.driver.runtime.line import unrefused
 from quorumcache.driver.values.arguments import integer_of
 from quorumcache.errors import OutcomeUnknown, QuorumCacheError, Unavailable
-from quorumcache.redis_store.collection import RedisCollection
+from quorumcache.redis_store.collection import Member, RedisCollection
 from quorumcache.redis_store.executor.store import record_of
 from quorumcache.redis_store.homes import is_empty, stage_in
 from quorumcache.redis_store.records import Record
@@ -47,7 +48,7 @@ _ROOT_READS_MAX: Final = 4
 _PERHAPS_MOVED: Final = "written while a Redis gateway moved the key: the write may have taken effect or not"
 
 #: Names with their new values. None removes a name.
-_Items = dict[bytes, bytes | None]
+_Items = dict[bytes, Member | None]
 
 
 class _Write(NamedTuple):
@@ -58,6 +59,7 @@ class _Write(NamedTuple):
     #: None for a write of the whole key.
     changes: Sequence[FieldChange] | None
     deletes: bool = False
+    expires_at_us: int = 0
 
     @property
     def names(self) -> list[bytes]:
@@ -66,7 +68,10 @@ class _Write(NamedTuple):
     @property
     def items(self) -> _Items:
         changes = self.changes or ()
-        return {field_name(field_of(slot)): None if kind == DELETE else value for slot, kind, value, _ in changes}
+        return {
+            field_name(field_of(slot)): None if kind == DELETE else Member(value, self.expires_at_us // 1000)
+            for slot, kind, value, _ in changes
+        }
 
 
 class _Moved(Exception):
@@ -166,7 +171,8 @@ class SharedHandle(Handle):
 
         if changes[0][0] == self._base:
             return await self._follow(_Write(in_fields, lambda items: self._collection().expire(expires_at_us), None))
-        return await self._follow(_Write(in_fields, lambda items: self._collection().change(items), changes))
+        write = _Write(in_fields, lambda items: self._collection().change(items), changes, expires_at_us=expires_at_us)
+        return await self._follow(write)
 
     async def _follow(self, write: _Write) -> list[Outcome]:
         """Make a write where the key lives."""
@@ -264,7 +270,7 @@ class SharedHandle(Handle):
         slots, names = [field_slot(self._base, name_field(name)) for name in merged], []
         for name, found in zip(merged, await super()._read_many(slots), strict=True):
             entry = live_field(found)
-            value = None if entry is None else entry[1][SALT_BYTES:]
+            value = None if entry is None else Member(entry[1][SALT_BYTES:], header_expires_at(entry[0]) // 1000)
             if found is None or generation_of(found.header) not in generations or value != merged[name]:
                 names.append(name)
         if names and generations != {await self._generation()}:

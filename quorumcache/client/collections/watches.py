@@ -7,12 +7,13 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from quorumcache.client.collections.any_type import handle_of
+from quorumcache.client.collections.any_type import handle_of, with_names
 from quorumcache.client.collections.homes import is_root, moved_among, second_home
+from quorumcache.client.collections.member_times import TimesInFields, TimesInRoots
 from quorumcache.client.watch import Change, Gap, Watch
 from quorumcache.core.client.outcome import Found, Outcome
 from quorumcache.core.client.watch import Told
-from quorumcache.core.model import header_slot, header_stamp
+from quorumcache.core.model import header_expires_at, header_slot, header_stamp
 from quorumcache.core.types import FIELD_TYPES
 from quorumcache.core.types.base import base_slot_of, generation_of, is_base_slot
 from quorumcache.core.types.siblings import has_seen
@@ -39,6 +40,11 @@ def watch_of(operations: Operations, prefix: Key, **options: Any) -> Watch:
 class FieldsWatch(Watch):
     """The changes of the fields in one namespace."""
 
+    def __init__(self, operations: Operations, prefix: Key, **options: Any) -> None:
+        super().__init__(operations, prefix, **options)
+        if self._expiries is not None and not FIELD_TYPES[operations.type].has_own_fields:
+            self._expiries.follow_members(TimesInFields(operations))
+
     def _slot_to_read(self, told: Told) -> bytes:
         return base_slot_of(told.slot) if FIELD_TYPES[self._operations.type].has_own_fields else told.slot
 
@@ -48,6 +54,8 @@ class FieldsWatch(Watch):
             return super()._is_hidden(told, outcome)
         if generation_of(outcome.header) != generation_of(written):
             return generation_of(outcome.header) < generation_of(written)
+        if not outcome.fields and 0 < header_expires_at(written) <= self._operations.cluster_us():
+            return False  # A checkpoint has dropped it.
         is_sibling = FIELD_TYPES[self._operations.type].replaces
         return not any(
             (header_slot(raw) == told.slot and header_stamp(raw) >= header_stamp(written))
@@ -74,6 +82,7 @@ class _BothHomes(Watch):
         )
         if self._roots._expiries is not None:
             self._roots._expiries.is_wanted = lambda found: is_root(operations, found)
+            self._roots._expiries.follow_members(TimesInRoots(operations))
         self._homes = [FieldsWatch(operations, prefix, **options | {"resume": first}), self._roots]
         #: A home -> the request for its next change, and its earlier token.
         self._asked: dict[Watch, tuple[asyncio.Task[Change | Gap | None], str]] = {}
@@ -118,6 +127,10 @@ class _BothHomes(Watch):
             if isinstance(change, Change) and change.field is None and (change.deleted or home is self._roots):
                 with unrefused():
                     change = await self._of_whole_key(change, is_of_root=home is self._roots)
+            elif isinstance(change, Change) and change.expired and change.field is not None:
+                with unrefused():  # The member may live on in the other home.
+                    is_live = await with_names(handle_of(self._operations, change.key)).contains(change.field)
+                change = None if is_live else change
         except Exception as error:
             if task.exception() or not isinstance(error, Unavailable):
                 del self._asked[home]

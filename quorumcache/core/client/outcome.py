@@ -15,7 +15,7 @@ class Found(msgspec.Struct, frozen=True, gc=False):
 
     For a key with fields, `header` and `entry` are those of its base. `fields` has the header and salted value of each
     requested field that exists, including tombstones. `count` is the number of requested fields that are not deleted.
-    It is also set if only the count was requested.
+    It is also set if only the count was requested. An expired field comes as a tombstone that has its expiry time.
     """
 
     header: bytes

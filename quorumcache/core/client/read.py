@@ -265,7 +265,7 @@ class ReadBatch(Operation):
                 at = (i - low) << 1
                 header, salted = values[at], values[at + 1]
                 if self._keyed and self._keyed[i]:
-                    contents = contents_in(digests[i], self._slots[i], header, salted)
+                    contents = contents_in(digests[i], self._slots[i], header, salted, cluster_us)
                     if contents is not None:
                         states[i] = _DONE
                         delivered += 1
@@ -410,7 +410,7 @@ class ReadBatch(Operation):
         """Return the outcome for position `i`, or None if header and value do not match the agreed digest."""
         digest, q = self._digests[i], self._tally.needed
         if self._keyed and self._keyed[i]:
-            contents = contents_in(digest, self._slots[i], header, salted)
+            contents = contents_in(digest, self._slots[i], header, salted, cluster_us)
             return None if contents is None else outcome_of_key(header, contents, cluster_us, q)
         return outcome_of(header, salted, cluster_us, q) if is_value_of(digest, header, salted) else None
 

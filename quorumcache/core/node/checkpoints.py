@@ -10,7 +10,6 @@ from typing import Final
 
 from quorumcache.core import messages as m
 from quorumcache.core.model import (
-    DELETE,
     HASH_BYTES,
     PUT,
     SALT_BYTES,
@@ -24,7 +23,7 @@ from quorumcache.core.model import (
 from quorumcache.core.node.state import NodeState
 from quorumcache.core.node.store.field_keys import Key
 from quorumcache.core.node.store.held import Promise
-from quorumcache.core.types.base import FieldType, base_slot_of, checkpoint_slot, is_base_slot
+from quorumcache.core.types.base import FieldType, base_slot_of, checkpoint_slot, is_base_slot, is_dead
 from quorumcache.core.types.checkpoints import Checkpoint, is_checkpoint_slot
 
 UNSURE: Final = "it waits for the key's next checkpoint"
@@ -101,9 +100,9 @@ def is_void(kind: FieldType, key: Key, raw: bytes) -> bool:
 
 
 def is_doomed(kind: FieldType, key: Key, header: Header) -> bool:
-    """Return whether a checkpoint that the node has granted, and not yet stored, would make a put void."""
+    """Return whether a checkpoint that the node has granted, and not yet stored, would make a live put void."""
     granted = None if key.wear is None else key.wear.granted
-    return granted is not None and header.kind != DELETE and kind.is_void(granted, header.raw)
+    return granted is not None and not is_dead(header.raw, granted.cut_us) and kind.is_void(granted, header.raw)
 
 
 def stored(node: NodeState, base_slot: bytes) -> None:

@@ -36,6 +36,7 @@ from quorumcache.core.types.base import (
     base_slot_of,
     generation_of,
     is_base_slot,
+    is_dead,
     rank_of,
 )
 from quorumcache.core.types.checkpoints import (
@@ -120,11 +121,11 @@ def refusal_of(node: NodeState, kind: FieldType, wanted: Promise, now_us: int) -
         return m.Refusal(position, m.BUSY, 0, None, checkpoints.UNSURE)
     if checkpoints.is_void(kind, key, header.raw) or checkpoints.is_doomed(kind, key, header):
         return m.Refusal(position, m.DENIED, 0, None, "a checkpoint has ended this client's field: try again")
-    fault = _lack_of_room(kind, key, header, held)
+    fault = _lack_of_room(kind, key, header, held, now_us)
     return m.Refusal(position, m.DENIED, 0, None, fault) if fault else None
 
 
-def _lack_of_room(kind: FieldType, key: Key, header: Header, held: Held | None) -> str:
+def _lack_of_room(kind: FieldType, key: Key, header: Header, held: Held | None, now_us: int) -> str:
     """Return why a field does not fit into its key, or an empty string. An entry that frees room always fits."""
     growth = len(header.raw) + header.size - (0 if held is None else held.size)
     if held is None and not kind.fits(header, list(key.headers()) if kind.replaces else key.fields):
@@ -133,7 +134,7 @@ def _lack_of_room(kind: FieldType, key: Key, header: Header, held: Held | None) 
         fault = f"the key would have more than {KEY_SIZE_MAX} bytes"
     else:
         return ""
-    return KEY_IS_FULL + fault + (ROOM_COMES if key.removed_count else "")
+    return KEY_IS_FULL + fault + (ROOM_COMES if key.has_dead_fields(now_us) else "")
 
 
 def _replaced_bytes(kind: FieldType, key: Key, header: Header) -> int:
@@ -280,8 +281,8 @@ def _code_if_outdated(
         is_revoked = any(map(node.configuration.is_revoked, writers_of(header.raw, held.salted)))
         is_replaced = before is not None and stamp <= before.stamp
         return m.VOID if is_revoked or is_replaced else None
-    if checkpoints.is_void(kind, key, header.raw):
-        return m.OK if header.kind == DELETE else m.VOID
+    if key.checkpoint is not None and checkpoints.is_void(kind, key, header.raw):
+        return m.OK if is_dead(header.raw, key.checkpoint.cut_us) else m.VOID
     if before is not None and stamp <= before.stamp:
         if stamp == before.stamp:
             misbehaviour.accuse_both_certified(node, before, held)

@@ -123,6 +123,7 @@ def _check_key(slots: Slots, base_slot: bytes, key: Key) -> None:
     assert key.generation == fresh.generation, "a key has the generation of its base"
     assert not (key.is_deleted and key.fields), "a deleted key has no fields"
     assert (key.size, key.removed_count) == (fresh.size, fresh.removed_count), "a key's counts are those of its fields"
+    assert key.expiring_count == fresh.expiring_count, "a key counts its expiring fields"
     assert key.newest_us >= fresh.newest_us, "`newest_us` covers all entries of a key"
     assert key.digest() == fresh.digest(), "a key's digest is that of its entries"
     assert key.wear is None or base_slot in slots.worn, "compaction finds each worn key"

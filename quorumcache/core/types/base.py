@@ -11,7 +11,18 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from typing import Any, ClassVar, Final
 
-from quorumcache.core.model import DELETE, FIELD_BYTES_MAX, KIND_AT, SLOT_AT, STAMP_AT, STAMP_BYTES, Header
+from quorumcache.core.model import (
+    DELETE,
+    EXPIRY_AT,
+    FIELD_BYTES_MAX,
+    KIND_AT,
+    NO_EXPIRY,
+    SLOT_AT,
+    STAMP_AT,
+    STAMP_BYTES,
+    Header,
+    header_expires_at,
+)
 from quorumcache.core.types.checkpoints import (
     CHECKPOINT_FIELD,
     WASTE_MIN,
@@ -28,6 +39,8 @@ NAME_BYTES_MAX: Final = FIELD_BYTES_MAX - 1
 #: The start of the refusal for a full key, and its end if a checkpoint will make room.
 KEY_IS_FULL: Final = "no room: "
 ROOM_COMES: Final = "; the nodes will drop its waste within seconds"
+#: The refusal of a field with an expiry time. Nodes before protocol 6 give it for all types.
+NO_EXPIRING_FIELDS: Final = "fields do not expire: their key does"
 _NAME_MARK: Final = b"="
 _LAST: Final = b"\xff" * STAMP_BYTES
 
@@ -88,6 +101,24 @@ def rank_of(raw: bytes) -> bytes:
     return raw[STAMP_AT] + (_LAST if raw[KIND_AT] == DELETE else raw[STAMP_AT])
 
 
+def is_dead(raw: bytes, time_us: int) -> bool:
+    """Return whether the field with the header `raw` is removed, or has expired at `time_us`."""
+    return raw[KIND_AT] == DELETE or 0 < header_expires_at(raw) <= time_us
+
+
+def tombstone_of(raw: bytes) -> bytes:
+    """Return the header `raw` as readers see it once it is dead. Only its kind changes, and nobody stores it."""
+    return raw[:KIND_AT] + bytes((DELETE,)) + raw[KIND_AT + 1 :]
+
+
+def as_of(fields: Iterable[FieldEntry], time_us: int) -> list[FieldEntry]:
+    """Return `fields` with a tombstone of the same stamp for each that has expired at `time_us` (§6, expiry)."""
+    return [
+        (tombstone_of(raw), b"") if raw[EXPIRY_AT] != NO_EXPIRY and is_dead(raw, time_us) else (raw, salted)
+        for raw, salted in fields
+    ]
+
+
 def name_field(name: bytes) -> bytes:
     """Return the field for a name of a map or an element of a set. It is never empty."""
     return _NAME_MARK + name
@@ -140,8 +171,8 @@ class FieldType:
             return "a field must name the generation of its key"
         if header.metadata[:GENERATION_BYTES] > header.stamp:
             return "a field cannot be older than the generation of its key"
-        if header.expires_at_us:
-            return "fields do not expire: their key does"
+        if header.expires_at_us and self.has_own_fields:
+            return NO_EXPIRING_FIELDS
         return self.fault_of_form(header, field_of(header.slot), header.metadata[GENERATION_BYTES:])
 
     def fault_of_form(self, header: Header, field: bytes, details: bytes) -> str:
@@ -192,8 +223,11 @@ class FieldType:
         """Return whether a field of this type can replace another."""
         return False
 
-    def waste_count(self, headers: Iterable[bytes], count: int, removed_count: int) -> int:
-        """Return how many of a key's `count` fields are or will be waste. This runs for each commit."""
+    def waste_count(self, headers: Iterable[bytes], count: int, mortal_count: int) -> int:
+        """Return how many of a key's `count` fields are or will be waste. This runs for each commit.
+
+        `mortal_count` fields are removed or have an expiry time.
+        """
         raise NotImplementedError
 
     def waste_times(self, headers: Iterable[bytes]) -> list[int]:

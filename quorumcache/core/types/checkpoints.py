@@ -17,6 +17,8 @@ CHECKPOINT_FIELD: Final = b"\xff" * FIELD_BYTES_MAX
 CHECKPOINT_PROTOCOL: Final = 5
 #: A counter, set or map with fewer entries of waste gets no checkpoint, unless it is full.
 WASTE_MIN: Final = 16
+#: Fewer expired entries are enough if they have this many bytes.
+WASTE_BYTES_MIN: Final = 16 << 10
 _CUT_END: Final = SALT_BYTES + 8
 
 

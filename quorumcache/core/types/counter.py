@@ -109,7 +109,7 @@ class Counter(FieldType):
                 return "a counter's totals must not be above those promised under a later stamp"
         return ""
 
-    def waste_count(self, headers: Iterable[bytes], count: int, removed_count: int) -> int:
+    def waste_count(self, headers: Iterable[bytes], count: int, mortal_count: int) -> int:
         """Return `count`, because each field ends."""
         return count
 

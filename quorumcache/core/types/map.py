@@ -5,8 +5,26 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from typing import ClassVar, Final
 
-from quorumcache.core.model import DELETE, KIND_AT, SALT_BYTES, TIME_AT, Header, header_time
-from quorumcache.core.types.base import FieldEntry, FieldType, NewField, OwnField, field_name, highest, name_field
+from quorumcache.core.model import (
+    DELETE,
+    KIND_AT,
+    SALT_BYTES,
+    TIME_AT,
+    TIME_US_MAX,
+    Header,
+    header_expires_at,
+    header_time,
+)
+from quorumcache.core.types.base import (
+    FieldEntry,
+    FieldType,
+    NewField,
+    OwnField,
+    field_name,
+    highest,
+    is_dead,
+    name_field,
+)
 from quorumcache.core.types.checkpoints import (
     Checkpoint,
     first_item,
@@ -25,21 +43,21 @@ def fault_of_name(field: bytes, details: bytes) -> str:
 
 
 class NamedFields(FieldType):
-    """The common part of maps and sets. Their waste is the tombstones of removed names."""
+    """The common part of maps and sets. Their waste is the fields of removed and expired names."""
 
-    def waste_count(self, headers: Iterable[bytes], count: int, removed_count: int) -> int:
-        """Return the number of tombstones."""
-        return removed_count
+    def waste_count(self, headers: Iterable[bytes], count: int, mortal_count: int) -> int:
+        """Return the number of tombstones and expiring fields."""
+        return mortal_count
 
     def waste_times(self, headers: Iterable[bytes]) -> list[int]:
-        """Return the times of the tombstones."""
-        return [header_time(raw) for raw in headers if raw[KIND_AT] == DELETE]
+        """Return the times of the tombstones, and the expiry times."""
+        return [max(header_time(raw), header_expires_at(raw)) for raw in headers if is_dead(raw, TIME_US_MAX)]
 
     def checkpoint_of(self, headers: list[bytes], cut_us: int, before: Checkpoint | None) -> Checkpoint:
         """List the names that were live at the cut, each with the time of its entry."""
         cut = cut_us.to_bytes(8)
         tops = highest((raw, b"") for raw in headers if raw[TIME_AT] <= cut).values()
-        live = [tag_of(raw, _NAME_TAG_BYTES) + raw[TIME_AT] for raw, _ in tops if raw[KIND_AT] != DELETE]
+        live = [tag_of(raw, _NAME_TAG_BYTES) + raw[TIME_AT] for raw, _ in tops if not is_dead(raw, cut_us)]
         return Checkpoint.of(cut_us, b"".join(sorted(live)))
 
     def is_void(self, checkpoint: Checkpoint, raw: bytes) -> bool:

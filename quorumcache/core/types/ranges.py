@@ -11,7 +11,7 @@ from hashlib import blake2b
 from typing import Final, NamedTuple
 
 from quorumcache.core.model import ABSENT_DIGEST, DELETE, KIND_AT, VALUE_HASH_AT, Malformed, digest_of, value_hash_of
-from quorumcache.core.types.base import FieldEntry, field_of, field_slot
+from quorumcache.core.types.base import FieldEntry, as_of, field_of, field_slot
 from quorumcache.core.types.digests import bucket_digest, bucketed, digest_of_field, fields_in, slot_in, unpack
 
 LAST_BUCKET: Final = 255
@@ -19,6 +19,8 @@ LAST_BUCKET: Final = 255
 _FIELD_BYTES: Final = 4
 _RANGE_MARK: Final = 0
 _RANGE_DOMAIN: Final = b"\x07"
+#: In the answer to a count, expiry times may follow the buckets after this mark. Nobody can find a hash that has it.
+EXPIRIES_MARK: Final = b"then the expiry times of fields:"
 
 
 class Range(NamedTuple):
@@ -84,8 +86,10 @@ def digest_of_sums(base: bytes, count: int, sums: bytes) -> bytes:
     return blake2b(_RANGE_DOMAIN + base + count.to_bytes(4, "big") + sums, digest_size=32).digest()
 
 
-def contents_in(digest: bytes, slot: bytes, base: bytes, value: bytes) -> tuple[list[FieldEntry] | None, int] | None:
-    """Return the fields in a node's answer about a key, a field or a range, and how many of them are not deleted.
+def contents_in(
+    digest: bytes, slot: bytes, base: bytes, value: bytes, time_us: int
+) -> tuple[list[FieldEntry] | None, int] | None:
+    """Return the fields in a node's answer about a key, a field or a range, and how many are live at `time_us`.
 
     Return None if the answer does not match `digest`. Return (None, 0) if the node mistook a range for a missing field,
     as nodes of protocol version 1 do.
@@ -95,13 +99,16 @@ def contents_in(digest: bytes, slot: bytes, base: bytes, value: bytes) -> tuple[
     here = range_of(slot)
     if here is None:
         fields = fields_in(digest, slot, base, value)
-        return None if fields is None else (fields, count_of(fields))
+        return None if fields is None else contents_at(fields, time_us)
     base_digest = digest_of(base)
     if digest == digest_of_field(base_digest, ABSENT_DIGEST):
         return None, 0
     if here.counts:
         count, sums = int.from_bytes(value[:4], "big"), value[4:]
-        return ([], count) if digest_of_sums(base_digest, count, sums) == digest else None
+        if digest_of_sums(base_digest, count, sums) != digest:
+            return None
+        expiries, now = sums.partition(EXPIRIES_MARK)[2], time_us.to_bytes(8)
+        return [], count - sum(expiries[at : at + 8] <= now for at in range(0, len(expiries), 8))
     try:
         fields = unpack(value)
     except Malformed:
@@ -111,7 +118,13 @@ def contents_in(digest: bytes, slot: bytes, base: bytes, value: bytes) -> tuple[
     count = count_of(fields)
     buckets = bucketed({slot_in(raw): digest_of(raw) for raw, _ in fields})
     sums = b"".join([bytes((number,)) + bucket_digest(buckets[number]) for number in sorted(buckets)])
-    return (fields, count) if digest_of_sums(base_digest, count, sums) == digest else None
+    return contents_at(fields, time_us) if digest_of_sums(base_digest, count, sums) == digest else None
+
+
+def contents_at(fields: Iterable[FieldEntry], time_us: int) -> tuple[list[FieldEntry], int]:
+    """Return settled `fields` as a reader gets them at `time_us`, and how many of them are live."""
+    shown = as_of(fields, time_us)
+    return shown, count_of(shown)
 
 
 def count_of(fields: Iterable[FieldEntry]) -> int:

@@ -224,7 +224,7 @@ class Siblings(FieldType):
         """Return True: siblings replace each other."""
         return True
 
-    def waste_count(self, headers: Iterable[bytes], count: int, removed_count: int) -> int:
+    def waste_count(self, headers: Iterable[bytes], count: int, mortal_count: int) -> int:
         """Return the number of hidden siblings."""
         return count - len(visible(headers))
 

@@ -176,9 +176,11 @@ class Loader:
             generation = snapshot.places[slot].fields[kind].generation
             if not database.is_there(found) or generation_of(found.header) != generation:
                 return False
-            items = {each: database.value_of(kind, entry) for each, entry in sorted(database.names_in(found).items())}
+            entries = sorted(database.names_in(found).items())
+            items = {each: database.value_of(kind, entry) for each, entry in entries}
             if name is None:
                 snapshot.items[slot] = items
+                snapshot.expiries_ms[slot] = {each: header_expires_at(raw) // 1000 for each, (raw, _) in entries}
             else:
                 snapshot.fields[slot, name] = items.get(name)
         return True

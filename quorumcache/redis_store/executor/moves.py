@@ -30,7 +30,8 @@ from quorumcache.redis_store.executor.sweeper import Sweeper
 from quorumcache.redis_store.homes import Place
 from quorumcache.redis_store.keyspace.hashes import open_hash
 from quorumcache.redis_store.keyspace.keys import Keys
-from quorumcache.redis_store.keyspace.trees import members_in, store
+from quorumcache.redis_store.keyspace.sets import Members
+from quorumcache.redis_store.keyspace.trees import store
 from quorumcache.redis_store.keyspace.view import Event, Name, NotLoaded, Snapshot, View
 from quorumcache.redis_store.records import Record, head_of, kind_in
 from quorumcache.redis_store.salts import MERGED, NEW, SETTLED, names_generation, root_salt
@@ -263,4 +264,4 @@ def _store_in_root(keys: Keys, key: bytes, kind: str) -> None:
         open_hash(keys, key).store("")
     else:
         value = keys.open(key, kind)
-        store(keys, value, members_in(value), "")
+        store(keys, value, Members(keys, value), "")

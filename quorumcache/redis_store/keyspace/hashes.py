@@ -42,7 +42,7 @@ class Hash:
         self.is_loaded = value.items is not None
         self._added = 0
         for name, content in (value.items or {}).items():
-            self.set(name, content)
+            self.set(name, content, value.expiries_ms.get(name, 0))
         if self.tree.rank(b"f"):  # Some fields have an expiry time.
             self._expire_fields()
 
@@ -56,6 +56,10 @@ class Hash:
         self.fields.prefetch(names)
         for name in names:
             self.delete(name)
+
+    def expiries_ms(self) -> dict[bytes, int]:
+        """Return the expiry time of each field that has one."""
+        return {each[_TIME_BYTES:]: int.from_bytes(each[:_TIME_BYTES]) for each, _ in self._deadlines.items()}
 
     def field(self, name: bytes) -> Field | None:
         """Return a field, or None."""
@@ -83,11 +87,15 @@ class Hash:
         return self.fields.pop(name) is not None
 
     def store(self, event: str) -> None:
-        """Save the changes. If all fields expire, the key expires with the last one."""
+        """Save the changes."""
+        self.note_end()
+        store(self._keys, self._value, self.tree, event)
+
+    def note_end(self) -> None:
+        """Let the key expire with its last field, if all fields expire."""
         count = self.tree.rank(b"f")
         last = self._deadlines.items(count - 1) if count and 2 * count == len(self.tree) else []
         self._value.ends_at_us = min(1000 * int.from_bytes(last[0][0][:_TIME_BYTES]), TIME_US_MAX) if last else 0
-        store(self._keys, self._value, self.tree, event)
 
     def _drop_deadline(self, name: bytes, field: Field | None) -> None:
         if field and field.expires_at_ms:

@@ -7,7 +7,7 @@ from typing import Protocol
 
 from quorumcache.redis_store.keyspace.hashes import in_order, open_hash
 from quorumcache.redis_store.keyspace.keys import Keys
-from quorumcache.redis_store.keyspace.trees import members_in
+from quorumcache.redis_store.keyspace.sets import Members
 from quorumcache.redis_store.keyspace.view import View
 from quorumcache.redis_store.whole_values import HASH, SET
 
@@ -67,14 +67,14 @@ class _HashTree:
 
 class _SetTree:
     def __init__(self, keys: Keys, key: bytes) -> None:
-        self._tree = members_in(keys.open(key, SET))
+        self._tree = Members(keys, keys.open(key, SET))
 
     def __len__(self) -> int:
         return len(self._tree)
 
     def values(self, names: Sequence[bytes]) -> list[bytes | None]:
         self._tree.prefetch(names)
-        return [self._tree.get(name) for name in names]
+        return [b"" if name in self._tree else None for name in names]
 
     def all(self) -> dict[bytes, bytes]:
-        return dict(self._tree.items())
+        return dict.fromkeys(self._tree.keys(), b"")

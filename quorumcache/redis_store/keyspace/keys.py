@@ -11,7 +11,7 @@ A command may run several times, and only its last run counts. So it must change
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cached_property
 from random import Random
 from typing import Any
@@ -54,8 +54,10 @@ class Value:
     expires_at_us: int
     #: The items of a hash or set that are not in `body` yet.
     items: dict[bytes, bytes] | None = None
-    #: When the last field of a hash expires, or 0.
+    #: When the last item of a hash or set expires, or 0.
     ends_at_us: int = 0
+    #: The expiry times of `items`.
+    expiries_ms: dict[bytes, int] = field(default_factory=dict)
 
 
 class Keys:
@@ -226,7 +228,7 @@ class Keys:
         pages = Pages(view, view.names[slot].database, head or Head(kind))
         value = Value(key, kind, b"", pages, record.expires_at_us)
         if record.outside:
-            value.items = view.items(slot)
+            value.items, value.expiries_ms = view.items(slot), view.snapshot.expiries_ms[slot]
         elif head is None:
             value.items = whole_values.unpack(kind, record.data or b"")
         if head is not None and record.data is not None:

@@ -3,15 +3,7 @@
 from __future__ import annotations
 
 from quorumcache.redis_store.keyspace.keys import Keys, Value
-from quorumcache.redis_store.structures.tree import PagedMap, Tree
-
-
-def members_in(value: Value) -> PagedMap:
-    """Return the tree of a set."""
-    tree = PagedMap(value.pages, value.body)
-    for member in value.items or ():
-        tree.put(member)
-    return tree
+from quorumcache.redis_store.structures.tree import Tree
 
 
 def store(keys: Keys, value: Value, tree: Tree, event: str) -> None:

@@ -47,6 +47,8 @@ class Snapshot:
         #: For the roots with `Record.outside`: all fields or members, and single ones by slot and name.
         self.items: dict[bytes, dict[bytes, bytes]] = {}
         self.fields: dict[tuple[bytes, bytes], bytes | None] = {}
+        #: The expiry times of `items`, by slot and name.
+        self.expiries_ms: dict[bytes, dict[bytes, int]] = {}
         #: A database and a pattern -> the keys that match.
         self.listings: dict[Name, list[bytes]] = {}
 

@@ -25,7 +25,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator
 from itertools import accumulate
-from typing import Final, Protocol, TypeVar
+from typing import Annotated, Final, Protocol, TypeVar
 
 import msgspec
 
@@ -58,6 +58,8 @@ class Decoded(msgspec.Struct):
     top: Node
     #: Has an entry for each edited page, and for each page above it.
     edits: dict[int, list[Edit]]
+    #: Numbers that the type keeps beside its items.
+    summary: tuple[int, ...] = ()
     #: The pages that were read, with their edits applied.
     nodes: dict[int, Node] = {}
     #: The children of all branches that were read. `Tree._check` refuses a page with two parents, because a writer
@@ -99,8 +101,14 @@ def decoded(decoder: msgspec.msgpack.Decoder[T], data: bytes) -> T:
         raise Fault(DAMAGED) from error
 
 
+class _Body(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
+    top: Node
+    edits: dict[PageNumber, list[Edit]]
+    summary: tuple[Annotated[int, msgspec.Meta(ge=0, lt=1 << 62)], ...] = ()
+
+
 _PAGE: Final = msgspec.msgpack.Decoder(Node)
-_BODY: Final = msgspec.msgpack.Decoder(tuple[Node, dict[PageNumber, list[Edit]]])
+_BODY: Final = msgspec.msgpack.Decoder(_Body)
 #: Stands for the top node, which is in no page.
 _TOP: Final = 0
 #: The way down to a leaf: each branch, and the index of the child to take.
@@ -114,7 +122,7 @@ class Tree:
         self._pages = pages
         earlier = parts = pages.take_decoded()
         if parts is None or parts.body != body:
-            parts = Decoded(body, *decoded(_BODY, body)) if body else Decoded(body, Node(), {})
+            parts = Decoded(body, *msgspec.structs.astuple(decoded(_BODY, body))) if body else Decoded(body, Node(), {})
         self._parts = parts
         self._top, self._edits, self._nodes, self._named = parts.top, parts.edits, parts.nodes, parts.named
         if parts is not earlier:
@@ -184,7 +192,8 @@ class Tree:
             top = self._without_edits(top)
             encoded = msgspec.msgpack.encode(edits)
         self._top = self._parts.top = top
-        self._parts.body = body = msgspec.msgpack.encode((top, msgspec.Raw(encoded))) if self._count else b""
+        summary = [self._parts.summary] if self._parts.summary else []
+        self._parts.body = body = msgspec.msgpack.encode((top, msgspec.Raw(encoded), *summary)) if self._count else b""
         return body
 
     def _limited(self, size_bytes: int) -> int:

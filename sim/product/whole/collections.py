@@ -162,13 +162,14 @@ async def add(t: Turn) -> None:
     (given, life), is_set = t.ttl(), t.family.space == "sets"
     handle, names = _handle(t, given), {t.either(name): name for name in _names(t)}
     items = {each: is_set or t.content() for each in names}
+    ttl = t.draw.choice((None, None, "1d"))  # The workload `members` lets such times pass.
     with t.writing({each: _put(t, name, items[each], life) for each, name in names.items()}):
         if is_set:
-            await handle.add(*items, *items)
+            await handle.add(*items, *items, ttl=ttl)
         elif len(items) == 1:
-            await handle.set(*items.popitem())
+            await handle.set(*items.popitem(), ttl=ttl)
         else:
-            await handle.set_many(items)
+            await handle.set_many(items, ttl=ttl)
 
 
 @ACTIONS.on(*NAMED, weight=4)

@@ -118,7 +118,7 @@ def _is_ripe(field: bytes, checkpoint: bytes) -> bool:
     return is_old and base_slot_of(header_slot(field)) == base_slot_of(header_slot(checkpoint))
 
 
-def _hold_back_commits(stage: Stage, cluster: Cluster, read: Callable[[], Awaitable[object]]) -> None:
+def hold_back_commits(stage: Stage, cluster: Cluster, read: Callable[[], Awaitable[object]]) -> None:
     """Keep some commits of fields and checkpoints from some nodes, as lying writers and proposers would.
 
     Each commit also reaches one node again, long after its operation has ended. One that no node got may instead
@@ -200,7 +200,7 @@ async def run(stage: Stage) -> None:
 
     for key in keys:
         await programs.insist(key.add)
-    _hold_back_commits(stage, cluster, lambda: asyncio.gather(*(programs.call(key.read) for key in keys)))
+    hold_back_commits(stage, cluster, lambda: asyncio.gather(*(programs.call(key.read) for key in keys)))
     stage.start_faults(0.6)
     cluster.start_faults()
     await asyncio.gather(use(), use())

@@ -102,6 +102,28 @@ def test_a_removed_member_does_not_return_from_a_node_that_lags():
     assert worn.value(down=[1]) == set()
 
 
+def put_briefly(worn, name, value=b""):
+    worn.client.core.write(slot_at(worn.kind, name), PUT, value, worn.cluster.now_us + 2 * S, token := object())
+    return token
+
+
+def test_an_older_entry_does_not_return_after_its_successor_has_expired():
+    worn = Worn("set")
+    older = commit_of(1, worn.cluster.configuration.digest, worn.key(0).fields[slot_at("set", b"stays")].entry())
+    worn.without(2, put_briefly(worn, b"stays"))
+    worn.send(worn.propose(3, [0, 1]), 0)
+    assert (worn.send(older, 0, 1), worn.key(0).fields) == ([m.REVOKED, m.OTHER], {})
+    assert worn.value(down=[1]) == set()
+
+
+def test_a_late_expired_member_is_confirmed_like_a_tombstone():
+    worn = Worn("set")
+    put_briefly(worn, b"late")
+    late = worn.withheld()
+    worn.send(worn.propose(3, [0, 1]), 0)
+    assert (worn.send(late, 0, 1), worn.key(1).is_unsure) == ([m.OK, m.OK], False)
+
+
 @pytest.mark.parametrize("restarts", [False, True])
 def test_no_read_shows_a_late_write_that_a_held_back_checkpoint_would_undo(restarts):
     worn = Worn("counter")

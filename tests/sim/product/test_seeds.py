@@ -37,6 +37,7 @@ CHECKERS = {
     "journal": {"journal", "pages-whole", "pages-freed"},
     "plain": {"plain-keys"},
     "former": {"former-keys"},
+    "members": {"members"},
     "wear": {"worn-keys"},
     "disks": {"old-disks"},
     "peaks": {"below-capacity", "successes", "known-outcomes", "recovery", "refusals"},

@@ -35,7 +35,7 @@ from quorumcache.core.types.checkpoints import (
     is_checkpoint_slot,
 )
 from quorumcache.core.types.digests import bucket_of
-from quorumcache.core.types.ranges import WHOLE, Range, count_of
+from quorumcache.core.types.ranges import WHOLE, Range, contents_at
 
 #: How many fields of a key one full read can ask for by name.
 WANTED_MAX: Final = m.READ_FULL_SLOTS_MAX - 1
@@ -354,7 +354,8 @@ class FullKeyRead(Operation):
             return
         fields = self._fields_of(holders, now_us)
         if fields is not None:
-            self._end(Found(target.header, b"", target, fields, count_of(fields)), now_us)
+            contents = contents_at(fields, self._context.clock.time_us(now_us))
+            self._end(Found(target.header, b"", target, *contents), now_us)
 
     def _of_one_version(self, views: dict[int, View]) -> dict[int, View]:
         """Return the views with the commonest checkpoint. If they are too few, spread the checkpoints."""

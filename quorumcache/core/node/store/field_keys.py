@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
-from quorumcache.core.model import ABSENT_DIGEST, DELETE, KIND_AT, VALUE_BYTES_MAX, header_slot
+from quorumcache.core.model import ABSENT_DIGEST, DELETE, EXPIRY_AT, KIND_AT, NO_EXPIRY, VALUE_BYTES_MAX, header_slot
 from quorumcache.core.node.store.held import Held
 from quorumcache.core.node.store.wear import Wear
 from quorumcache.core.types.base import GENERATION_BYTES, KEY_FIELDS_MAX, KEY_SIZE_MAX, generation_of, metadata_of
@@ -25,7 +25,7 @@ from quorumcache.core.types.digests import (
     is_flat,
     pack,
 )
-from quorumcache.core.types.ranges import Range, digest_of_sums
+from quorumcache.core.types.ranges import EXPIRIES_MARK, Range, digest_of_sums
 
 
 class Key:
@@ -45,6 +45,8 @@ class Key:
         "checkpoint",
         "checkpoint_held",
         "counts",
+        "expiries",
+        "expiring_count",
         "fields",
         "generation",
         "is_given_up",
@@ -61,6 +63,7 @@ class Key:
         self.fields: dict[bytes, Held] = {}
         self.size = 0
         self.removed_count = 0
+        self.expiring_count = 0
         #: The checkpoint, and its entry. Only a counter has that among its `fields` too.
         self.checkpoint: Checkpoint | None = None
         self.checkpoint_held: Held | None = None
@@ -76,6 +79,8 @@ class Key:
         self._known: dict[int, bytes] = {}
         #: How many fields of each bucket are not deleted, as of the last call of `buckets`.
         self.counts: dict[int, int] = {}
+        #: The same for the sorted expiry times of each bucket, 8 bytes each.
+        self.expiries: dict[int, bytes] = {}
         self._dirty: set[int] = set()
 
     @property
@@ -97,6 +102,13 @@ class Key:
     def shown_checkpoint(self) -> Held | None:
         """Return the checkpoint's entry if readers get it as a field, because it has totals."""
         return self.checkpoint_held if self.checkpoint is not None and self.checkpoint.details else None
+
+    def has_dead_fields(self, now_us: int) -> bool:
+        """Return whether any field is removed or has expired."""
+        if self.removed_count or not self.expiring_count:
+            return bool(self.removed_count)
+        self.buckets()
+        return any(0 < int.from_bytes(times[:8]) <= now_us for times in self.expiries.values())
 
     def entries(self) -> dict[bytes, Held]:
         """Return the fields and the checkpoint, by slot."""
@@ -120,7 +132,7 @@ class Key:
             for held in (self.base, *gone):
                 self.raise_barrier(held.time_us)
             self.fields = {}
-            self.size = self.removed_count = 0
+            self.size = self.removed_count = self.expiring_count = 0
             self.checkpoint = self.checkpoint_held = self.wear = None
             self.generation = generation
             self.newest_us = 0
@@ -142,11 +154,9 @@ class Key:
                 return
         before = self.fields.get(slot)
         if before is not None:
-            self.size -= before.size
-            self.removed_count -= before.header[KIND_AT] == DELETE
+            self._count(before, -1)
         self.fields[slot] = held
-        self.size += held.size
-        self.removed_count += held.header[KIND_AT] == DELETE
+        self._count(held, 1)
         self._changed(slot, held.digest)
 
     def remove(self, slot: bytes) -> Held:
@@ -156,8 +166,7 @@ class Key:
             if slot not in self.fields:
                 return held
         held = self.fields.pop(slot)
-        self.removed_count -= held.header[KIND_AT] == DELETE
-        self.size -= held.size
+        self._count(held, -1)
         # The field's stamp must not be promised again.
         self.raise_barrier(held.time_us)
         self._changed(slot, None)
@@ -166,6 +175,11 @@ class Key:
     def shrink(self) -> None:
         """Free the room of many removed fields. A dict keeps it otherwise, and each pass over it stays slow."""
         self.fields, self._buckets = dict(self.fields), None
+
+    def _count(self, held: Held, sign: int) -> None:
+        self.size += sign * held.size
+        self.removed_count += sign * (held.header[KIND_AT] == DELETE)
+        self.expiring_count += sign * (held.header[EXPIRY_AT] != NO_EXPIRY)
 
     def _changed(self, slot: bytes, digest: bytes | None) -> None:
         self._digest = b""
@@ -184,9 +198,14 @@ class Key:
             self._buckets = bucketed({slot: held.digest for slot, held in self.fields.items()})
             self._known = {}
             self.counts = {}
+            self.expiries = {}
             self._dirty = set(self._buckets)
         for number in self._dirty:
             bucket = self._buckets.get(number)
+            self.expiries.pop(number, None)
+            if bucket and self.expiring_count:
+                times = [self.fields[slot].header[EXPIRY_AT] for slot in bucket]
+                self.expiries[number] = b"".join(sorted(each for each in times if each != NO_EXPIRY))
             if bucket:
                 self._known[number] = bucket_digest(bucket)
                 self.counts[number] = sum([self.fields[slot].header[KIND_AT] != DELETE for slot in bucket])
@@ -238,7 +257,13 @@ def value_of_range(key: Key, here: Range, value_of: Callable[[Held], bytes], byt
 
 
 def _sums_at(key: Key, here: Range) -> tuple[int, bytes]:
-    """Return how many fields of a range are not deleted, and the number and digest of each bucket that is not empty."""
+    """Return how many fields of a range are not deleted, and the number and digest of each bucket that is not empty.
+
+    For a count, the expiry times follow. The client judges them, so that no digest depends on a node's clock.
+    """
     sums, counts = key.buckets(), key.counts
     numbers = [number for number in here.buckets if number in sums]
-    return sum(counts[number] for number in numbers), b"".join([bytes((n,)) + sums[n] for n in numbers])
+    parts = [bytes((number,)) + sums[number] for number in numbers]
+    if here.counts and (expiries := b"".join([key.expiries.get(number, b"") for number in numbers])):
+        parts += (EXPIRIES_MARK, expiries)
+    return sum(counts[number] for number in numbers), b"".join(parts)

@@ -48,6 +48,7 @@ from quorumcache.core.node.store.values import HOT_OVERHEAD_BYTES, USES_OVERHEAD
 from quorumcache.core.node.store.wear import Rounds, Wear
 from quorumcache.core.types.base import base_slot_of, generation_of, is_base_slot
 from quorumcache.core.types.checkpoints import (
+    WASTE_BYTES_MIN,
     Checkpoint,
     is_checkpoint_slot,
 )
@@ -332,9 +333,10 @@ class Slots(Promises):
         assert kind is not None
         if key.wear is not None:
             key.wear.due_us = 0
-        elif (count := kind.waste_count(key.headers(), len(key.fields), key.removed_count)) and (
-            count >= kind.waste_min or key.is_nearly_full
-        ):
+            return
+        count = kind.waste_count(key.headers(), len(key.fields), key.removed_count + key.expiring_count)
+        may_free_much = key.is_nearly_full or (key.expiring_count and key.size >= WASTE_BYTES_MIN)
+        if count >= (1 if may_free_much else kind.waste_min):
             self.follow_wear(base_slot)
 
     def drop_void_fields(self, base_slot: bytes) -> None:

@@ -10,13 +10,14 @@ from typing import Final, NamedTuple
 
 from quorumcache.core import merkle
 from quorumcache.core import messages as m
-from quorumcache.core.model import TIME_US_MAX, Certificate, Grant, digest_of
+from quorumcache.core.model import TIME_US_MAX, Certificate, Grant, digest_of, header_expires_at
 from quorumcache.core.node import checkpoints
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.store.field_keys import Key
 from quorumcache.core.proofs.certificate import grant_string, intent_string
 from quorumcache.core.quorum import full_bitmap
 from quorumcache.core.types.base import KEY_SIZE_MAX, FieldType
+from quorumcache.core.types.checkpoints import WASTE_BYTES_MIN
 
 #: One wake-up ends after it has looked at this many keys and fields. A proposal counts as `_PROPOSAL_WORK`.
 _WAKE_WORK_MAX: Final = 2048
@@ -145,5 +146,16 @@ def _is_small(kind: FieldType, key: Key) -> bool:
 def _due_us(kind: FieldType, key: Key) -> int:
     """Return the first cut that frees enough: half as many entries as stay, or any entry of a full key."""
     times_us = sorted(kind.waste_times(key.headers()))
-    least = 1 if key.is_nearly_full else max(kind.waste_min, (len(key.fields) - len(times_us)) // 2)
-    return times_us[least - 1] if len(times_us) >= least else TIME_US_MAX
+    half = max((len(key.fields) - len(times_us)) // 2, key.expiring_count // 3)
+    least = 1 if key.is_nearly_full else max(kind.waste_min, half)
+    return min(times_us[least - 1] if len(times_us) >= least else TIME_US_MAX, _due_by_size_us(key))
+
+
+def _due_by_size_us(key: Key) -> int:
+    """Return the first cut at which expired fields have half as many bytes as stay."""
+    expiring = [held for held in key.fields.values() if header_expires_at(held.header)] if key.expiring_count else []
+    lacking_bytes = max(WASTE_BYTES_MIN, key.size // 3)
+    for time_us, size in sorted((max(held.time_us, header_expires_at(held.header)), held.size) for held in expiring):
+        if (lacking_bytes := lacking_bytes - size) <= 0:
+            return time_us
+    return TIME_US_MAX

@@ -22,7 +22,7 @@ from quorumcache.redis_store.errors import (
 )
 from quorumcache.redis_store.keyspace.hashes import Hash
 from quorumcache.redis_store.keyspace.keys import Keys
-from quorumcache.redis_store.keyspace.trees import members_in
+from quorumcache.redis_store.keyspace.sets import Members
 from quorumcache.redis_store.records import Record, head_of
 from quorumcache.redis_store.whole_values import HASH
 
@@ -37,10 +37,15 @@ def _copy(source: Keys, old: bytes, target: Keys, new: bytes) -> None:
         return
     value, copy = source.open(old, kind), target.create(new, kind)
     copy.expires_at_us, copy.ends_at_us, copy.items = value.expires_at_us, value.ends_at_us, value.items
-    copy.body = value.body
+    copy.body, copy.expiries_ms = value.body, value.expiries_ms
     copy.pages.copy_from(value.pages, value.body)
     if value.items is not None:
-        copy.body = (Hash(target, copy).tree if kind == HASH else members_in(copy)).save()
+        if kind == HASH:
+            (fields := Hash(target, copy)).note_end()
+        copy.body = (fields.tree if kind == HASH else Members(target, copy)).save()
+        if not copy.body:  # The last item has just expired.
+            target.delete(new)
+            return
     target.save(copy)
 
 

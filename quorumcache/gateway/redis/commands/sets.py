@@ -27,7 +27,8 @@ from quorumcache.redis_store.errors import (
 )
 from quorumcache.redis_store.keyspace.items import read_items
 from quorumcache.redis_store.keyspace.keys import Keys, Value
-from quorumcache.redis_store.keyspace.trees import members_in, store, store_result
+from quorumcache.redis_store.keyspace.sets import Members
+from quorumcache.redis_store.keyspace.trees import store, store_result
 from quorumcache.redis_store.structures.tree import PagedMap
 from quorumcache.redis_store.whole_values import SET
 
@@ -51,7 +52,7 @@ def are_integers(words: Iterable[bytes]) -> bool:
 
 def _open(keys: Keys, key: bytes, members: Iterable[bytes] = ()) -> tuple[Value, PagedMap]:
     value = keys.open(key, SET)
-    tree = members_in(value)
+    tree = Members(keys, value)
     tree.prefetch(members)
     return value, tree
 
@@ -60,9 +61,10 @@ def _open(keys: Keys, key: bytes, members: Iterable[bytes] = ()) -> tuple[Value,
 def sadd(call: Call, keys: Keys) -> object:
     _, key, *members = call.arguments
     value, tree = _open(keys, key, members)
-    if added := sum(tree.put(member) is None for member in sorted(members)):
+    before = [tree.put(member) for member in sorted(members)]
+    if before.count(b"") < len(before):  # A member is new, or loses its expiry time.
         store(keys, value, tree, "sadd")
-    return added
+    return before.count(None)
 
 
 @_set("srem", -3, "write fast", ONE_KEY, summary="Removes members.")
@@ -80,10 +82,10 @@ def smove(call: Call, keys: Keys) -> object:
     if not keys.kind(old):
         return 0
     (source, left), (target, joined) = _open(keys, old), _open(keys, new)
-    if left.pop(member) is None:
+    if (expiry := left.pop(member)) is None:
         return 0
     if old != new:
-        is_new = joined.put(member) is None
+        is_new = joined.put(member, expiry) is None
         store(keys, source, left, "srem")
         if is_new:
             store(keys, target, joined, "sadd")
@@ -182,7 +184,7 @@ def combine_and_store(call: Call, keys: Keys) -> object:
     members = _combined(call.command.name, keys, call.arguments[2:])
     value = keys.create(call.arguments[1], SET)
     value.items = dict.fromkeys(sorted(members), b"")
-    store_result(keys, value, members_in(value), call.command.name)
+    store_result(keys, value, Members(keys, value), call.command.name)
     return len(members)
 
 
