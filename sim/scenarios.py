@@ -1,6 +1,7 @@
 """Loads scenarios: named settings from the TOML files in sim/scenarios/, or from any other TOML file.
 
 A scenario has a `story` (a short description) and any settings of `SimConfig`. All other settings keep their defaults.
+Each script is a scenario too.
 """
 
 from __future__ import annotations
@@ -10,7 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from quorumcache.files.text_file import NotText, lookalike_hint, read_text
-from sim.settings import BadSetting, SimConfig
+from sim.settings import SCRIPT_NEEDS, BadSetting, SimConfig
 
 _HERE: Final = Path(__file__).with_name("scenarios")
 _CHARS_MAX: Final = 1 << 20
@@ -18,11 +19,13 @@ _CHARS_MAX: Final = 1 << 20
 
 def names() -> list[str]:
     """Return the names of the scenarios that come with the simulator."""
-    return sorted(path.stem for path in _HERE.glob("*.toml"))
+    return sorted([*SCRIPT_NEEDS, *(path.stem for path in _HERE.glob("*.toml"))])
 
 
 def load(name: str, base: SimConfig | None = None) -> SimConfig:
     """Return the settings of a scenario. `name` is its name, or the path of its file. Raises BadSetting."""
+    if name in SCRIPT_NEEDS:
+        return (base or SimConfig()).but(**SCRIPT_NEEDS[name].settings)
     path = _HERE / f"{name}.toml"
     if name not in names():
         path = Path(name)
@@ -35,6 +38,8 @@ def load(name: str, base: SimConfig | None = None) -> SimConfig:
 
 def story(name: str) -> str:
     """Return the description of a scenario that comes with the simulator."""
+    if name in SCRIPT_NEEDS:
+        return SCRIPT_NEEDS[name].story
     return str(tomllib.loads(_read(_HERE / f"{name}.toml"))["story"])
 
 

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, fields, replace
 from functools import cached_property, partial
 from numbers import Number
+from types import MappingProxyType
 from typing import Any, Final, NamedTuple
 
 from quorumcache.errors import Misuse
@@ -90,76 +91,13 @@ class Needs(NamedTuple):
     keeps_state: bool = False
     #: The quota of the namespace of registers, or 0.
     quota_bytes: int = 0
+    #: The description and the settings of the scenario that plays only this script.
+    story: str = ""
+    settings: Mapping[str, Any] = MappingProxyType({})
 
 
-#: The scripts of sim/scripts/, by name.
-SCRIPT_NEEDS: Final = {
-    "edge_of_the_clock": Needs(),
-    "late_for_recovery": Needs(),
-    "answered_then_forgot": Needs(),
-    "taken_and_lost": Needs(),
-    "two_reports": Needs(),
-    "revoked_meanwhile": Needs(epochs=True),
-    "part_of_a_key": Needs("map"),
-    "totals_to_come": Needs("counter"),
-    "deletion_undone": Needs("map"),
-    "begun_again": Needs("map"),
-    "lock_forgotten": Needs("exact"),
-    "old_ballot": Needs("exact"),
-    "lost_and_back": Needs("exact"),
-    "two_halves": Needs(epochs=True),
-    "stamp_of_before": Needs(epochs=True),
-    "acks_of_two_epochs": Needs(epochs=True),
-    "joined_on_hearsay": Needs(epochs=True),
-    "answer_of_who_joined": Needs(epochs=True),
-    "lock_of_before": Needs("exact", epochs=True),
-    "ballot_of_before": Needs("exact", epochs=True),
-    "votes_of_who_joined": Needs("exact", epochs=True),
-    "revoked_lock": Needs("exact", epochs=True),
-    "restart_while_sealed": Needs(epochs=True),
-    "stale_first_report": Needs(),
-    "deleted_register": Needs(keeps_state=True),
-    "reaped_too_soon": Needs(keeps_state=True),
-    "only_floors_remain": Needs(),
-    "revoked_write_back": Needs(epochs=True),
-    "overtaken_twice": Needs(),
-    "revoked_tombstone": Needs("map", epochs=True),
-    "read_then_forgotten": Needs("exact", keeps_state=True),
-    "missed_for_good": Needs("exact", keeps_state=True),
-    "deleted_for_good": Needs("exact", keeps_state=True),
-    "written_while_joining": Needs(epochs=True),
-    "old_the_second_time": Needs(epochs=True),
-    "gone_with_its_writer": Needs(epochs=True),
-    "handed_over": Needs(epochs=True),
-    "loss_accepted": Needs("exact", epochs=True),
-    "deleted_then_lost": Needs("exact", epochs=True),
-    "read_while_joining": Needs("exact", epochs=True, keeps_state=True),
-    "deleted_at_one_node": Needs(keeps_state=True),
-    "read_while_silent": Needs("exact"),
-    "split_accepted": Needs("exact", epochs=True, keeps_state=True),
-    "hidden_by_half": Needs(keeps_state=True),
-    "two_generations": Needs("map"),
-    "field_across_epochs": Needs("map", epochs=True),
-    "reaped_while_behind": Needs("map", keeps_state=True),
-    "lacked_and_denied": Needs("map", keeps_state=True),
-    "created_twice": Needs("map", keeps_state=True),
-    "created_and_timed_out": Needs("map", keeps_state=True),
-    "many_siblings": Needs("siblings"),
-    "deleted_while_away": Needs("map", keeps_state=True),
-    "recovered_late": Needs("map"),
-    "missed_below_the_floor": Needs("map", keeps_state=True),
-    "half_written": Needs("exact"),
-    "replaced_sibling": Needs("siblings"),
-    "promise_lost": Needs(),
-    "base_held_back": Needs("map", keeps_state=True),
-    "base_at_absent_nodes": Needs("map", keeps_state=True),
-    "deletion_at_one_node": Needs("map", keeps_state=True),
-    "revoked_while_behind": Needs("map", epochs=True, keeps_state=True),
-    "revoked_while_behind_exact": Needs("exact", epochs=True, keeps_state=True),
-    "quota_while_behind": Needs("map", keeps_state=True, quota_bytes=1 << 24),
-    "late_base_with_liars": Needs("map", keeps_state=True),
-    "base_below_a_floor": Needs("map", keeps_state=True),
-}
+#: The scripts by name. `@script` in sim/scripts/ enters them while the package `sim` is imported.
+SCRIPT_NEEDS: Final[dict[str, Needs]] = {}
 
 
 class BadSetting(Misuse):

@@ -86,8 +86,6 @@ _IMPLIED: Final = {"transactions": ("exact",), "outage": ("exact", "repair")}
 _OUTAGE_KEYS: Final = 16
 _OUTAGE_SPAN: Final = 12
 _OUTAGE_FAULT_MAX: Final = 4
-#: A seed draws among this many scripts at once. Each further script may then take the place of the drawn one.
-_SCRIPTS_AT_ONCE: Final = 31
 _ORDER_US: Final = 500_000
 _TYPES: Final = ("set", "map", "counter", "siblings")
 _FAULTS: Final = ("partition", "one_way", "crash", "wipe", "slow", "clock_step", "client_crash", "ambush")
@@ -197,13 +195,7 @@ def _add_features(features: tuple[str, ...], also: tuple[str, ...]) -> tuple[str
 
 def _any_script(seed: int) -> str:
     """Draw a script, each with the same chance. A script that is added changes only the seeds that then draw it."""
-    names = tuple(SCRIPT_NEEDS)
-    # Use separate random numbers, so that the seed's other choices do not depend on this one.
-    draw = random.Random(f"{seed} which drama")
-    chosen = draw.choice(names[:_SCRIPTS_AT_ONCE])
-    for count, name in enumerate(names[_SCRIPTS_AT_ONCE:], _SCRIPTS_AT_ONCE + 1):
-        chosen = chosen if draw.randrange(count) else name
-    return chosen
+    return max(SCRIPT_NEEDS, key=lambda name: random.Random(f"{seed} {name}").random())
 
 
 def plan_of(config: SimConfig, seed: int) -> Plan:

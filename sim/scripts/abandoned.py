@@ -8,14 +8,16 @@ from quorumcache.core import messages as m
 from quorumcache.core.model import slot_of, slot_parts
 from quorumcache.core.node.upkeep.exact_recovery import ExactRecovery
 from sim.checkers.base import describe
+from sim.scripts.catalogue import script
 from sim.scripts.director import LANE, Director
 from sim.scripts.exact import decide, pass_over_key, proposed, reboot
 from sim.scripts.losses import ROUNDS_US
 from sim.world.record import OK
 
 
+@script("exact", shards=1, op_time_ms=1000)
 def half_written(director: Director) -> Iterator[int]:
-    """Play one of the cases below. Then the liars fall silent, and a client has to be able to write the key."""
+    """A write of an exact key reaches only some nodes. Then the liars fall silent, and the key has to be writable."""
     cluster = director.cluster
     if "repair" not in cluster.features:
         return

@@ -5,9 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from quorumcache.core import messages as m
+from sim.scripts.catalogue import script
 from sim.scripts.director import Director
 
 
+@script(repair=False, max_skew_ms=200, lies=None)
 def edge_of_the_clock(director: Director) -> Iterator[int]:
     """A node with a slow clock stores entries that nodes with fast clocks promised, and then loses its state.
 
@@ -44,6 +46,7 @@ def edge_of_the_clock(director: Director) -> Iterator[int]:
     yield from director.read_without_keepers()
 
 
+@script(repair=False)
 def overtaken_twice(director: Director) -> Iterator[int]:
     """Each attempt of a write meets a later stamp, in an entry that only f correct nodes have.
 

@@ -9,6 +9,7 @@ from collections.abc import Iterator
 
 from quorumcache.core import messages as m
 from quorumcache.core.config import amend
+from sim.scripts.catalogue import script
 from sim.scripts.director import LANE, Director
 from sim.world.nodes import NodeProcess
 from sim.world.record import OK
@@ -46,6 +47,7 @@ def until_joined(director: Director, joining: NodeProcess, limit_us: int, *, rec
         yield _STEP_US
 
 
+@script(epochs=True, repair=False, lies=["two_epochs"])
 def two_halves(director: Director) -> Iterator[int]:
     """Half of the correct nodes move to the next epoch, and the others stay. A Byzantine node answers in both."""
     here, there, leaving, joining = roles_of(director)
@@ -62,6 +64,7 @@ def two_halves(director: Director) -> Iterator[int]:
     director.mend()
 
 
+@script(epochs=True, repair=False, lies=["two_epochs"])
 def stamp_of_before(director: Director) -> Iterator[int]:
     """A certificate of the old epoch is held back. In the next epoch, another value is prepared under its stamp."""
     here, there, leaving, joining = roles_of(director)
@@ -88,6 +91,7 @@ def stamp_of_before(director: Director) -> Iterator[int]:
     yield director.between(5_000, 20_000)
 
 
+@script(epochs=True, repair=False, lies=["two_epochs"])
 def acks_of_two_epochs(director: Director) -> Iterator[int]:
     """One node confirms a write and then leaves. In the next epoch, others confirm the same write."""
     here, there, leaving, joining = roles_of(director)
@@ -107,6 +111,7 @@ def acks_of_two_epochs(director: Director) -> Iterator[int]:
         yield from director.read_without_keepers()
 
 
+@script(epochs=True, repair=False, lies=["two_epochs"])
 def joined_on_hearsay(director: Director) -> Iterator[int]:
     """A node joins, and gets reports only from nodes that do not know the last complete write."""
     here, there, leaving, joining = roles_of(director)
@@ -121,6 +126,7 @@ def joined_on_hearsay(director: Director) -> Iterator[int]:
     yield from director.read_without_keepers()
 
 
+@script(epochs=True, repair=False, lies=["two_epochs"])
 def answer_of_who_joined(director: Director) -> Iterator[int]:
     """A node joins, confirms a write before it has recovered, and loses its state.
 
@@ -145,6 +151,7 @@ def answer_of_who_joined(director: Director) -> Iterator[int]:
     yield from director.read_without_keepers()
 
 
+@script(epochs=True, repair=False, lies=None)
 def revoked_meanwhile(director: Director) -> Iterator[int]:
     """A node joins with an epoch that revokes a writer. The node that leaves still reports this writer's entry.
 
@@ -172,6 +179,7 @@ def revoked_meanwhile(director: Director) -> Iterator[int]:
     yield from director.read_without_keepers()
 
 
+@script(epochs=True, repair=False, lies=["two_epochs"])
 def restart_while_sealed(director: Director) -> Iterator[int]:
     """A node seals its epoch, and restarts before any other node has heard of that. Then a client asks it."""
     here, _, leaving, joining = roles_of(director)
@@ -184,6 +192,7 @@ def restart_while_sealed(director: Director) -> Iterator[int]:
     yield from director.ended(director.start(director.writer, "write"))
 
 
+@script(epochs=True, repair=False, lies=None)
 def revoked_write_back(director: Director) -> Iterator[int]:
     """A Byzantine node shows a revoked writer's entry. The reader writes it back to nodes that got a newer one."""
     here, there, behind, _ = roles_of(director)

@@ -9,6 +9,7 @@ from quorumcache.core.model import header_stamp, header_time, header_writer, sta
 from quorumcache.core.node.upkeep.exact_recovery import ExactRecovery
 from quorumcache.core.proofs.lineage import successor_of
 from sim.adversary.exact import ExactProposal
+from sim.scripts.catalogue import script
 from sim.scripts.director import Director
 from sim.world.nodes import NodeProcess
 from sim.world.record import OK
@@ -66,6 +67,7 @@ def _votes_again(director: Director) -> Iterator[int]:
     yield director.between(5_000, 50_000)
 
 
+@script("exact", repair=False)
 def lock_forgotten(director: Director) -> Iterator[int]:
     """Just enough nodes lock a header to decide it, but nobody commits it.
 
@@ -83,6 +85,7 @@ def lock_forgotten(director: Director) -> Iterator[int]:
     yield from director.ended(director.start_exact(director.reader, "set"))
 
 
+@script("exact", repair=False)
 def old_ballot(director: Director) -> Iterator[int]:
     """One node alone grants a header, and then loses its state.
 
@@ -103,6 +106,7 @@ def old_ballot(director: Director) -> Iterator[int]:
     yield director.between(4_000, 10_000)
 
 
+@script("exact", repair=False)
 def lost_and_back(director: Director) -> Iterator[int]:
     """Two clients add the same key. The lower header wins, and the other client learns that the key exists.
 
@@ -138,6 +142,7 @@ def lost_and_back(director: Director) -> Iterator[int]:
     proposal.commit([node.index for node in correct])
 
 
+@script("exact", keeps_state=True, repair=False)
 def read_then_forgotten(director: Director) -> Iterator[int]:
     """Only the keepers store a decided header, and one more node has locked it.
 
@@ -163,6 +168,7 @@ def read_then_forgotten(director: Director) -> Iterator[int]:
     yield from decide(director, b"", [node.index for node in everybody], everybody)
 
 
+@script("exact", keeps_state=True)
 def missed_for_good(director: Director) -> Iterator[int]:
     """Some nodes miss a write, and then forget its expired predecessor. Their floors refuse the live entry.
 
@@ -171,6 +177,7 @@ def missed_for_good(director: Director) -> Iterator[int]:
     yield from _let_behind_miss(director, "set", first_ttl_us=director.op_time_us)
 
 
+@script("exact", keeps_state=True)
 def deleted_for_good(director: Director) -> Iterator[int]:
     """Some nodes miss a deletion, which the others then forget. The liars claim to hold the deleted entry too."""
     yield from _let_behind_miss(director, "drop", m.FencesReply, first_ttl_us=0)

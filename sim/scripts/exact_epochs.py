@@ -11,6 +11,7 @@ from quorumcache.core import messages as m
 from quorumcache.core.model import stamp_of
 from sim.adversary.exact import ExactProposal
 from sim.adversary.scripted_answers import Role
+from sim.scripts.catalogue import script
 from sim.scripts.director import LANE, Director
 from sim.scripts.epochs import replace_node, roles_of, until_joined
 from sim.scripts.exact import proposed, write_first_entry
@@ -31,6 +32,7 @@ def _add_by_rival(director: Director, unheard: NodeProcess) -> Iterator[int]:
     director.mend()
 
 
+@script("exact", epochs=True, repair=False)
 def lock_of_before(director: Director) -> Iterator[int]:
     """Just enough nodes lock a header to decide it, but nobody commits it.
 
@@ -46,6 +48,7 @@ def lock_of_before(director: Director) -> Iterator[int]:
     yield from _add_by_rival(director, here)
 
 
+@script("exact", epochs=True, repair=False)
 def ballot_of_before(director: Director) -> Iterator[int]:
     """Exactly q nodes vote for a header in a high ballot, and one of them leaves.
 
@@ -75,6 +78,7 @@ def ballot_of_before(director: Director) -> Iterator[int]:
         yield director.between(3_000, 6_000)
 
 
+@script("exact", epochs=True, repair=False)
 def votes_of_who_joined(director: Director) -> Iterator[int]:
     """A node joins, locks a header with just enough others to decide it, and loses its state.
 
@@ -101,6 +105,7 @@ def votes_of_who_joined(director: Director) -> Iterator[int]:
     yield from _add_by_rival(director, here)
 
 
+@script("exact", epochs=True, keeps_state=True, repair=False)
 def read_while_joining(director: Director) -> Iterator[int]:
     """A reader hears only a liar, a node that missed the entry, and a joining node that has no reports yet."""
     here, there, leaving, joining = _begin(director)
@@ -115,6 +120,7 @@ def read_while_joining(director: Director) -> Iterator[int]:
     yield from director.ended(director.start_exact(director.reader, "read"))
 
 
+@script("exact", epochs=True, repair=False)
 def revoked_lock(director: Director) -> Iterator[int]:
     """A writer locks a header that is to replace an entry, and is then revoked.
 

@@ -12,10 +12,12 @@ from quorumcache.core.types.base import field_slot
 from quorumcache.core.types.counter import encode_totals
 from sim.adversary.field_attacks import Part, sign
 from sim.adversary.shared_knowledge import Proposal
+from sim.scripts.catalogue import script
 from sim.scripts.director import Director
 from sim.world.record import OK, PENDING
 
 
+@script("map", repair=False)
 def part_of_a_key(director: Director) -> Iterator[int]:
     """Some correct nodes lack a field of a map. Another node, which has the field, loses its state.
 
@@ -34,6 +36,7 @@ def part_of_a_key(director: Director) -> Iterator[int]:
     yield from director.ended(director.start_keyed(director.reader, "touch"))
 
 
+@script("siblings", shards=1, max_skew_ms=20)
 def replaced_sibling(director: Director) -> Iterator[int]:
     """Some correct nodes miss that a sibling was replaced. A recovering node must not keep both siblings."""
     for what in ("blind", "read"):
@@ -46,6 +49,7 @@ def replaced_sibling(director: Director) -> Iterator[int]:
     yield from director.until_recovery_asks()
 
 
+@script("map", repair=False)
 def two_generations(director: Director) -> Iterator[int]:
     """Some correct nodes miss that a map was deleted and written again. A recovering node must not take their field."""
     yield from director.ended(director.start_keyed(director.writer, "put 1"))
@@ -59,6 +63,7 @@ def two_generations(director: Director) -> Iterator[int]:
     yield from director.ended(director.start_keyed(director.reader, "read"))
 
 
+@script("map", epochs=True, repair=False)
 def field_across_epochs(director: Director) -> Iterator[int]:
     """A client reads a field whose writer still waits for the answers to its commit. Then the epoch ends.
 
@@ -79,6 +84,7 @@ def field_across_epochs(director: Director) -> Iterator[int]:
     yield from director.found(director.start_keyed(director.reader, "read"))
 
 
+@script("counter", repair=False)
 def totals_to_come(director: Director) -> Iterator[int]:
     """A Byzantine writer tries to make the total in its field of a counter fall.
 
@@ -121,6 +127,7 @@ def totals_to_come(director: Director) -> Iterator[int]:
         yield from director.ended(director.start_keyed(director.reader, "read"))
 
 
+@script("map", repair=False)
 def deletion_undone(director: Director) -> Iterator[int]:
     """A Byzantine writer brings back a deleted key.
 
@@ -153,6 +160,7 @@ def deletion_undone(director: Director) -> Iterator[int]:
     yield from director.ended(director.start_keyed(director.reader, "read"))
 
 
+@script("map", repair=False)
 def begun_again(director: Director) -> Iterator[int]:
     """A key has expired and is written again. When a client reads, only one node knows the new base.
 
@@ -191,6 +199,7 @@ def begun_again(director: Director) -> Iterator[int]:
     yield from director.ended(director.start_keyed(director.reader, "read"))
 
 
+@script("map", epochs=True, repair=False)
 def revoked_tombstone(director: Director) -> Iterator[int]:
     """Byzantine nodes show a revoked writer's deletion of a key, and answer before the last correct nodes.
 

@@ -7,6 +7,7 @@ from dataclasses import replace
 
 from quorumcache.core import messages as m
 from quorumcache.core.config import amend
+from sim.scripts.catalogue import script
 from sim.scripts.director import LANE, Director
 from sim.scripts.epochs import replace_node, roles_of, until_joined
 from sim.world.nodes import NodeProcess
@@ -33,6 +34,7 @@ def _until_attacker_has_moved(director: Director) -> Iterator[int]:
         yield 10_000
 
 
+@script(epochs=True, repair=False)
 def written_while_joining(director: Director) -> Iterator[int]:
     """A node joins and gets its first reports. Then it refuses a write below its floor, which the others store."""
     here, there, leaving, joining = roles_of(director)
@@ -52,6 +54,7 @@ def written_while_joining(director: Director) -> Iterator[int]:
         cluster.fail("lasting", f"node {joining.number} has joined without an entry that was written meanwhile")
 
 
+@script(epochs=True, repair=False)
 def old_the_second_time(director: Director) -> Iterator[int]:
     """A liar's floor keeps a joining node from taking an entry. Asked for recent entries, it shows an older one."""
     here, there, leaving, joining = roles_of(director)
@@ -67,6 +70,7 @@ def old_the_second_time(director: Director) -> Iterator[int]:
     yield from _read_in_new_epoch(director)
 
 
+@script(epochs=True, repair=False)
 def gone_with_its_writer(director: Director) -> Iterator[int]:
     """A node confirms a write while it joins, and drops it because the writer is revoked. Reports show an older one."""
     here, there, leaving, joining = roles_of(director)
@@ -96,6 +100,7 @@ def gone_with_its_writer(director: Director) -> Iterator[int]:
     yield from _read_in_new_epoch(director)
 
 
+@script(epochs=True, repair=False)
 def handed_over(director: Director) -> Iterator[int]:
     """A node stays in the cluster, but leaves a shard. Only its report tells the joining node of the last write."""
     here, there, leaving, joining = roles_of(director)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from quorumcache.core import messages as m
+from sim.scripts.catalogue import script
 from sim.scripts.director import Director
 
 
@@ -23,6 +24,7 @@ def _write_and_read(director: Director) -> Iterator[int]:
         yield from director.ended(director.start_keyed(director.reader, what))
 
 
+@script("map", keeps_state=True, shards=1, max_skew_ms=20)
 def reaped_while_behind(director: Director) -> Iterator[int]:
     """Nodes miss a key, and get another key's tombstone and promise. They can compare only with liars."""
     yield from _create_without_those_behind(director)
@@ -34,6 +36,7 @@ def reaped_while_behind(director: Director) -> Iterator[int]:
     yield from _write_and_read(director)
 
 
+@script("map", keeps_state=True, quota_bytes=1 << 24, shards=1, max_skew_ms=20)
 def quota_while_behind(director: Director) -> Iterator[int]:
     """Nodes miss a key. Before they catch up, a quota makes them drop a tombstone of another namespace."""
     yield from _create_without_those_behind(director)
@@ -50,6 +53,7 @@ def quota_while_behind(director: Director) -> Iterator[int]:
     yield from _write_and_read(director)
 
 
+@script("map", keeps_state=True, shards=1, max_skew_ms=20)
 def lacked_and_denied(director: Director) -> Iterator[int]:
     """A writer hears from liars, from nodes that missed the key, and from only one holder. It runs out of patience."""
     yield from _create_without_those_behind(director)
@@ -59,6 +63,7 @@ def lacked_and_denied(director: Director) -> Iterator[int]:
     yield from _write_and_read(director)
 
 
+@script("map", keeps_state=True, repair=False, shards=1, max_skew_ms=20)
 def created_twice(director: Director) -> Iterator[int]:
     """Two slow writers each get a certificate for a new generation. The earlier generation arrives first.
 
@@ -78,6 +83,7 @@ def created_twice(director: Director) -> Iterator[int]:
     yield from director.ended(*ops)
 
 
+@script("map", keeps_state=True, repair=False, shards=1, max_skew_ms=20)
 def created_and_timed_out(director: Director) -> Iterator[int]:
     """The later of two creators runs out of time, and writes under the earlier generation. Then its base arrives."""
     nodes, writer, rival = director.cluster.nodes, director.writer, director.reader
@@ -97,6 +103,7 @@ def created_and_timed_out(director: Director) -> Iterator[int]:
     yield from director.ended(again)
 
 
+@script("siblings", repair=False, shards=1, max_skew_ms=20)
 def many_siblings(director: Director) -> Iterator[int]:
     """A node loses a key whose siblings do not fit on one page of a report. The liars are honest here."""
     for liar in director.liars:
@@ -109,6 +116,7 @@ def many_siblings(director: Director) -> Iterator[int]:
     yield from director.found(director.start_keyed(director.reader, "read"))
 
 
+@script("map", keeps_state=True, repair=False, shards=1, max_skew_ms=20)
 def deleted_while_away(director: Director) -> Iterator[int]:
     """Nodes miss the deletion of a key, and the others reap it. A writer needs these nodes to create the key again."""
     for liar in director.liars:
@@ -124,6 +132,7 @@ def deleted_while_away(director: Director) -> Iterator[int]:
     yield from director.found(director.start_keyed(director.reader, "read"))
 
 
+@script("map", repair=False, shards=1, max_skew_ms=20)
 def recovered_late(director: Director) -> Iterator[int]:
     """A node loses its state, and some peers are away for long. The liars are honest here."""
     for liar in director.liars:
@@ -138,6 +147,7 @@ def recovered_late(director: Director) -> Iterator[int]:
     yield from director.found(director.start_keyed(director.reader, "read"))
 
 
+@script("map", keeps_state=True, shards=1, max_skew_ms=20)
 def missed_below_the_floor(director: Director) -> Iterator[int]:
     """A node misses a key, and reaps another one early. It has to take the key from its peers, which all show it."""
     node = director.forgetful

@@ -10,6 +10,7 @@ from quorumcache.core.config import amend
 from quorumcache.core.node.upkeep.exact_recovery import ExactRecovery
 from sim.adversary.scripted_answers import Role
 from sim.checkers.base import describe
+from sim.scripts.catalogue import script
 from sim.scripts.director import Director
 from sim.scripts.exact import pass_over_key, reboot, write_first_entry
 from sim.world.nodes import REPAIR_INTERVAL_US, REPAIR_PATIENCE_US
@@ -30,6 +31,7 @@ def _recovery_us(director: Director) -> int:
     return 4 * director.op_time_us + 8 * director.skew_us
 
 
+@script("exact", epochs=True, repair=False)
 def loss_accepted(director: Director) -> Iterator[int]:
     """More than f nodes lose their state, which blocks an exact key. After `accept-loss`, it can be written again."""
     yield from write_first_entry(director)
@@ -48,6 +50,7 @@ def loss_accepted(director: Director) -> Iterator[int]:
     yield from _write_again(director)
 
 
+@script("exact", epochs=True, keeps_state=True)
 def split_accepted(director: Director) -> Iterator[int]:
     """Some nodes keep an entry that more than f refuse, and the liars fall silent. `accept-loss` unblocks the key."""
     cluster = director.cluster
@@ -80,6 +83,7 @@ def _write_again(director: Director) -> Iterator[int]:
         director.cluster.fail("liveness", f"{describe(write)} failed although the loss was accepted")
 
 
+@script("exact", repair=False)
 def read_while_silent(director: Director) -> Iterator[int]:
     """A reader hears only liars, nodes that missed the entry, and a node that has just lost it."""
     director.cut([director.writer], director.behind)
@@ -92,6 +96,7 @@ def read_while_silent(director: Director) -> Iterator[int]:
     yield from director.ended(director.start_exact(director.reader, "read"))
 
 
+@script("exact", epochs=True, repair=False)
 def deleted_then_lost(director: Director) -> Iterator[int]:
     """Some nodes miss a deletion, which the others forget. One of those loses its state, and hears of the old entry.
 

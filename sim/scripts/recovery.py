@@ -8,9 +8,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from quorumcache.core import messages as m
+from sim.scripts.catalogue import script
 from sim.scripts.director import Director
 
 
+@script(repair=False, lies=None)
 def late_for_recovery(director: Director) -> Iterator[int]:
     """A commit reaches a recovering node that already has some reports, all older than this commit.
 
@@ -38,6 +40,7 @@ def late_for_recovery(director: Director) -> Iterator[int]:
     yield from director.read_without_keepers()
 
 
+@script(repair=False, lies=None)
 def answered_then_forgot(director: Director) -> Iterator[int]:
     """A node answers a commit, loses its state, and restarts while the write still counts this answer.
 
@@ -58,6 +61,7 @@ def answered_then_forgot(director: Director) -> Iterator[int]:
         yield from director.read_without_keepers()
 
 
+@script(op_time_ms=3000, lies=None)
 def taken_and_lost(director: Director) -> Iterator[int]:
     """A node copies an entry from a peer, confirms it to a reader, and crashes.
 
@@ -83,6 +87,7 @@ def taken_and_lost(director: Director) -> Iterator[int]:
     yield from director.read_without_keepers()
 
 
+@script(op_time_ms=3000, lies=None)
 def promise_lost(director: Director) -> Iterator[int]:
     """A node grants a header and loses power. The writer then asks it for another header with the same stamp.
 
@@ -101,6 +106,7 @@ def promise_lost(director: Director) -> Iterator[int]:
         yield director.between(200, 2_000)
 
 
+@script(repair=False, lies=None)
 def two_reports(director: Director) -> Iterator[int]:
     """A node recovers while the nodes with the newest entry are unreachable. The reports of the others are too few."""
     yield from _write_without_nodes_behind(director)
@@ -111,6 +117,7 @@ def two_reports(director: Director) -> Iterator[int]:
     yield from director.read_without_keepers()
 
 
+@script(repair=False, lies=None)
 def stale_first_report(director: Director) -> Iterator[int]:
     """A node recovers. The first reports that it gets have an old entry. Only later reports have the newest."""
     peers = sorted([*director.behind, *director.keepers], key=lambda node: node.index)
@@ -119,6 +126,7 @@ def stale_first_report(director: Director) -> Iterator[int]:
     yield from _recover_and_read(director)
 
 
+@script(repair=False, lies=None)
 def only_floors_remain(director: Director) -> Iterator[int]:
     """All correct nodes that have the newest entry lose their state. Only their floors rule out an older entry."""
     yield from _write_without_nodes_behind(director)
@@ -142,6 +150,7 @@ def _recover_and_read(director: Director) -> Iterator[int]:
     yield from director.read_without_keepers()
 
 
+@script(keeps_state=True, max_skew_ms=20)
 def deleted_register(director: Director) -> Iterator[int]:
     """Nodes reap a deletion. Liars and nodes that are behind still show the entry, which nobody may take (§8)."""
     for node in (director.forgetful, *director.keepers):
@@ -154,6 +163,7 @@ def deleted_register(director: Director) -> Iterator[int]:
     yield from director.read_without_keepers()
 
 
+@script(keeps_state=True, max_skew_ms=20, op_time_ms=3000)
 def reaped_too_soon(director: Director) -> Iterator[int]:
     """A node confirms a deletion, and reaps it while it is on its way to the others. All peers show the entry (§8)."""
     director.forgetful.reap_early()
@@ -168,6 +178,7 @@ def reaped_too_soon(director: Director) -> Iterator[int]:
     yield from director.read_without_keepers()
 
 
+@script(keeps_state=True, max_skew_ms=20)
 def deleted_at_one_node(director: Director) -> Iterator[int]:
     """Only one node gets a deletion, and reaps it. It then takes the older entry that all its peers show (§16)."""
     director.forgetful.reap_early()
@@ -184,6 +195,7 @@ def deleted_at_one_node(director: Director) -> Iterator[int]:
     yield from director.ended(director.start(director.reader, "write"))
 
 
+@script(keeps_state=True, repair=False)
 def hidden_by_half(director: Director) -> Iterator[int]:
     """Liars and nodes that missed a write tell a reader that the key is absent. The keepers answer later."""
     director.cut([director.writer], director.behind)

@@ -8,6 +8,7 @@ from quorumcache.core import messages as m
 from quorumcache.core.config import amend
 from quorumcache.core.model import Entry, slot_of, slot_parts
 from sim.checkers.base import describe
+from sim.scripts.catalogue import script
 from sim.scripts.director import LANE, Director
 from sim.world.nodes import NodeProcess
 from sim.world.record import OK, Op
@@ -48,6 +49,7 @@ def _outlive_a_creation(director: Director, holders: Sequence[NodeProcess]) -> I
     director.release([rival], nodes)
 
 
+@script("map", keeps_state=True, shards=1, max_skew_ms=20)
 def base_held_back(director: Director) -> Iterator[int]:
     """The network or the liars hold back the base of a failed creation, until its rival has acknowledged fields."""
     if _has_no_other_faults(director):
@@ -56,6 +58,7 @@ def base_held_back(director: Director) -> Iterator[int]:
             yield from _succeeds(director, director.start_keyed(director.reader, what))
 
 
+@script("map", keeps_state=True, shards=1, max_skew_ms=20)
 def base_at_absent_nodes(director: Director) -> Iterator[int]:
     """Correct nodes return with the base of a failed creation. They have to take the key of their peers instead."""
     if _has_no_other_faults(director):
@@ -88,6 +91,7 @@ def _read_after_reboots(director: Director) -> Iterator[int]:
     yield from _succeeds(director, director.start_keyed(director.reader, "read"))
 
 
+@script("map", keeps_state=True, shards=1, max_skew_ms=20)
 def late_base_with_liars(director: Director) -> Iterator[int]:
     """Correct nodes return with the base of a failed creation, and the liars claim to hold it too."""
     if _has_no_other_faults(director):
@@ -100,6 +104,7 @@ def late_base_with_liars(director: Director) -> Iterator[int]:
         yield from _read_after_reboots(director)
 
 
+@script("map", keeps_state=True, shards=1, max_skew_ms=20)
 def base_below_a_floor(director: Director) -> Iterator[int]:
     """Some floors pass a failed creation. Then its base reaches the other nodes, and a writer uses it."""
     nodes, writer = director.cluster.nodes, director.writer
@@ -127,6 +132,7 @@ def base_below_a_floor(director: Director) -> Iterator[int]:
     yield from _read_after_reboots(director)
 
 
+@script("map", keeps_state=True, shards=1, max_skew_ms=20)
 def deletion_at_one_node(director: Director) -> Iterator[int]:
     """A deletion reaches one node, late. That node can compare with its peers, but they cannot fetch from it."""
     node, nodes, writer = director.forgetful, director.cluster.nodes, director.writer
@@ -177,11 +183,13 @@ def _revoke_while_behind(director: Director, *, is_exact: bool) -> Iterator[int]
     yield from _succeeds(director, write())
 
 
+@script("map", epochs=True, keeps_state=True, shards=1, max_skew_ms=20)
 def revoked_while_behind(director: Director) -> Iterator[int]:
     """A revocation must not raise a floor over a missed key with fields."""
     yield from _revoke_while_behind(director, is_exact=False)
 
 
+@script("exact", epochs=True, keeps_state=True, shards=1, max_skew_ms=20)
 def revoked_while_behind_exact(director: Director) -> Iterator[int]:
     """A revocation must not raise a floor over a missed exact key."""
     yield from _revoke_while_behind(director, is_exact=True)

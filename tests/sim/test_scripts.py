@@ -15,7 +15,7 @@ from sim.engine.plan import plan_of
 from sim.mutants import MUTANTS, applied
 from sim.results import run
 from sim.scripts import SCRIPTS
-from sim.settings import SCRIPT_NEEDS, BadSetting
+from sim.settings import BadSetting
 from sim.world.clock import World
 from sim.world.network import Network, graph_of
 from sim.world.record import Record
@@ -45,8 +45,8 @@ def test_real_signatures_and_encoded_messages_change_no_run(name: str) -> None:
     assert run(config.but(crypto="real", wire=True), 0).digest == run(config, 0).digest
 
 
-def test_the_settings_know_every_script() -> None:
-    assert list(SCRIPT_NEEDS) == list(SCRIPTS)
+def test_each_script_is_a_scenario_with_a_story() -> None:
+    assert all(scenarios.load(name).drama == name and scenarios.story(name).endswith(".") for name in SCRIPTS)
 
 
 @pytest.mark.thorough

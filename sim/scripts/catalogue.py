@@ -1,0 +1,41 @@
+"""Declares scripts. A declared script is a value of the setting `drama`, a scenario, and a choice for seeds."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Any, Final
+
+from sim.scripts.director import Director
+from sim.settings import SCRIPT_NEEDS, Needs
+
+#: Each `yield` of a script is a wait in microseconds.
+Script = Callable[[Director], Iterator[int]]
+SCRIPTS: Final[dict[str, Script]] = {}
+#: With these settings, little happens beside the script.
+_ALONE: Final = {"faults": 0, "operations": 20, "max_skew_ms": 50, "byzantine_writers": 1, "lies": (), "schemes": ()}
+
+
+def script(
+    key_type: str = "",
+    *,
+    epochs: bool = False,
+    keeps_state: bool = False,
+    quota_bytes: int = 0,
+    repair: bool = True,
+    **settings: Any,
+) -> Callable[[Script], Script]:
+    """Declare the decorated function as a script. The first line of its docstring is its story.
+
+    `Needs` explains the first four arguments. `repair` and `settings` apply only to the script's own scenario.
+    `repair=False` turns off anti-entropy there, which would mend the harm of a mutant before a client sees it.
+    """
+
+    def declare(play: Script) -> Script:
+        name, story = play.__name__, (play.__doc__ or "").partition("\n")[0]
+        assert name not in SCRIPTS, f"two scripts are named {name}"
+        scenario = {**_ALONE, "drama": name, "features": ("repair",) if repair else (), **settings}
+        SCRIPTS[name] = play
+        SCRIPT_NEEDS[name] = Needs(key_type, epochs, keeps_state, quota_bytes, story, scenario)
+        return play
+
+    return declare
