@@ -161,10 +161,11 @@ def reading_denial(node: NodeState, request: m.Request, client: bytes) -> str:
         node.denied(client, READ)
         return rights.missing(client, READ, request.namespace, request.prefix)
     for slot in m.slots_read_by(request):
-        if asker is not None and asker.index in node.configuration.group_of(slot).members:
-            continue  # That node serves the slot too, and may have missed a write.
-        if not may_ask_for(rights, client, slot):
-            namespace, name, _ = slot_parts(slot)
+        if may_ask_for(rights, client, slot):
+            continue
+        namespace, name, _ = slot_parts(slot)  # Raises Malformed, which `group_of` does not.
+        # A node that serves the slot too may have missed a write.
+        if asker is None or asker.index not in node.configuration.group_of(slot).members:
             node.denied(client, READ)
             return rights.missing(client, READ, namespace, name)
     return ""
