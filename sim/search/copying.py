@@ -14,6 +14,7 @@ from typing import Any, Final
 
 import msgspec
 
+from quorumcache.core.client.exact.draft import Creating
 from quorumcache.core.config import Configuration, Group
 from quorumcache.core.messages import Lock, LockAll, Locked, Vote, VoteAll
 from quorumcache.core.model import Entry
@@ -123,6 +124,8 @@ def _describe(thing: Any, parts: list[bytes], seen: dict[int, int]) -> None:
         parts.append(thing)
     elif kind in (int, bool, float, str) or thing is None:
         parts.append(repr(thing).encode() + b",")
+    elif kind is Creating:
+        _describe(thing.change, parts, seen)
     elif isinstance(thing, msgspec.Struct):
         parts.append(kind.__name__.encode())
         # The header is enough to identify a Held or a Promise. Leave out their batch and certificate.

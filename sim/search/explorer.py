@@ -280,6 +280,7 @@ class Explorer:
                 first_id=i * 1000,
                 guess_us=0,
             )
+            core.upgraded = set(self._group.members)
             clients.append(Client(core, writes, 1 if writes else self.bounds.reads))
         clients[0].left += self.bounds.again
         parts = (*nodes, *clients)

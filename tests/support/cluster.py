@@ -74,6 +74,12 @@ def slot(key: str) -> bytes:
     return slot_of(b"test", key.encode())
 
 
+def speak_latest_protocol(core: Coordinator) -> None:
+    """Let `core` write exact keys as a real client does, once its sessions have shown that no node is old."""
+    core.upgraded = {info.index for info in core.configuration.nodes}
+    core.transactions.answers_early = True
+
+
 class Cluster:
     """Nodes, clients and the messages between them.
 
@@ -216,6 +222,7 @@ class Client:
             first_id=number << 32,
             guess_us=0,
         )
+        speak_latest_protocol(self.core)
         self.outcomes: dict[object, Outcome] = {}
         self._tokens = itertools.count()
 

@@ -12,14 +12,6 @@ from tests.support.cluster import Client, Cluster
 from tests.support.exact import lock_slot
 
 
-def upgraded_client(cluster: Cluster) -> Client:
-    """Return a client with the settings that a driver chooses if all nodes speak the latest protocol."""
-    client = cluster.client()
-    client.core.upgraded.update(cluster.nodes)
-    client.core.transactions.answers_early = True
-    return client
-
-
 def begin(client: Client, writes: dict[str, bytes | None], expected: dict[bytes, bytes] | None = None) -> object:
     """Queue a commit, and return its token. The value None deletes its key."""
     token = object()

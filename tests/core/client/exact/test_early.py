@@ -10,7 +10,7 @@ from quorumcache.core.client.outcome import UNAVAILABLE, Decided, Failed
 from quorumcache.core.model import SALT_BYTES
 from tests.support.cluster import Client, Cluster
 from tests.support.exact import exact_configuration, lock_slot, plus
-from tests.support.transactions import outcome_of, play, upgraded_client, value_of
+from tests.support.transactions import outcome_of, play, value_of
 
 
 def increment(client: Client, key: str) -> object:
@@ -25,7 +25,7 @@ def cluster() -> Cluster:
 
 @pytest.mark.parametrize("keys", ["a", "abc"])
 def test_new_keys_take_three_round_trips(cluster: Cluster, keys: str) -> None:
-    client = upgraded_client(cluster)
+    client = cluster.client()
     tokens = [increment(client, key) for key in keys]
     assert play(client, 9) == [m.Read, m.LockAll, m.CommitAll]
     assert all(isinstance(client.outcomes[token], Decided) for token in tokens)
@@ -33,7 +33,7 @@ def test_new_keys_take_three_round_trips(cluster: Cluster, keys: str) -> None:
 
 
 def test_a_wrong_guess_costs_no_round_trip_and_is_not_repeated(cluster: Cluster) -> None:
-    client, other = upgraded_client(cluster), cluster.client("w2")
+    client, other = cluster.client(), cluster.client("w2")
     outcome_of(other, increment(other, "a"))
     for key in "ab":
         increment(client, key)
@@ -45,7 +45,7 @@ def test_a_wrong_guess_costs_no_round_trip_and_is_not_repeated(cluster: Cluster)
 
 
 def test_no_early_vote_goes_to_a_group_that_needs_the_values(cluster: Cluster) -> None:
-    client = upgraded_client(cluster)
+    client = cluster.client()
     client.core.upgraded.remove(3)
     increment(client, "a")
     assert {type(request) for _, request in client.take()} == {m.Read}
@@ -53,7 +53,7 @@ def test_no_early_vote_goes_to_a_group_that_needs_the_values(cluster: Cluster) -
 
 def test_nobody_can_lock_a_header_whose_read_has_failed(cluster: Cluster) -> None:
     """The caller hears that nothing was written, although q nodes have voted, and a thief has their votes."""
-    client = upgraded_client(cluster)
+    client = cluster.client()
     token = increment(client, "a")
     vote = next(request for _, request in client.take() if isinstance(request, m.VoteAll))
     assert not vote.salted
@@ -70,7 +70,7 @@ def test_nobody_can_lock_a_header_whose_read_has_failed(cluster: Cluster) -> Non
 
 
 def test_a_forged_early_vote_does_not_count(cluster: Cluster) -> None:
-    client = upgraded_client(cluster)
+    client = cluster.client()
     token = increment(client, "a")
     cluster.lies[0] = lambda asked, reply: (
         m.BallotsReply(reply.id, reply.clock_us, b"\0", bytes(64)) if isinstance(asked, m.VoteAll) else reply
@@ -84,7 +84,7 @@ def test_a_forged_early_vote_does_not_count(cluster: Cluster) -> None:
 
 def test_an_outdated_guess_is_computed_again(cluster: Cluster) -> None:
     """A gateway drops the command of a client that leaves during the read."""
-    client, left = upgraded_client(cluster), list[bool]()
+    client, left = cluster.client(), list[bool]()
     change = Creating(lambda *entry: None if left else plus()(*entry), lambda: bool(left))
     client.core.exact(lock_slot("a"), change, object())
     client.core.flush(cluster.now_us)

@@ -16,14 +16,14 @@ from quorumcache.core.model import PUT
 from quorumcache.core.node.state import NodeLimits
 from tests.support.cluster import Client, Cluster
 from tests.support.exact import exact_configuration, lock_slot
-from tests.support.transactions import begin, marks_in, outcome_of, play, run, stall, upgraded_client, value_of
+from tests.support.transactions import begin, marks_in, outcome_of, play, run, stall, value_of
 
 A, B, C = map(lock_slot, "abc")
 
 
 @pytest.mark.parametrize(
     ("written", "read", "rounds"),
-    [("", "a", 1), ("", "ab", 2), ("a", "a", 4), ("a", "b", 8), ("ab", "", 13), ("ab", "c", 14)],
+    [("", "a", 1), ("", "ab", 2), ("a", "a", 4), ("a", "b", 8), ("ab", "", 12), ("ab", "c", 13)],
 )
 def test_round_trips_are_those_of_the_protocol(written: str, read: str, rounds: int) -> None:
     cluster = Cluster(configuration=exact_configuration())
@@ -66,7 +66,7 @@ def test_a_closed_client_reports_how_far_it_got(rounds: int, kind: str) -> None:
     cluster = Cluster(configuration=exact_configuration())
     client, token = stall(cluster, {"a": b"1", "b": b"1"}, rounds)
     client.core.abandon(cluster.now_us)
-    outcome = dict(client.core.done)[token]
+    outcome = (client.outcomes | dict(client.core.done))[token]
     assert (outcome.kind if isinstance(outcome, Failed) else type(outcome).__name__.lower()) == kind
 
 
@@ -187,7 +187,7 @@ def rounds_until(client: Client, token: object) -> int:
 )
 def test_an_early_answer_holds_although_the_owner_dies(read: str, pause_us: int, rounds: int) -> None:
     cluster = Cluster(configuration=exact_configuration())
-    client, writer, reader = upgraded_client(cluster), cluster.client("w2"), cluster.client(None)
+    client, writer, reader = cluster.client(), cluster.client("w2"), cluster.client(None)
     token = read_and_begin(client, read)
     cluster.now_us += pause_us
     assert rounds_until(client, token) == rounds
@@ -200,7 +200,7 @@ def test_an_early_answer_holds_although_the_owner_dies(read: str, pause_us: int,
 
 def test_the_owner_reads_its_values_during_the_release() -> None:
     cluster = Cluster(configuration=exact_configuration())
-    client = upgraded_client(cluster)
+    client = cluster.client()
     rounds_until(client, read_and_begin(client))
     client.core.transactions.read_value(A, token := object())
     assert rounds_until(client, token) == 1
@@ -216,7 +216,7 @@ def test_the_owner_reads_its_values_during_the_release() -> None:
 @pytest.mark.parametrize("writes", [1, 40])
 def test_rule_1_an_outdated_entry_gives_a_conflict_that_names_its_key(changed: str, writes: int) -> None:
     cluster = Cluster(configuration=exact_configuration())
-    client, other = upgraded_client(cluster), cluster.client("w2")
+    client, other = cluster.client(), cluster.client("w2")
     token = read_and_begin(client, "abc")
     for _ in range(writes):
         cluster.now_us += 5000
@@ -231,7 +231,7 @@ def test_rule_1_an_outdated_entry_gives_a_conflict_that_names_its_key(changed: s
 def test_rule_4_the_age_of_recent_entries_counts(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("quorumcache.core.client.transaction.commit.OP_TIMES_MAX", 1)
     cluster = Cluster(configuration=exact_configuration())
-    client = upgraded_client(cluster)
+    client = cluster.client()
     token = read_and_begin(client)
     play(client, 1)
     cluster.now_us += 4_000_000

@@ -21,7 +21,7 @@ from tests.support.transactions import begin, marks_in, outcome_of, run, stall, 
 WRITES = {"a": b"2", "b": None, "c": b"2"}
 OLD, NEW = [b"1", b"1", None], list(WRITES.values())
 #: The round trips after which all marks are stored, and after which the decision is locked.
-MARKED, DECIDED = 4, 6
+MARKED, DECIDED = 4, 5
 
 
 @pytest.fixture

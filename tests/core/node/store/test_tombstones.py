@@ -30,9 +30,7 @@ from tests.support.exact import GAP_US, LIFE_US, ask, delete, exact_configuratio
 
 
 def new_client() -> Client:
-    client = Cluster(configuration=exact_configuration()).client()
-    client.core.upgraded.update(range(4))
-    return client
+    return Cluster(configuration=exact_configuration()).client()
 
 
 def change(client: Client, changer: Changer, numbers: Iterable[int]) -> None:
