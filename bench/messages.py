@@ -36,7 +36,8 @@ def measure(nodes: int, f: int, operations: int) -> tuple[float, float]:
     assert not found.violations
     ops = [op for op in found.ops if op.end_us is not None and op.end_us < found.healed_us]
     reads = sum(op.kind == "read" for op in ops)
-    sent = [row[4] for row in found.messages if row[0] < found.healed_us]
+    # Anti-entropy among the nodes belongs to no operation.
+    sent = [row[4] for row in found.messages if row[0] < found.healed_us and max(row[2:4]) >= nodes]
     return sum(k in _READ for k in sent) / reads, sum(k in _WRITE for k in sent) / (len(ops) - reads)
 
 

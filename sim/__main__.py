@@ -279,11 +279,11 @@ def _seeds(options: argparse.Namespace) -> int:
             print(f"{result.seed} {result.digest}")
         if result.checker:
             failed.append(result)
+            if len(failed) <= _SHOWN_MAX:
+                print(f"seed {result.seed}: {result.checker}: {result.text}")
+                print(f"  replay: {_replay(options, result.seed)}", flush=True)
     took_s = time.perf_counter() - began
     print(*verdicts.lines(), f"code {code_of(config)}", sep="\n")
-    for result in failed[:_SHOWN_MAX]:
-        print(f"seed {result.seed}: {result.checker}: {result.text}")
-        print(f"  replay: {_replay(options, result.seed)}")
     if len(failed) > _SHOWN_MAX:
         print(f"... and {len(failed) - _SHOWN_MAX} more: {', '.join(str(r.seed) for r in failed[_SHOWN_MAX:][:100])}")
     print(

@@ -57,7 +57,11 @@ def run_chunk(config: SimConfig, seeds: Sequence[int]) -> list[Result]:
     """Run these seeds one after another in this process."""
     results = []
     for seed in seeds:
-        found = run(config, seed)
+        try:
+            found = run(config, seed)
+        except Exception as crash:
+            crash.add_note(f"This happened in seed {seed}.")
+            raise
         violation = found.violations[0] if found.violations else None
         results.append(
             Result(

@@ -69,7 +69,8 @@ class Engine(Cluster):
 
     def run(self) -> None:
         """Play the whole run."""
-        watched = self.room.watched() if self.plan.entries_max else nullcontext()
+        may_lack_room = self.plan.entries_max or "ballast" in self.features or "disk" in self.features
+        watched = self.room.watched() if may_lack_room else nullcontext()
         with watched, small_limits(self.plan.features, self.world.random("limits")):
             self._run()
 

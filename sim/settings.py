@@ -52,14 +52,14 @@ FEATURES: Final = (
     "revoke",  # a new epoch revokes a writer
     "types",  # some keys have fields: sets, maps, counters, siblings
     "large",  # a key counts as large from its second field on, and is read in ranges of buckets
-    "repair",  # nodes compare their shards with peers and copy what they lack (anti-entropy)
+    "repair",  # anti-entropy. Every run has it, except a script with an empty list of features
     "cold",  # nodes store values on disk, and keep few of them in memory
     "exact",  # some keys are written only by compare-and-set
     "rolling",  # all nodes restart without their data, one after another
     "epochs",  # administrators order new epochs, and nodes and clients move there by themselves
     "primary",  # some keys are in a namespace in mode primary
     "transactions",  # clients change several exact keys in one step. It implies "exact"
-    "outage",  # faults outlast the memory of nodes, and exact keys are rarely written. It implies "exact" and "repair"
+    "outage",  # faults outlast the memory of nodes, and exact keys are rarely written. It implies "exact"
     "forgery",  # Byzantine nodes also forge and damage messages of every type, and Byzantine writers store false marks
     "watch",  # a client watches keys
     "audit",  # clients test single nodes, and judge true and false proofs of misbehaviour
@@ -68,10 +68,17 @@ FEATURES: Final = (
     "rights",  # a client has private namespaces and limits
     "drafts",  # administrators draft changes of every kind, and sign invalid ones
     "increments",  # with "exact": clients add to one number in bursts
-    "evictions",  # with "exact": clients delete keys in batches. Only scenarios and settings turn it on
+    "evictions",  # with "exact": clients delete keys in batches
     "tight",  # pages, batches and tables of the core hold only a few items
     "disk",  # disks refuse writes for a while, or when an epoch begins
-    "copies",  # clients answer reads from copies that nodes confirm. Only scenarios and settings turn it on
+    "copies",  # clients answer reads from copies that nodes confirm
+    "wear",  # one dead field is enough for a checkpoint, and fields of counters retire soon. It implies "types"
+    "within_f",  # a "wipe" is only a crash if f other nodes lie or recover. It implies "wipe"
+    "pieces",  # nodes split requests into pieces, and answer others in between
+    "ballast",  # large values fill small nodes, or a namespace with a quota. Epochs may limit or remove that namespace
+    "lag",  # for a long time, a node gets no entries. Its other messages arrive
+    "turnover",  # each epoch replaces a node, until certificates have few signers left. It implies "epochs"
+    "old_protocol",  # every second client treats some nodes as those of the first release
 )
 #: The features that need nothing but plain keys and the network.
 _MAJORITY_FEATURES: Final = (
@@ -91,6 +98,8 @@ class Needs(NamedTuple):
     keeps_state: bool = False
     #: The quota of the namespace of registers, or 0.
     quota_bytes: int = 0
+    #: Seeds draw the script this many times as often as most others.
+    weight: int = 1
     #: The description and the settings of the scenario that plays only this script.
     story: str = ""
     settings: Mapping[str, Any] = MappingProxyType({})
@@ -117,7 +126,7 @@ class SimConfig:
     byzantine_nodes: int | None = None
     byzantine_writers: int | None = None
     over: bool = False
-    #: Nodes split requests into pieces and answer others in between.
+    #: Every seed has the feature "pieces".
     pieces: bool = False
     keys: int | None = None
     shards: int | None = None
@@ -272,15 +281,19 @@ class SimConfig:
         if self.drama is None:
             return
         _choice("drama", self.drama, ("any", *SCRIPT_NEEDS))
+        if need := self.lack_for_scripts:
+            raise BadSetting(f"drama = {self.drama!r} needs {need}. Change that setting, or leave out the drama")
+
+    @property
+    def lack_for_scripts(self) -> str:
+        """The first need of scripts that these settings do not meet, or an empty string."""
         needs = (
             (self.f >= 1 and self.nodes == 3 * self.f + 1, "f = 1 or more, and exactly 3f+1 nodes (one group)"),
             (self.byzantine_nodes in (None, self.f), "exactly f Byzantine nodes"),
             (self.byzantine_writers != 0, "at least one Byzantine writer"),
             (self.clients >= 2, "at least two clients"),
         )
-        for met, need in needs:
-            if not met:
-                raise BadSetting(f"drama = {self.drama!r} needs {need}. Change that setting, or leave out the drama")
+        return next((need for is_met, need in needs if not is_met), "")
 
     def but(self, **changes: Any) -> SimConfig:
         """Return a copy with these values changed.

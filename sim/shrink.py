@@ -71,6 +71,8 @@ def shrink(
                 groups[number] = tuple(other for other in groups[number] if other != item)
                 fails(msgspec.structs.replace(best.plan, **{name: tuple(groups)}))
     for feature in best.plan.features:
+        if feature == "repair":
+            continue  # Checkers rely on anti-entropy.
         if feature == "types":
             # Dropping "types" would not remove the operations on keys with fields from the plan. But it would double
             # the latency of the feature "far" (sim/engine/layout.py), and these operations could run out of time.

@@ -16,7 +16,7 @@ from sim.world.exact_history import ExactHistory
 from sim.world.exact_losses import ExactLosses
 from sim.world.field_client import named
 from sim.world.nodes import NodeProcess
-from sim.world.record import Access, Op
+from sim.world.record import FAILED, UNKNOWN, Access, Op
 from sim.world.room import Room
 
 Report = Callable[[str, str], None]
@@ -169,6 +169,14 @@ class Checker:
             self.leave_out(BEYOND_F)
         return is_stuck
 
+    def _lacks_checkpoint(self, op: Op) -> bool:
+        """Return whether `op` is left out: it failed for lack of a checkpoint, which more than f faults prevent."""
+        if op.outcome not in (FAILED, UNKNOWN) or op.type in ("", "exact"):
+            return False
+        members = map(self.view.node_at, self.view.configuration.group_of(op.base).members)
+        keys = (node.node.slots.keys.get(op.base) for node in members if not node.is_byzantine)
+        return any(key is not None and key.is_unsure for key in keys) and self.cannot_recover(op.base)
+
     def is_hampered(self, slot: bytes) -> bool:
         """Return whether `slot` is left out, because a node cannot finish joining (`View.hampered`)."""
         view = self.view
@@ -207,7 +215,7 @@ class Checker:
         """Called when a correct node answers a commit whose certificates are valid."""
 
     def served(self, node: NodeProcess, request: m.Request, reply: m.Reply) -> None:
-        """Called when a correct node answers a request, unless it rejects it. Only in runs that change epochs."""
+        """Called when a correct node answers a request, unless it rejects it. Only with epochs or mode `primary`."""
 
     def took(self, node: NodeProcess, request: m.Put, reply: m.PutReply) -> None:
         """Called when any node answers a put in mode `primary`. For a Byzantine node, `reply` is the honest answer."""

@@ -39,8 +39,6 @@ def excuse_for_damage(view: View, slot: bytes) -> str:
     has_lost = view.exact_losses.was_lacked(slot, view.configuration.shard_of(slot), since_us)
     if view.exact_losses.affects(slot, 0 if has_lost else since_us) or liars_count + has_lost > view.configuration.f:
         return "exact keys that more than f faulty nodes have blocked"
-    if "repair" not in view.features:
-        return "blocked exact keys of nodes without anti-entropy"
     if view.room.affects_exact(slot, since_us) or slot in view.exact_history.crowded:
         return "blocked exact keys of nodes without room"
     history = view.exact_history

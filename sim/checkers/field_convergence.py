@@ -50,11 +50,12 @@ class ConvergedKeys(Checker):
             self.there[op.base] = not (op.kind == "delete" and is_base_slot(op.slot))
             # The liveness checker decides whether nodes may be full.
             is_full = "the node is full" in op.detail
-            if op.kind == "touch" and op.outcome != OK and not is_full and not self._is_let_go(op):
+            is_failed_touch = op.kind == "touch" and op.outcome != OK and not is_full
+            if is_failed_touch and not (self._is_let_go(op) or self._lacks_checkpoint(op)):
                 self.fail(f"{describe(op)} did not give the key a new time to live, after the healing")
             return
         last = self.last.get(op.base)
-        if last is None or last.outcome != OK:
+        if last is None or last.outcome != OK or self._lacks_checkpoint(op):
             return
         if last.start_us > op.start_us:  # A large key is read in many steps, and the next write did not wait for them.
             self.leave_out("reads that overlap the last write")

@@ -96,7 +96,7 @@ class Liveness(Checker):
             self.leave_out(excuse)
         elif loss := op.known.get(self.name) or self._partial_loss(op):
             self.leave_out(loss)
-        else:
+        elif not self._lacks_checkpoint(op):
             self.fail(f"{describe(op)} failed although the network had healed")
 
     def _partial_loss(self, op: Op) -> str:
@@ -111,10 +111,6 @@ class Liveness(Checker):
             return ""
         time_us = max(stamp_time(slots.keys[op.base].generation) for slots in holders)
         others = [slots for slots in correct if slots not in holders]
-        if "repair" not in view.features:
-            # Only anti-entropy strands a key, or raises a floor from its generation to its fields (§8, rule 4).
-            latest_us = max(slots.keys[op.base].newest_us for slots in holders)
-            others = [slots for slots in others if not time_us <= slots.floor_of(op.base) < latest_us]
         witnesses = sum(not (slots.shard(op.base).recovering or slots.is_stranded(op.base)) for slots in others)
         needed = 1 if all(slots.has_evicted_since(op.base, time_us) for slots in holders) else view.configuration.f + 1
         return view.excuse_for_loss(op.base, time_us) if witnesses < needed or op.kind == "touch" else ""

@@ -2,11 +2,11 @@
 
 Some node must have been asked to forward each acknowledged write. If that node is correct and did not restart, all
 correct nodes of the group must have the write, or a higher one, after the faults. The write then survives a crash of
-every node that acknowledged it.
+every node that acknowledged it. Anti-entropy would hide a fault here, so each node also has to be sent the write.
 
 The checker skips nodes that lost their memory after the write, because they catch up by other means
 (primary_convergence.py). It skips keys that are deleted or expire, and those of revoked writers. It also skips runs in
-which nodes lack room, or in which values are only on disk and nodes run no anti-entropy.
+which nodes lack room.
 """
 
 from __future__ import annotations
@@ -16,6 +16,10 @@ from quorumcache.core.model import DELETE, KIND_AT, header_expires_at, header_sl
 from sim.checkers.base import Checker, View, describe
 from sim.world.nodes import NodeProcess
 from sim.world.record import OK, Op
+
+
+def _headers_in(request: m.Put | m.Forward) -> list[bytes]:
+    return request.headers if isinstance(request, m.Put) else [x.header for each in request.bundles for x in each.items]
 
 
 class Forwarded(Checker):
@@ -30,7 +34,16 @@ class Forwarded(Checker):
         self._promised: dict[tuple[bytes, bytes], set[tuple[int, int]]] = {}
         #: By (slot, stamp): how often each node had lost its memory at that time.
         self._lost: dict[tuple[bytes, bytes], list[int]] = {}
+        #: By (node, slot): the highest stamp in a put or forward to that node.
+        self._sent: dict[tuple[int, bytes], bytes] = {}
         self._mortal: set[bytes] = set()
+
+    def served(self, node: NodeProcess, request: m.Request, reply: m.Reply) -> None:
+        """Record what a correct node was sent."""
+        if isinstance(request, m.Put | m.Forward):
+            for header in _headers_in(request):
+                place = node.number, header_slot(header)
+                self._sent[place] = max(self._sent.get(place, b""), header_stamp(header))
 
     def took(self, node: NodeProcess, request: m.Put, reply: m.PutReply) -> None:
         """Record that a node accepted writes to forward. The node may be Byzantine."""
@@ -51,13 +64,7 @@ class Forwarded(Checker):
     @property
     def excuse(self) -> str:
         """See `Checker.excuse`."""
-        return "nodes evict, or keep values only on disk" if self._may_skip else super().excuse
-
-    @property
-    def _may_skip(self) -> bool:
-        """Whether any write may be gone from memory before its turn, and no anti-entropy makes up for it."""
-        features = self.view.features
-        return "evict" in features or ("cold" in features and "repair" not in features)
+        return "nodes evict" if "evict" in self.view.features else super().excuse
 
     def _is_left_on_disk(self, slot: bytes, node: NodeProcess, holders: list[NodeProcess]) -> bool:
         """Return whether only anti-entropy may bring the value, and more than f faults stop it between these nodes."""
@@ -66,7 +73,7 @@ class Forwarded(Checker):
 
     def healed(self) -> None:
         """Check that all correct nodes have the forwarded writes, or higher ones."""
-        if self._may_skip:
+        if "evict" in self.view.features:
             return
         nodes = {node.number: node for node in self.view.nodes if not node.is_byzantine}
         skipped = self._mortal.union(filter(self.is_of_revoked_writer, {slot for slot, _ in self._promised}))
@@ -80,4 +87,8 @@ class Forwarded(Checker):
                     if (held is None or held.stamp < stamp) and not self._is_left_on_disk(slot, node, alive):
                         sender = alive[0].number
                         self.fail(f"node {sender} had to forward {slot[-8:]!r}, and node {node.number} lacks it")
+                        return
+                    # Forwarding leaves values that are only on disk to anti-entropy.
+                    if self._sent.get((node.number, slot), b"") < stamp and "cold" not in self.view.features:
+                        self.fail(f"node {alive[0].number} never forwarded {slot[-8:]!r} to node {node.number}")
                         return

@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import random
-from typing import Final
+from typing import Any, Final
 
 from quorumcache.core import messages as m
 from quorumcache.core.config import Configuration, SignedConfiguration, amend
+from quorumcache.core.config.rules import QUOTA_BYTES_MIN
 from quorumcache.core.messages.epochs import signed_of
 from quorumcache.errors import ConfigurationError
 from sim.engine.cluster import Cluster
 from sim.engine.epochs import NOT_YET_US, Epochs
-from sim.engine.layout import ADMIN
+from sim.engine.layout import ADMIN, BALLAST
 from sim.engine.rights import with_other_limits
 from sim.world.nodes import NodeProcess
 
@@ -100,6 +101,10 @@ class Administrators:
         changes = draw.sample(("revoke", "retire", "grace", "replace", "replace", "add", "remove", "writer"), 8)
         if self._cluster.plan.exact and draw.random() < 0.5:
             changes = [change for change in changes if change in _WHERE_NODES_STAY]
+        if "turnover" in self._cluster.features:
+            changes.insert(0, "replace")
+        elif draw.random() < 0.3:
+            changes.insert(0, "add")  # Only then do nodes leave shards and stay in the cluster.
         wanted = draw.choice((1, 1, 2))
         successor, words = last, []
         for change in changes:
@@ -115,7 +120,20 @@ class Administrators:
         fields = {"nodes": successor.nodes, "writers": successor.writers, "grace_us": successor.grace_us}
         if "rights" in self._cluster.features and draw.random() < 0.7:
             fields |= with_other_limits(successor, draw)
+        elif "ballast" in self._cluster.features and ("turnover" not in self._cluster.features or last.epoch > 2):
+            fields |= self._with_less_ballast(draw, last)
         return amend.successor_of(last, **fields), ", ".join(words)
+
+    def _with_less_ballast(self, draw: random.Random, last: Configuration) -> dict[str, Any]:
+        """Return the fields of a successor with a quota for the ballast, or without its namespace."""
+        if (ballast := last.namespace(BALLAST.encode())) is None:
+            return {}
+        can_limit = not ballast.quota_bytes and "evict" not in self._cluster.features  # No quota fits a small node.
+        if not can_limit or draw.random() < 0.2:
+            after = amend.remove_namespace(last, BALLAST)
+        else:
+            after = amend.set_namespace(last, BALLAST, quota_bytes=QUOTA_BYTES_MIN)
+        return {"namespaces": after.namespaces, "rights": after.rights, "removal_epoch": after.removal_epoch}
 
     def _change(self, draw: random.Random, change: str, last: Configuration) -> Configuration | None:
         cluster = self._cluster

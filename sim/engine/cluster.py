@@ -75,6 +75,7 @@ class Cluster:
         self._joins = Joins(self)
         self.exact_losses = ExactLosses()
         self.exact_history = ExactHistory()
+        self._watches_recovery = False
         self.features = judged.features
         self.phase = "faults"
         draw = self.world.random("world")
@@ -121,8 +122,11 @@ class Cluster:
         entries = plan.entries_max + 1 + _KEYED_ENTRIES * bool(plan.types) + _EXACT_ENTRIES * plan.exact
         entries += 2 * plan.primary_keys + _EXACT_ENTRIES * TRANSACTION_KEYS_MAX * ("transactions" in plan.features)
         room = entries * (_ENTRY_BYTES + self.configuration.n * _GRANT_BYTES)
+        if "ballast" in plan.features:
+            room += room // 2  # Until the first restart (loads/ballast.py).
         limits = NodeLimits(
             bytes_max=room if plan.entries_max else 256 << 20,
+            stored_bytes_max=room if plan.entries_max else 0,
             promises_max=plan.promises_max or 100_000,
         )
         half_us = plan.max_skew_us // 2
@@ -146,7 +150,7 @@ class Cluster:
                     clock,
                     limits,
                     self,
-                    changes if byzantine else (*plan.features, *(("pieces",) if config.pieces else ())),
+                    changes if byzantine else plan.features,
                 )
             )
         for i, lies, percent in zip(plan.byzantine, plan.lies, plan.lie_percent, strict=True):
@@ -170,6 +174,7 @@ class Cluster:
                 suite.key(self._names[i]),
                 suite.verify,
                 self,
+                plan.features,
             )
             for i in range(count)
         ]
@@ -225,7 +230,7 @@ class Cluster:
         self._on_ask = overriding("asked")
         self._on_promise = overriding("promised")
         #: Loads may add to these.
-        self.on_serve = overriding("served") if self.epochs is not None else []
+        self.on_serve = overriding("served") if self.epochs is not None or self.primary_slots else []
 
     # --- what processes and checkers see of it ---
 
@@ -349,7 +354,7 @@ class Cluster:
             hook(node, request, reply)
 
     def served(self, node: NodeProcess, request: m.Request, reply: m.Reply) -> None:
-        """Note that a correct node answered a request. Checkers hear of it only if epochs change."""
+        """Note that a correct node answered a request. Checkers hear of it only with epochs or mode primary."""
         for hook in self.on_serve:
             hook(node, request, reply)
 
@@ -401,6 +406,7 @@ class Cluster:
             self.exact_history.note_forfeited(node, [peer for peer in correct if peer is not node])
         for slot in self.exact_history.forfeited:
             self.exact_losses.forfeit(slot, self.now_us)
+        self._watches_recovery = bool(lost)
         if lost:
             self.world.at(self.now_us + self.op_time_us // 50, self._watch_recovery)
 
@@ -408,7 +414,8 @@ class Cluster:
         """Called when a correct node has restarted."""
         self._losses.count_faults()
         self.exact_losses.count(self.nodes, self.chain, self.now_us, is_accepted=False)
-        if self.exact_slots and sum(node.is_byzantine for node in self.nodes) >= self.configuration.f:
+        has_f_liars = sum(node.is_byzantine for node in self.nodes) >= self.configuration.f
+        if self.exact_slots and has_f_liars and not self._watches_recovery:
             self._watch_recovery(None, None)
 
     def stuck(self, node: NodeProcess, problem: Exception) -> None:

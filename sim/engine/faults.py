@@ -5,13 +5,17 @@ from __future__ import annotations
 import random
 from typing import Final
 
+from quorumcache.core import messages as m
 from quorumcache.core.model import stamp_time
 from sim.engine.administrators import Administrators
 from sim.engine.cluster import Cluster
+from sim.world.nodes import NodeProcess
 from sim.world.record import OK, Op
 
 ROLLING_LOOK_US: Final = 50_000
 ROLLING_DOWN_US: Final = 100_000
+#: The messages that bring entries to a node which does not recover.
+_WITH_ENTRIES: Final = (m.Commit, m.CommitAll, m.ReadFullReply, m.OutlineReply)
 Pairs = list[tuple[int, int]]
 
 
@@ -57,12 +61,17 @@ class Faults:
             node = cluster.nodes[target]
             if node.down:
                 return
+            if "within_f" in cluster.features and not self._can_spare(node):
+                kind = "crash"
             if kind == "wipe":
                 node.wipe(choice)
                 detail += f", losing its last {node.torn} writes" if node.torn else ""
             else:
                 node.crash()
             world.at(end_us, self._restart, target, node.restart_count)
+        elif kind == "lag":
+            network.deaf[target] = _WITH_ENTRIES
+            world.at(end_us, self._end_lag, target)
         elif kind == "ambush":
             self._ambushes.append(choice)
             return
@@ -97,6 +106,13 @@ class Faults:
                 return
             detail = self._administrators.order(choice)
         cluster.record.faults.append((world.now_us, kind, target, detail))
+
+    def _can_spare(self, node: NodeProcess) -> bool:
+        """Return whether fewer than f other members lie, or lack their data."""
+        cluster = self._cluster
+        others = [each for info in cluster.configuration.nodes if (each := cluster.node_at(info.index)) is not node]
+        lacking = [each for each in others if each.is_waiting or each.lacks_exact_state or each.node.slots.behind]
+        return sum(each.is_byzantine or each in lacking for each in others) < cluster.configuration.f
 
     def ended(self, op: Op) -> None:
         """If `op` succeeded and an "ambush" fault is waiting, wipe some nodes that may have answered `op`."""
@@ -156,6 +172,9 @@ class Faults:
         node.forget()
         cluster.world.at(cluster.now_us + ROLLING_DOWN_US, self._restart, node.number, node.restart_count)
         cluster.world.at(cluster.now_us + ROLLING_DOWN_US + ROLLING_LOOK_US, self._restart_next, order, turn + 1)
+
+    def _end_lag(self, target: int, _second: object) -> None:
+        self._cluster.network.deaf.pop(target, None)
 
     def _quicken(self, target: int, _second: object) -> None:
         self._cluster.nodes[target].slow_us = 0

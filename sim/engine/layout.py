@@ -9,6 +9,7 @@ import networkx as nx
 
 from quorumcache.core.config import Configuration, NamespaceInfo, NodeInfo, WriterInfo
 from quorumcache.core.config.amend import in_teams
+from quorumcache.core.config.rules import QUOTA_BYTES_MIN
 from sim.engine.plan import Plan
 from sim.engine.rights import with_tenant
 from sim.settings import SCRIPT_NEEDS, Needs, SimConfig
@@ -20,6 +21,8 @@ from sim.world.primary import NAMESPACE
 
 #: The name of the only administrator's key.
 ADMIN = "admin"
+#: The namespace of the feature "ballast".
+BALLAST = "ballast"
 
 
 def configuration_of(config: SimConfig, plan: Plan, suite: Suite, writers: Sequence[str]) -> Configuration:
@@ -30,6 +33,9 @@ def configuration_of(config: SimConfig, plan: Plan, suite: Suite, writers: Seque
     namespaces += [NamespaceInfo(kind, kind) for kind in sorted({*plan.types, *((EXACT,) if plan.exact else ())})]
     if plan.primary_keys:
         namespaces.append(NamespaceInfo(NAMESPACE.decode(), mode="primary", ack=plan.primary_ack))
+    if "ballast" in plan.features:
+        has_quota = {"evict", "epochs"}.isdisjoint(plan.features)
+        namespaces.append(NamespaceInfo(BALLAST, quota_bytes=QUOTA_BYTES_MIN if has_quota else 0))
     zones = ("", "a", "b") if config.nodes > 3 * config.f + 1 else ("",)
     nodes = tuple(
         NodeInfo(i, f"n{i}", suite.key(f"node {i}").public, "", zones[i % len(zones)], 1) for i in range(config.nodes)

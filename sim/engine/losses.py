@@ -78,7 +78,7 @@ class Losses:
         if view.revoked and not self._writers_of(slot).isdisjoint(view.revoked):
             return "keys of a revoked writer"
         if self._was_passed_early(slot, time_us):
-            return "keys that a node without anti-entropy has missed or reaped"
+            return "keys that a node has reaped early in a script, as a full node does"
         return ""
 
     def _writers_of(self, slot: bytes) -> set[bytes]:
@@ -87,7 +87,7 @@ class Losses:
         return {*evil, *(op.writer for op in view.ops if (op.base or op.slot) == slot and op.kind != "read")}
 
     def _was_passed_early(self, slot: bytes, time_us: int) -> bool:
-        """Return whether a node that the run lets reap without catching up has a floor over the key, and lacked it."""
+        """Return whether a node that a script lets reap without catching up has a floor over the key, and lacked it."""
         correct = [node for node in self._view.nodes if not node.is_byzantine]
         times_us = {time_us}
         if time_us == ANY_TIME_US:

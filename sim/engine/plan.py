@@ -18,7 +18,8 @@ from sim.adversary.field_lies import KEY_LIES
 from sim.adversary.lies import DRAWN_LIES
 from sim.adversary.proofs import PROOF_LIES, PROOF_SCHEMES
 from sim.adversary.schemes import SCHEMES
-from sim.settings import FEATURES, SCRIPT_NEEDS, Needs, SimConfig
+from sim.engine.features import DISTURBING, HINDERING, features_of, happens
+from sim.settings import SCRIPT_NEEDS, Needs, SimConfig
 from sim.world.exact_client import steps_of
 
 #: One operation: kind ("read", "write" or "delete"), number of the key, time to live in microseconds (0: none), and
@@ -32,29 +33,6 @@ Step = tuple[int, int, int, tuple[OpPlan, ...]]
 #: microseconds.
 FaultPlan = tuple[int, str, int, int, int]
 
-_CHANCE: Final = {
-    "loss": 0.3,
-    "lateness": 0.3,
-    "duplication": 0.2,
-    "partition": 0.35,
-    "one_way": 0.35,
-    "crash": 0.35,
-    "wipe": 0.45,
-    "slow": 0.3,
-    "clock_step": 0.3,
-    "client_crash": 0.4,
-    "evict": 0.35,
-    "expire": 0.2,
-    "delete": 0.25,
-    "few_promises": 0.15,
-    "burst": 0.25,
-    "shared_writer": 0.25,
-    "contention": 0.35,
-    "lull": 0.3,
-    "far": 0.2,
-    "ambush": 0.25,
-    "revoke": 0.2,
-}
 #: A plan has at most this many operations. A longer run draws further ones when these have been played.
 STRETCH: Final = 20_000
 #: The number of the first key with fields, and of the first key that is written by compare-and-set.
@@ -62,25 +40,14 @@ FIRST_FIELDS_KEY: Final = 1000
 FIRST_EXACT_KEY: Final = 2000
 #: The number of the first key in mode primary.
 FIRST_PRIMARY_KEY: Final = 3000
-_TYPES_CHANCE: Final = 0.5
-_UPKEEP_CHANCE: Final = {"large": 0.25, "repair": 0.3, "cold": 0.3, "rolling": 0.1, "exact": 0.3, "primary": 0.2}
-#: Features that only seeds with "exact" draw.
-_EXACT_CHANCE: Final = {"transactions": 0.4, "outage": 0.2}
-_EPOCHS_CHANCE: Final = 0.25
-#: Features that a third of the seeds draw. They cost time, so the other seeds have none of them.
-_EXTRAS: Final = ("forgery", "watch", "audit", "leases", "sessions", "rights", "drafts", "increments", "tight", "disk")
-_EXTRAS_CHANCE: Final = 1 / 3
-#: These features have keys of their own, for which small nodes have no room.
-_NEEDING_ROOM: Final = ("leases", "rights", "increments")
-#: Features that a seed does not combine with "epochs":
-#: - "revoke" orders an epoch by itself.
-#: - "cold" keeps most values only on disk. Simulated nodes could then not report the values of shards that they left.
-#: - "exact" is combined with "epochs" only if the settings name both.
-_NO_EPOCHS: Final = ("cold", "exact", "revoke")
+#: With default settings, this share of the seeds plays a script. Most of these play it alone: that is quick, and other
+#: faults often keep a script from its goal.
+_SCRIPT_CHANCE: Final = 0.35
+_ALONE_CHANCE: Final = 0.75
+#: The settings that a drawn script does not overrule.
+_BESIDE_SCRIPTS: Final = ("nodes", "f", "crypto", "wire", "mutant", "checkers", "operations_kept", "messages_max")
 #: How many further nodes the epochs of a run can add.
 SPARES: Final = 3
-#: Features that other features bring with them.
-_IMPLIED: Final = {"transactions": ("exact",), "outage": ("exact", "repair")}
 #: With "outage": how many exact keys there are. The length of the run, and of its longest fault, counts in the time for
 #: which nodes remember a deleted key.
 _OUTAGE_KEYS: Final = 16
@@ -89,11 +56,6 @@ _OUTAGE_FAULT_MAX: Final = 4
 _ORDER_US: Final = 500_000
 _TYPES: Final = ("set", "map", "counter", "siblings")
 _FAULTS: Final = ("partition", "one_way", "crash", "wipe", "slow", "clock_step", "client_crash", "ambush")
-_HINDERING: Final = (
-    *("loss", "lateness", "partition", "one_way", "crash", "wipe", "slow", "revoke", "ambush", "rolling", "epochs"),
-    *("sessions", "disk"),
-)
-_DISTURBING: Final = (*_HINDERING, "evict", "expire")
 
 
 class Pace(msgspec.Struct, frozen=True):
@@ -150,14 +112,14 @@ def liars_in(plan: Plan) -> frozenset[int]:
 def calm(plan: Plan) -> bool:
     """Return whether correct nodes always answer within the grace time, and only the adversary destroys data."""
     wide = plan.topology == "regions"
-    quiet = not plan.drama and not any(name in plan.features for name in (*_DISTURBING, "far"))
+    quiet = not plan.drama and not any(name in plan.features for name in DISTURBING)
     return plan.grace_us >= (400_000 if wide else 20_000) and quiet
 
 
 def reachable(plan: Plan) -> bool:
     """Return whether all correct nodes are reachable, answer at once and have room, during the whole run."""
     # If nodes have room for only a few entries, a write may get FULL again and again while the entries are young.
-    hindered = plan.drama or any(name in plan.features for name in (*_HINDERING, "few_promises", "evict"))
+    hindered = plan.drama or any(name in plan.features for name in (*HINDERING, "few_promises", "evict"))
     return plan.topology != "regions" and not hindered
 
 
@@ -172,113 +134,44 @@ def keeps_state(plan: Plan) -> bool:
     return is_kept_by_script and not any(name in plan.features for name in ("wipe", "ambush", "rolling"))
 
 
-def _with_implied(features: tuple[str, ...]) -> tuple[str, ...]:
-    named = {*features, *(implied for name in features for implied in _IMPLIED.get(name, ()))}
-    return tuple(name for name in FEATURES if name in named)
+def _script_of(config: SimConfig, seed: int) -> str:
+    """Return the name of the run's script, or "". A script that is added changes only the seeds that then draw it."""
+    if config.drama == "any" or (_may_draw_script(config) and happens(seed, "script", _SCRIPT_CHANCE)):
+        return max(
+            SCRIPT_NEEDS, key=lambda name: random.Random(f"{seed} {name}").random() ** (1 / SCRIPT_NEEDS[name].weight)
+        )
+    return config.drama or ""
 
 
-def _add_features(features: tuple[str, ...], also: tuple[str, ...]) -> tuple[str, ...]:
-    """Return `features` plus `also`. Leave out features that cannot be combined with `also`."""
-    also = _with_implied(also)
-    gone: dict[str, tuple[str, ...]] = {
-        "primary": ("evict",),
-        "exact": ("revoke", "types"),
-        "revoke": ("exact",),
-        "types": ("exact",),
-    }
-    gone |= {"evict": ("primary",), "epochs": _NO_EPOCHS, "cold": ("epochs",)}
-    gone["exact"] += ("epochs",)
-    gone["revoke"] += ("epochs",)
-    excluded = {name for one in also for name in gone.get(one, ())}.difference(also)
-    return tuple(name for name in FEATURES if (name in features and name not in excluded) or name in also)
-
-
-def _any_script(seed: int) -> str:
-    """Draw a script, each with the same chance. A script that is added changes only the seeds that then draw it."""
-    return max(SCRIPT_NEEDS, key=lambda name: random.Random(f"{seed} {name}").random())
+def _may_draw_script(config: SimConfig) -> bool:
+    """Return whether a script fits the cluster, and would overrule no setting."""
+    return (
+        config == SimConfig(**{name: getattr(config, name) for name in _BESIDE_SCRIPTS}) and not config.lack_for_scripts
+    )
 
 
 def plan_of(config: SimConfig, seed: int) -> Plan:
     """Return the plan that `seed` gives with these settings."""
     draw = random.Random(f"{seed} plan")
-    script = config.drama or ""
-    if script == "any":
-        script = _any_script(seed)
+    script = _script_of(config, seed)
     needs = SCRIPT_NEEDS.get(script, Needs())
-    features: tuple[str, ...]
-    if config.features is not None:
-        features = _with_implied(config.features)
-        if "revoke" in features:
-            features = tuple(name for name in features if name != "exact")  # "revoke" cannot handle exact keys.
-        if "epochs" in features:
-            features = tuple(name for name in features if name == "exact" or name not in _NO_EPOCHS)
-        calm = not any(name in features for name in _DISTURBING)
-    else:
-        calm = draw.random() < 0.2
-        features = tuple(
-            name
-            for name in FEATURES
-            if name in _CHANCE
-            and draw.random() < _CHANCE[name]
-            and not (calm and (name in _DISTURBING or name == "far"))
-        )
-        if random.Random(f"{seed} types or not").random() < _TYPES_CHANCE:
-            features = (*features, "types")
-        # Use separate random numbers, as above.
-        features += tuple(
-            name
-            for name in FEATURES
-            if random.Random(f"{seed} {name} or not").random() < _UPKEEP_CHANCE.get(name, 0.0)
-            and not (calm and name in _DISTURBING)
-        )
-        if not calm and random.Random(f"{seed} epochs or not").random() < _EPOCHS_CHANCE:
-            features += ("epochs",) if not any(name in features for name in _NO_EPOCHS) else ()
-        if "exact" in features and "revoke" not in features and "types" not in features:
-            adding = random.Random(f"{seed} more of exact")
-            more = tuple(name for name, chance in _EXACT_CHANCE.items() if adding.random() < chance)
-            features += tuple(name for name in _with_implied(more) if name not in features)
-        extra = random.Random(f"{seed} extras")
-        if extra.random() < _EXTRAS_CHANCE and config.workload is None and not config.over:
-            features += tuple(
-                name
-                for name in _EXTRAS
-                if extra.random() < 0.5
-                and not (calm and name in _DISTURBING)
-                and not (name == "forgery" and config.lies is not None)
-            )
-        if config.also:
-            features, calm = (
-                _add_features(features, config.also),
-                calm and not any(n in _DISTURBING for n in config.also),
-            )
-        if "evict" in features:
-            # Nodes with room for only a few entries have none for another namespace.
-            features = tuple(name for name in features if name != "primary")
-        if "revoke" in features or "types" in features:
-            # "revoke" cannot handle exact keys, and a plan has either exact keys or keys with fields.
-            features = tuple(name for name in features if name != "exact")
-    if needs.epochs:
-        features = tuple(name for name in FEATURES if name == "epochs" or (name in features and name not in _NO_EPOCHS))
-    elif script:
-        features = tuple(name for name in features if name != "epochs")  # These scripts need the same nodes throughout.
-    if "exact" not in features:
-        features = tuple(name for name in features if name not in _EXACT_CHANCE)
-    if "evict" in features or "few_promises" in features:
-        features = tuple(name for name in features if name not in _NEEDING_ROOM)
-    if config.clients < 3:
-        features = tuple(name for name in features if name != "rights")  # It needs clients with three different keys.
+    if script and config.drama is None and happens(seed, "alone", _ALONE_CHANCE):
+        config = config.but(**{**needs.settings, "features": ("repair",)})
+    features = features_of(config, seed, needs if script else None)
     topology = config.topology or draw.choices(("rack", "zones"), (3, 1))[0]
     wide = topology == "regions"
     op_time_us = 1000 * (config.op_time_ms or (3000 if wide else 500))
     grace_us = 1000 * config.grace_ms if config.grace_ms is not None else (400_000 if wide else 60_000)
     grace_us = min(grace_us, op_time_us)
     keys = config.keys or draw.choice((1, 1, 2, 3, 4))
-    shards = config.shards or draw.choice((1, 1, 2, 4))
+    shards = config.shards or draw.choice((1, 4, 4, 8) if "epochs" in features and not script else (1, 1, 2, 4))
 
     most = config.nodes if config.over else config.f
     wanted = config.byzantine_nodes
     if wanted is None:
         wanted = config.f + 1 if config.over else (config.f if draw.random() < 0.85 else draw.randint(0, config.f))
+        if "within_f" in features:
+            wanted = max(0, wanted - 1)  # This leaves room for a node without its data.
     if script:
         wanted = config.f
     byzantine = tuple(sorted(draw.sample(range(config.nodes), min(wanted, most))))
@@ -296,7 +189,9 @@ def plan_of(config: SimConfig, seed: int) -> Plan:
     first = min(config.operations, STRETCH)
     steps = _steps(draw, config, features, keys, pace, first)
     per_lane = max(1, config.operations // (config.clients * lanes))
-    think_us = draw.choice((5_000, 20_000, 60_000)) * (5 if wide else 1)
+    # Checkpoints and recoveries take seconds, and operations have to go on meanwhile.
+    is_long = "wear" in features or "within_f" in features
+    think_us = draw.choice((20_000, 60_000, 120_000) if is_long else (5_000, 20_000, 60_000)) * (5 if wide else 1)
     kept_us = 3 * op_time_us + 4_000 * config.max_skew_ms
     if "outage" in features:
         think_us = _OUTAGE_SPAN * kept_us // per_lane
@@ -307,9 +202,10 @@ def plan_of(config: SimConfig, seed: int) -> Plan:
         span_us += config.nodes * (3 * op_time_us + 200_000)  # Each node waits 2 op_time before it asks for its data.
     orders, spares = 0, 0
     if "epochs" in features:
-        # Use separate random numbers, as above.
+        # Use separate random numbers, so that the seed's other choices do not depend on these.
         changing = random.Random(f"{seed} epochs")
         orders, spares = 0 if script else changing.choice((1, 1, 2, 3)), SPARES
+        orders = SPARES if "turnover" in features else orders
         span_us += _ORDER_US * orders
         evil = tuple(number for number in range(config.nodes, config.nodes + spares) if changing.random() < 0.3)
         evil = evil if config.byzantine_nodes is None and config.f and not script else ()
@@ -333,7 +229,8 @@ def plan_of(config: SimConfig, seed: int) -> Plan:
     if "exact" in features:
         chosen = random.Random(f"{seed} exact")
         exact = _OUTAGE_KEYS if "outage" in features else chosen.choice((1, 1, 2))
-        steps = steps_of(chosen, steps, exact, FIRST_EXACT_KEY, expires="expire" in features or chosen.random() < 0.5)
+        expires = "expire" in features or chosen.random() < 0.5
+        steps = steps_of(chosen, steps, exact, FIRST_EXACT_KEY, expires=expires, share=0.4 if types else 0.7)
         if config.lies is None:
             lies = tuple((*some, *_some(chosen, tuple(EXACT_LIES))) for some in lies)
         if config.schemes is None:
@@ -444,6 +341,8 @@ def _typed(
     """Return `steps` with most operations moved to keys with fields."""
     ends = draw.choice((0.0, 0.02, 0.08)) if "delete" not in features else 0.1
     members = draw.choice((1, 2, 4))
+    if "wear" in features:
+        ends, members = ends / 5, 2 * members  # A generation and its tombstones have to last until a checkpoint.
     turned: list[Step] = []
     for client, lane, wait, ops in steps:
         typed_ops: list[OpPlan] = []
@@ -517,6 +416,10 @@ def _faults(
     if "rolling" in features:
         rolled = random.Random(f"{draw.random()} rolling")
         faults.append((rolled.randrange(span_us // 2), "rolling", 0, 0, rolled.getrandbits(30)))
+    if "lag" in features and config.faults:
+        at_us, length_us = draw.randrange(span_us // 3), draw.choice((span_us // 2, span_us))
+        length_us = 3 * span_us if "turnover" in features else length_us  # The missed entries become orphans.
+        faults.append((at_us, "lag", draw.randrange(config.nodes), length_us, draw.getrandbits(30)))
     if "revoke" in features:
         faults.append((draw.randrange(span_us // 4, span_us), "revoke", 0, 0, draw.getrandbits(30)))
     return tuple(sorted(faults))

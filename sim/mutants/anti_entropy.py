@@ -63,7 +63,7 @@ def _storing(patches: Patches, rule: Any) -> None:
 @add(
     "8: a node takes nothing at or below its floor from a peer",
     fast=True,
-    features_add=("repair", "delete", "lull"),
+    features_add=("evict", "ballast", "delete", "lull"),
     **_LIARS,
 )
 def _repair_ignores_floor(patches: Patches) -> None:

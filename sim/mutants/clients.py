@@ -49,7 +49,12 @@ def _read_value_unchecked(patches: Patches) -> None:
     patches.set(read, "is_value_of", lambda digest, header, salted: len(header) > 95)
 
 
-@add("4: a read joins another one only if that has not been sent to any node", fast=True)
+@add(
+    "4: a read joins another one only if that has not been sent to any node",
+    fast=True,
+    features=("burst", "lateness", "far"),
+    keys=1,
+)
 def _join_sent_read(patches: Patches) -> None:
     def make(original: Any) -> Any:
         def mutant(self: Coordinator, slot: bytes, token: Any, *, full: bool = False) -> None:
@@ -159,7 +164,7 @@ def _no_salt(patches: Patches) -> None:
     patches.wrap(Coordinator, "__init__", make)
 
 
-@add("2: each client object draws a nonce of its own", features_add=("shared_writer",))
+@add("2: each client object draws a nonce of its own", features=("shared_writer", "burst"), keys=1, clients=2)
 def _same_nonce(patches: Patches) -> None:
     def make(init: Any) -> Any:
         def mutant(self: Coordinator, *arguments: Any, **rest: Any) -> None:
@@ -203,6 +208,7 @@ def _believe_claims(patches: Patches) -> None:
     "4, write 2: a client uses the (f+1)-th highest floor that nodes claim, not the highest",
     byzantine_nodes=1,
     lies=("refuse",),
+    features=("contention", "burst"),
 )
 def _believe_highest_floor(patches: Patches) -> None:
     patches.set(refusal, "nth_highest", lambda values, n: max(values, default=None))

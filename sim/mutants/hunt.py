@@ -7,13 +7,16 @@ import time
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ProcessPoolExecutor
 from dataclasses import replace
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from sim import scenarios
-from sim.engine.plan import plan_of
+from sim.engine.features import features_of, with_needed
 from sim.mutants import MUTANTS, applied
 from sim.results import run
 from sim.settings import FEATURES, SimConfig
+
+#: These features take operations and time away from an aim that does not name them.
+_DISTRACTING: Final = frozenset(("types", "exact", "primary", "transactions", "outage", "epochs"))
 
 
 class Hunted(NamedTuple):
@@ -38,28 +41,31 @@ def aimed(config: SimConfig, aim: dict[str, Any], seed: int) -> SimConfig:
     if scenario:
         config = scenarios.load(scenario, config)
     wanted = changes.pop("features_add", ())
-    unwanted = changes.pop("features_drop", ())
+    unwanted = set(changes.pop("features_drop", ()))
     if wanted or unwanted:
-        drawn = plan_of(config.but(**changes), seed).features
+        unwanted |= _DISTRACTING - with_needed(wanted)
+        drawn = features_of(config.but(**changes), seed, None)
         # Keep a random half of the drawn features. Any of them may hide this bug, or be needed to expose it.
         draw = random.Random(f"{seed} aim")
         changes["features"] = tuple(
             name
             for name in FEATURES
-            if name in wanted or (name in drawn and name not in unwanted and draw.random() < 0.5)
+            if name in wanted or (name in drawn and unwanted.isdisjoint(with_needed([name])) and draw.random() < 0.5)
         )
     return replace(config, **changes)
 
 
-def hunt_one(name: str, count: int, *, mutated: bool = True, first: int = 0) -> Hunted:
+def hunt_one(name: str, count: int, *, mutated: bool = True, first: int = 0, only_aimed: bool = False) -> Hunted:
     """Run the seed `first` and then the other seeds below `count`, until one fails only with the mutant.
 
-    If the mutant has an aim, odd seeds use it. With `mutated=False`, run the same seeds without the bug.
+    If the mutant has an aim, odd seeds use it, and `only_aimed` skips the others after `first`.
+    With `mutated=False`, run the same seeds without the bug.
     """
     began = time.perf_counter()
     mutant = MUTANTS[name]
     base = SimConfig()
-    for seed in dict.fromkeys((first, *range(count))):
+    seeds = range(1, count, 2) if only_aimed and mutant.aim else range(count)
+    for seed in dict.fromkeys((first, *seeds)):
         is_aimed = bool(mutant.aim) and seed % 2 == 1
         config = aimed(base, dict(mutant.aim), seed) if is_aimed else base
         with applied(name if mutated else None):

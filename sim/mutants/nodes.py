@@ -169,7 +169,8 @@ def _grant_twice(patches: Patches) -> None:
 
 @add(
     "3, prepare rule 5: a node grants nothing at or below the floor",
-    features_add=("evict",),
+    features_add=("evict", "ballast"),
+    byzantine_writers=2,
     schemes=("backdate", "plain"),
 )
 def _grant_below_floor(patches: Patches) -> None:
@@ -248,7 +249,7 @@ def _commit_below_floor(patches: Patches) -> None:
 
 @add(
     "3: a node that answers EVICTED drops its promises up to the stamp",
-    features_add=("evict", "loss"),
+    features_add=("evict", "ballast", "loss"),
     keys=4,
     shards=1,
     schemes=("lurk", "hoard", "flood", "subset"),
@@ -261,7 +262,7 @@ def _evicted_keeps_promises(patches: Patches) -> None:
 
 @add(
     "4, write 4: EVICTED confirms a write",
-    features=("delete", "expire", "far", "contention"),
+    features=("evict", "ballast", "far", "contention"),
     keys=4,
     shards=1,
     byzantine_nodes=1,
@@ -364,7 +365,7 @@ def _bitmaps_ignored(patches: Patches) -> None:
     patches.wrap(Verifier, "check_certificate", make)
 
 
-@add("3: a committed value has the hash that its header names", fast=True)
+@add("3: a committed value has the hash that its header names", fast=True, features=(), byzantine_writers=2)
 def _value_unchecked(patches: Patches) -> None:
     patches.set(commit, "check_value", lambda header, salted: None)
     patches.set(commit, "check_value_of", lambda header, salted: None)

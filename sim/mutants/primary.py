@@ -100,7 +100,6 @@ def _never_forwards(patches: Patches) -> None:
 @add(
     "10, forward: a node forwards again to peers that did not answer",
     features_add=("primary", "loss"),
-    features_drop=("repair",),
 )
 def _forwards_once(patches: Patches) -> None:
     def make(send: Any) -> Any:

@@ -8,7 +8,7 @@ from quorumcache.core import messages as m
 from quorumcache.core.model import slot_of, slot_parts
 from quorumcache.core.node.upkeep.exact_recovery import ExactRecovery
 from sim.checkers.base import describe
-from sim.scripts.catalogue import script
+from sim.scripts.catalogue import Script, script
 from sim.scripts.director import LANE, Director
 from sim.scripts.exact import decide, pass_over_key, proposed, reboot
 from sim.scripts.losses import ROUNDS_US
@@ -23,7 +23,7 @@ def half_written(director: Director) -> Iterator[int]:
         return
     for liar in director.liars:
         liar.role, liar.lies, liar.percent = None, (), 0
-    cases = (
+    cases: tuple[Script, ...] = (
         _stored_by_absent_nodes,
         _missed_by_busy_nodes,
         _half_deleted,
@@ -41,11 +41,19 @@ def half_written(director: Director) -> Iterator[int]:
     yield from _must_write(director)
 
 
+@script("exact", keeps_state=True, weight=5, shards=1)
+def missed_beside_lock(director: Director) -> Iterator[int]:
+    """Some nodes miss an exact entry, and their floors pass it. Their peers have locked a successor."""
+    for liar in director.liars:
+        liar.role, liar.lies, liar.percent = None, (), 0
+    yield from _missed_beside_lock(director, always_locks=True)
+
+
 def _must_write(director: Director) -> Iterator[int]:
     cluster = director.cluster
     write = director.start_exact(director.reader, "set")
     yield from director.ended(write)
-    if cluster.features == ("repair",) and not cluster.plan.faults and write.outcome != OK:
+    if director.is_alone and write.outcome != OK:
         cluster.fail("liveness", f"{describe(write)} failed because an earlier write has blocked the key")
 
 
@@ -82,7 +90,7 @@ def _half_deleted(director: Director) -> Iterator[int]:
     reboot(director.keepers)
 
 
-def _missed_beside_lock(director: Director) -> Iterator[int]:
+def _missed_beside_lock(director: Director, *, always_locks: bool = False) -> Iterator[int]:
     """Some nodes miss the write, and their floors pass it. The keepers may lock a successor, which nobody finishes."""
     yield from _miss_write(director)
     if (held := director.keepers[0].node.slots.current.get(director.exact_slot)) is None:
@@ -90,7 +98,7 @@ def _missed_beside_lock(director: Director) -> Iterator[int]:
     pass_over_key(director)
     for liar in director.liars:
         liar.lies_to_peers = False  # The repair needs q peers.
-    if director.cluster.seed % 4 > 1:
+    if always_locks or director.cluster.seed % 4 > 1:
         proposal, ballot = proposed(director, held.header)
         yield director.between(4_000, 10_000)
         proposal.lock(ballot, [node.index for node in director.keepers])

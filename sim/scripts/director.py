@@ -95,6 +95,11 @@ class Director:
             liar.role = None
         self.forgetful.restart(wipe=self.forgetful.wiped)
 
+    @property
+    def is_alone(self) -> bool:
+        """Whether the run has no faults beside those of the script."""
+        return set(self.cluster.features) <= {"epochs", "repair"} and not self.cluster.plan.faults
+
     def between(self, low_us: int, high_us: int) -> int:
         """Return a random time between these two, in microseconds."""
         return self.draw.randint(low_us, max(low_us, high_us))
@@ -140,7 +145,7 @@ class Director:
     def found(self, read: Op) -> Iterator[int]:
         """Wait for an operation that has to find its key in a run without other faults. Checkers allow more."""
         yield from self.ended(read)
-        if self.cluster.config.features in ((), ("repair",)) and read.outcome != OK:
+        if self.is_alone and read.outcome != OK:
             self.cluster.fail("liveness", f"{describe(read)} had to find its key")
 
     def write_first_entry(self) -> Iterator[int]:

@@ -228,5 +228,5 @@ def revoked_tombstone(director: Director) -> Iterator[int]:
     yield director.between(4_000, 10_000)
     director.release([reader], director.keepers)
     yield director.op_time_us
-    if cluster.config.features == () and not any(isinstance(each, Found) for each in outcomes):
+    if director.is_alone and not any(isinstance(each, Found) for each in outcomes):
         cluster.fail("revocation", "a revoked writer's deletion hid a key that all correct nodes have")

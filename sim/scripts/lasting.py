@@ -147,7 +147,7 @@ def recovered_late(director: Director) -> Iterator[int]:
     yield from director.found(director.start_keyed(director.reader, "read"))
 
 
-@script("map", keeps_state=True, shards=1, max_skew_ms=20)
+@script("map", keeps_state=True, shards=1, max_skew_ms=20, weight=5)
 def missed_below_the_floor(director: Director) -> Iterator[int]:
     """A node misses a key, and reaps another one early. It has to take the key from its peers, which all show it."""
     node = director.forgetful

@@ -79,7 +79,7 @@ def _write_again(director: Director) -> Iterator[int]:
     yield from director.ended(director.start_exact(director.reader, "read"))  # The client learns the epoch.
     write = director.start_exact(director.reader, "set")
     yield from director.ended(write)
-    if set(director.cluster.features) <= {"epochs", "repair"} and write.outcome != OK:
+    if director.is_alone and write.outcome != OK:
         director.cluster.fail("liveness", f"{describe(write)} failed although the loss was accepted")
 
 

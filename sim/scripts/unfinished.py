@@ -15,7 +15,7 @@ from sim.world.record import OK, Op
 
 
 def _has_no_other_faults(director: Director) -> bool:
-    return set(director.cluster.features) - {"epochs"} == {"repair"} and not director.cluster.plan.faults
+    return director.is_alone and "repair" in director.cluster.features
 
 
 def _succeeds(director: Director, op: Op) -> Iterator[int]:
@@ -58,7 +58,7 @@ def base_held_back(director: Director) -> Iterator[int]:
             yield from _succeeds(director, director.start_keyed(director.reader, what))
 
 
-@script("map", keeps_state=True, shards=1, max_skew_ms=20)
+@script("map", keeps_state=True, shards=1, max_skew_ms=20, weight=5)
 def base_at_absent_nodes(director: Director) -> Iterator[int]:
     """Correct nodes return with the base of a failed creation. They have to take the key of their peers instead."""
     if _has_no_other_faults(director):

@@ -27,6 +27,7 @@ _DECIDING: Final = {
         "files/disk.py",
         "files/text_file.py",
         "storage/progress.py",
+        "storage/shard_rows.py",
         "version.py",
         "testing/behaviours.py",
         "testing/calls.py",

@@ -51,6 +51,7 @@ class ClientProcess:
         key: Key | None,
         verify: VerifyFunction,
         observer: Observer,
+        features: tuple[str, ...] = (),
     ) -> None:
         self.number = number
         self.address = address
@@ -66,6 +67,7 @@ class ClientProcess:
         self.verify = verify
         self.observer = observer
         self._random: random.Random = world.random(f"client {number}")
+        self._features = features
         self._wake_at_us = 0
         self._flush_due = False
         self._life = 0
@@ -112,20 +114,20 @@ class ClientProcess:
         self.exact = ExactClient(self.core) if self.configuration.exact_prefixes else None
         if self.core.types:
             writer = self.key.public if self.key is not None else b""
-            self.keyed = KeyedClient(self.core, self.world.random(f"keyed {self.number} {self._life}"), writer)
+            draw = self.world.random(f"keyed {self.number} {self._life}")
+            self.keyed = KeyedClient(self.core, draw, writer, has_short_leases="wear" in self._features)
 
     def _choose_protocol(self) -> None:
-        """Let every second client speak the latest protocol. The others treat all nodes as old ones.
-
-        For copies, every third client treats one node as an old one, and all others as new ones.
-        """
-        self.core.confirming = {info.index for info in self.configuration.nodes[self.number % 3 == 2 :]}
-        if self.number % 2:
-            self.core.upgraded = {info.index for info in self.configuration.nodes}
-            self.core.transactions.answers_early = True
-            if self._has_sessions:
-                self.core.telling_silence = set(self.core.upgraded)
-                self.core.maybe_silent = set(self.core.upgraded)
+        """Speak the latest protocol. With "old_protocol", every second client treats one node or all as old ones."""
+        core, nodes = self.core, self.configuration.nodes
+        is_old = "old_protocol" in self._features and self.number % 2 == 0
+        if is_old:
+            nodes = nodes[1:] if self.number % 4 else ()
+        latest = {info.index for info in nodes}
+        core.upgraded, core.confirming = set(latest), set(latest)
+        core.transactions.answers_early = not is_old
+        if self._has_sessions and not is_old:
+            core.telling_silence, core.maybe_silent = set(latest), set(latest)
 
     def use_sessions(self) -> None:
         """From now on, ask nodes whether they are silent, and take back requests for nodes that cannot be reached."""

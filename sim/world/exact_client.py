@@ -78,8 +78,9 @@ def steps_of(
     first: int,
     *,
     expires: bool,
+    share: float = 0.7,
 ) -> tuple[tuple[int, int, int, tuple[tuple[str, int, int, bool], ...]], ...]:
-    """Return a plan's `steps` with about 70% of the operations replaced by operations on exact keys.
+    """Return a plan's `steps` with this `share` of the operations replaced by operations on exact keys.
 
     A step is (client, lane, wait, operations). There are `count` exact keys, numbered from `first`.
     """
@@ -87,10 +88,14 @@ def steps_of(
     for client, lane, wait, ops in steps:
         exact_ops = []
         for op in ops:
-            if draw.random() < 0.3:
+            if draw.random() < 1 - share:
                 exact_ops.append(op)
                 continue
-            word = "read" if op[0] == "read" else draw.choice(("add", "add", "set", "set", "swap", "swap", "drop"))
+            word = (
+                "read"
+                if op[0].startswith(("read", "get"))
+                else draw.choice(("add", "add", "set", "set", "swap", "swap", "drop"))
+            )
             ttl_us = draw.choice((20_000, 100_000, 400_000, 2_000_000)) if expires and draw.random() < 0.5 else 0
             exact_ops.append((word, first + draw.randrange(count), ttl_us, False))
         turned.append((client, lane, wait, tuple(exact_ops)))

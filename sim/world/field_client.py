@@ -37,7 +37,10 @@ CONTEXT: Final = "context"
 class KeyedClient:
     """Starts and ends the operations of one client object on keys with fields."""
 
-    def __init__(self, core: Coordinator, draw: random.Random, writer: bytes) -> None:
+    def __init__(
+        self, core: Coordinator, draw: random.Random, writer: bytes, *, has_short_leases: bool = False
+    ) -> None:
+        self._has_short_leases = has_short_leases
         self._core = core
         self._draw = draw
         self._writer = writer
@@ -72,7 +75,8 @@ class KeyedClient:
             margin_us = configuration.op_time_us + 4 * configuration.max_skew_us
             if tally is None or (lease_end_us(tally.field) or 0) < now_us + margin_us:
                 name = self._writer + self._draw.randbytes(8) if tally is None else tally.field[:COUNTER_FIELD_BYTES]
-                tally = self._tallies[base] = CounterTotals(name + (now_us + 4 * margin_us).to_bytes(8))
+                used_us = margin_us // 3 if self._has_short_leases else 3 * margin_us
+                tally = self._tallies[base] = CounterTotals(name + (now_us + used_us + margin_us).to_bytes(8))
             return "write", field_slot(base, tally.field), b"", n
         if word in ("resolve", "blind"):
             return "write", field_slot(base, self._writer + self._draw.randbytes(8)), b"%d by %d" % (number, client), 0

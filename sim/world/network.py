@@ -102,6 +102,8 @@ class Network:
         self._busy_until_us: dict[tuple[int, int], int] = {}
         self._cut: dict[tuple[int, int], int] = {}
         self._held: dict[tuple[int, int], tuple[tuple[type, ...], list[tuple[int, Any]]]] = {}
+        #: By process: the kinds of messages that get lost on their way to it.
+        self.deaf: dict[int, tuple[type, ...]] = {}
         self._paused: set[int] = set()
         #: By edge: the messages from and to paused processes.
         self._waiting: dict[tuple[int, int], list[m.Request | m.Reply]] = {}
@@ -172,6 +174,7 @@ class Network:
     def calm(self) -> None:
         """End all faults of the network, and release all held messages."""
         self._cut.clear()
+        self.deaf.clear()
         self.release(list(self._held))
         self._links = {
             pair: (latency, jitter, 0.0, 0.0, 0.0, 0, band)
@@ -186,7 +189,7 @@ class Network:
         # A Byzantine node can make others ask about epochs. Separate random numbers keep these questions from changing
         # the rest of the run.
         draw = self._random_apart if type(message) in _EPOCH_MESSAGES else self._random
-        is_lost = bool(self._cut) and pair in self._cut
+        is_lost = pair in self._cut or (target in self.deaf and isinstance(message, self.deaf[target]))
         if self._paused and not is_lost and not self._paused.isdisjoint(pair):
             is_lost = len(self._waiting.setdefault(pair, [])) == _HELD_MAX
             if not is_lost:

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Collection, Iterator
+from contextlib import contextmanager, nullcontext
 from unittest.mock import patch
 
 from quorumcache.core.node.reports import time_at
@@ -11,6 +11,8 @@ from quorumcache.core.node.store.instances import Instances
 from quorumcache.core.node.store.slots import Slots
 from sim.world.clock import World
 from sim.world.nodes import NodeProcess
+
+_MakeRoom = Callable[[Slots, bytes, int, int], bool]
 
 
 class Room:
@@ -43,15 +45,20 @@ class Room:
     @contextmanager
     def watched(self) -> Iterator[None]:
         """Watch the core until the block ends. No message shows these events."""
-        make_room, give_up, has_caught_up = Slots.make_room, Slots.give_up, Instances.has_caught_up
+        give_up, has_caught_up = Slots.give_up, Instances.has_caught_up
 
-        def making_room(slots: Slots, slot: bytes, cost: int, now_us: int) -> bool:
-            if all(each is not slots for each in self._of_liars()):
-                with self._noting_drops(slots):
+        def watching(make_room: _MakeRoom) -> _MakeRoom:
+            def making_room(slots: Slots, slot: bytes, cost: int, now_us: int) -> bool:
+                if slots.frozen or any(each is slots for each in self._of_liars()):
+                    return make_room(slots, slot, cost, now_us)
+                # A full quota must not harm other namespaces, so it excuses nothing in the rest of the shard.
+                has_quota = 0 < slots.memory.pool_of(slot).bytes_max < slots.memory.bytes_max
+                with nullcontext() if has_quota else self.noting_drops(slots):
                     if not (has_room := make_room(slots, slot, cost, now_us)):
                         self._refuse(slots, slot)
                 return has_room
-            return make_room(slots, slot, cost, now_us)
+
+            return making_room
 
         def giving_up(slots: Slots, slot: bytes) -> None:
             time_us = time_at(slots, slot)
@@ -66,13 +73,17 @@ class Room:
             return result
 
         with (
-            patch.multiple(Slots, make_room=making_room, give_up=giving_up),
+            patch.multiple(
+                Slots, make_room=watching(Slots.make_room), make_stored_room=watching(Slots.make_stored_room)
+            ),
+            patch.object(Slots, "give_up", giving_up),
             patch.object(Instances, "has_caught_up", catching_up),
         ):
             yield
 
     @contextmanager
-    def _noting_drops(self, slots: Slots) -> Iterator[None]:
+    def noting_drops(self, slots: Slots) -> Iterator[None]:
+        """Blame a lack of room for the keys that `slots` drops within the block."""
         before = [(shard, len(shard.slots), shard.recovering) for shard in slots.shards]
         yield
         for shard, count, was_recovering in before:

@@ -1,7 +1,8 @@
 """Lowers limits of the core during a run, so that small runs reach the code for large ones.
 
 With the feature "large", a key counts as large from its second field on. It is read in ranges of buckets, and only
-ranges that differ are compared. With the feature "tight", some pages, batches and tables hold only a few items.
+ranges that differ are compared. With the feature "tight", some pages, batches and tables hold only a few items. With
+"wear", one dead field is enough for a checkpoint. FoundationDB calls this technique BUGGIFY.
 """
 
 from __future__ import annotations
@@ -12,16 +13,17 @@ from contextlib import contextmanager
 from typing import Final
 
 from quorumcache.core import messages
-from quorumcache.core.client import watch
+from quorumcache.core.client import read, watch
 from quorumcache.core.client.context import Context
 from quorumcache.core.client.exact import last_entries, queue
 from quorumcache.core.client.fields import full_read as full_read_fields
 from quorumcache.core.client.fields import generations, range_read
 from quorumcache.core.client.transaction import steps, streaks
-from quorumcache.core.node import fields, forwarding, held_watches, lifecycle, listing, reports
-from quorumcache.core.node.store import eviction, feed
-from quorumcache.core.node.upkeep import exact_recovery, recovery
+from quorumcache.core.node import fields, forwarding, held_watches, lifecycle, listing, node, reports
+from quorumcache.core.node.store import eviction, feed, slots, tombstones
+from quorumcache.core.node.upkeep import compaction, exact_recovery, recovery, shard_reports
 from quorumcache.core.types import digests
+from quorumcache.core.types.base import FieldType
 
 SMALL_FLAT_MAX = 1
 #: A range is split into this many parts. The simulator's keys have few fields, so most ranges are empty and halves are
@@ -69,6 +71,16 @@ _TIGHT: Final[tuple[_Limit, ...]] = (
     (eviction, "_STALE_SLACK", 0),
     (exact_recovery, "UNCLEAR_MAX", 0),
     (feed, "CHANGED_SLOTS_MAX", 1),
+    (node, "TICK_WORK_MAX", 2),
+    (slots, "_REAP_SLACK", 1),
+    (slots, "_ROOM_KEYS", 1),
+    (tombstones, "_BURIED_MIN", 2),
+    (compaction, "_WAKE_WORK_MAX", 1),
+    (recovery, "ENTRIES_AT_ONCE", 2),
+    (shard_reports, "STEP_ENTRIES", 1),
+    (exact_recovery, "EXACT_SHARDS_AT_ONCE_MAX", 1),
+    (read, "SPLIT_MIN", 2),
+    (queue, "ROW_MAX", 2),
 )
 
 
@@ -77,6 +89,8 @@ def small_limits(features: Collection[str], draw: random.Random) -> Iterator[Non
     """Lower the limits that `features` ask for, until the block ends."""
     limits = [*(_LARGE_KEYS if "large" in features else ())]
     limits += [limit for limit in _TIGHT if "tight" in features and draw.random() < 0.5]
+    if "wear" in features:
+        limits.append((FieldType, "waste_min", 1))
     if "far" in features and "types" in features:
         # Each sibling would take a round trip, and the distant client has time for only ten.
         limits = [limit for limit in limits if limit is not _SMALL_REPLIES]

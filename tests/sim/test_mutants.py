@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import tomllib
-from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
@@ -13,8 +11,9 @@ import sim
 from sim.mutants import MUTANTS, applied, hunt
 from sim.mutants.hunt import hunt_one
 from sim.settings import SimConfig
+from tests.sim.likely_seeds import LISTINGS
 
-LIKELY_SEEDS = tomllib.loads(Path(__file__).with_name("likely_seeds.toml").read_text())
+LIKELY_SEEDS = LISTINGS["protocol"].read()
 
 
 def test_seeds_that_fail_without_the_mutant_catch_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -35,12 +34,10 @@ def test_seeds_that_fail_without_the_mutant_catch_nothing(monkeypatch: pytest.Mo
 
 @pytest.mark.thorough
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize(
-    "name", [name for name, each in MUTANTS.items() if each.aim.get("scenario") in (None, "half_written")]
-)
+@pytest.mark.parametrize("name", LIKELY_SEEDS)
 def test_a_seed_catches_each_mutant(name: str) -> None:
     """Mutants of other scripts are left out, because tests/sim/test_scripts.py covers them."""
-    assert hunt_one(name, 400, first=LIKELY_SEEDS.get(name, 1)).checker
+    assert LISTINGS["protocol"].find(name, LIKELY_SEEDS[name]) is not None
 
 
 def test_mutants_leave_no_trace() -> None:

@@ -118,10 +118,8 @@ def test_every_scenario_loads_and_runs(name: str) -> None:
 def test_features_come_on_top_of_those_that_a_seed_draws() -> None:
     """`also` adds a feature, and only removes those that it cannot be combined with."""
     for seed in range(20):
-        drawn, with_exact = (
-            set(plan_of(config, seed).features) for config in (SimConfig(), SimConfig(also=("exact",)))
-        )
-        assert with_exact == drawn - {"revoke", "types", "epochs"} | {"exact"}
+        drawn, more = (set(plan_of(SimConfig(operations=9, also=also), seed).features) for also in ((), ("cold",)))
+        assert more - {"revoke"} == drawn - {"epochs", "turnover", "revoke"} | {"cold"}
         assert "types" in plan_of(SimConfig(also=("types",)), seed).features
 
 

@@ -41,9 +41,7 @@ def run_simulated(seed: int) -> Outcome:
     """Run a seed. Of three seeds, one has default settings, one a scenario, and one the whole product."""
     turn, part = divmod(seed, 3)
     scenario = _scenario_at(turn) if part == 1 else ""
-    # Real nodes always run anti-entropy, and checkers excuse more without it. Scripts can rely on its absence.
-    repairs = turn % 4 != 0
-    outcome = run_product(turn) if part == 2 else run_core(seed, scenario, repairs=repairs)
+    outcome = run_product(turn) if part == 2 else run_core(seed, scenario)
     outcome.lines_run = lines.newly_run()
     return outcome
 
@@ -59,13 +57,10 @@ def _scenarios_with_script(has_script: bool) -> list[str]:
     return [name for name in scenarios.names() if (scenarios.load(name).drama not in (None, "any")) == has_script]
 
 
-def run_core(seed: int, scenario: str = "", *, repairs: bool = False) -> Outcome:
-    """Run a seed of the core's simulator. `repairs` adds the feature "repair" if the seed draws the features."""
+def run_core(seed: int, scenario: str = "") -> Outcome:
+    """Run a seed of the core's simulator."""
     replay = f"python -m sim run --seed {seed}{scenario and f' --scenario {scenario}'}"
     config = scenarios.load(scenario) if scenario else SimConfig()
-    if repairs and config.features is None and not config.drama and "repair" not in config.also:
-        config = config.but(also=(*config.also, "repair"))
-        replay += f" --also {','.join(config.also)}"
     with _guarded(Outcome("scenarios" if scenario else "default seeds", replay)) as outcome:
         with engine_for(config, seed, plan_for(config, seed), ALL) as engine:
             engine.run()

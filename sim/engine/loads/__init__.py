@@ -6,6 +6,7 @@ from typing import Final
 
 from sim.engine.cluster import Cluster
 from sim.engine.loads.audits import AuditLoad
+from sim.engine.loads.ballast import BallastLoad
 from sim.engine.loads.base import Load
 from sim.engine.loads.copies import CopyLoad
 from sim.engine.loads.disks import DiskLoad
@@ -30,6 +31,7 @@ _LOADS: Final[dict[str, type[Load]]] = {
     "evictions": EvictionLoad,
     "disk": DiskLoad,
     "copies": CopyLoad,
+    "ballast": BallastLoad,
 }
 
 

@@ -7,6 +7,7 @@ from typing import Final
 from sim.engine.loads.base import Load, Program
 
 _DISK_FAULTS: Final = 6
+_REAPED_MAX: Final = 16
 
 
 class DiskLoad(Load):
@@ -16,15 +17,19 @@ class DiskLoad(Load):
         """See `Load.begin`."""
         cluster = self.cluster
         self._correct = [node for node in cluster.nodes if not node.is_byzantine]
+        #: A node with a full disk reaps without catching up first.
+        self._is_full = self.draw.random() < 0.5
         if self._correct:
             self.repeat(_DISK_FAULTS, self._refuse)
-        if self._correct and cluster.epochs is not None:
-            self.draw.choice(self._correct).state.refuses_move = True
 
     def _refuse(self) -> Program[None]:
         cluster, node = self.cluster, self.draw.choice(self._correct)
         length_us = self.draw.randrange(cluster.op_time_us)
         cluster.record.faults.append((cluster.now_us, "disk", node.number, f"for {length_us / 1000:.1f} ms"))
-        node.refuses_writes = True
+        node.refuses_writes = node.state.refuses_move = True
         yield self.sleep(length_us)
         node.thaw()
+        if self._is_full and node.membership is not None and node.membership.is_serving:
+            with cluster.room.noting_drops(node.node.slots):
+                node.node.slots.reap_for_room(node.clock.read_us(), _REAPED_MAX)
+            node.store()

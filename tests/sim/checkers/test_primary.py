@@ -101,6 +101,10 @@ def test_a_write_that_was_not_forwarded_is_a_violation(engine: Engine) -> None:
     checker.took(engine.nodes[0], put, m.PutReply(1, 0, b"\0", []))
     checker.ended(write)
     checker.healed()
+    assert "never forwarded" in engine.record.violations.pop().text  # Anti-entropy does not count.
+    for node in engine.nodes:
+        checker.served(node, put, m.PutReply(1, 0, b"\0", []))
+    checker.healed()
     assert not engine.record.violations
     engine.nodes[1].node.slots._remove(write.slot)
     checker.healed()
