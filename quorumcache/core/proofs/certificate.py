@@ -173,6 +173,10 @@ class Verifier:
         ):
             raise Malformed("the writer had no right to this write in the certificate's epoch")
 
+    def has_had_right(self, header: Header) -> bool:
+        """Return whether any epoch whose certificates count lets the writer of `header` write it."""
+        return any(has_right(each, header) for each in self.chain.values())
+
     def remember(self, signer: bytes, message: bytes, signature: bytes) -> None:
         """Remember a signature that was just made or checked as good."""
         remembered = self._remembered

@@ -112,6 +112,8 @@ class GetBatch(InOrder):
                 entry = Entry(item.header, item.salted, bundle.certificate, item.position, path)
                 if header.slot not in asked or configuration.is_revoked(header.writer):
                     raise Malformed("an entry that was not asked for, or of a revoked writer")
+                if not verifier.has_had_right(header):  # No grant vouches for the writer.
+                    raise Malformed("an entry of a writer without the right to it")
                 found[header.slot] = (header.stamp + header.digest, entry)
         if reply.answered < len(part) and may_fill_a_reply(
             sum(len(entry.salted) for slot, (_, entry) in found.items() if slot in self._left)
