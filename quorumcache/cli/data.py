@@ -20,6 +20,7 @@ from quorumcache.cli.options import (
     KeyOption,
     NamespaceOption,
     TimeoutOption,
+    VerifyOption,
     bytes_of,
     cluster_path,
     key_path,
@@ -60,6 +61,7 @@ def get(
     data_keys: DataKeysOption = None,
     timeout: TimeoutOption = 5.0,
     field: FieldOption = None,
+    verify: VerifyOption = False,
 ) -> None:
     """Print the value of a key, unchanged. Exit status 1 if the key does not exist.
 
@@ -72,7 +74,7 @@ def get(
     Example: [bold]quorumcache get hello[/bold]
     """
     path = cluster_path(cluster)
-    connect = _connecting(key_file, namespace, data_keys, timeout)
+    connect = _connecting(key_file, namespace, data_keys, timeout) | {"verify": verify}
     found = _run(_get(path, connect, bytes_of(key), proof is not None, strict, field))
     if found is None:
         named = "" if field is None else f" with the field {field!r}"

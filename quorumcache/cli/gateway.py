@@ -20,6 +20,7 @@ from quorumcache.cli.options import (
     KeyOption,
     MetricsListenOption,
     TimeoutOption,
+    VerifyOption,
     cluster_path,
     each_once,
     key_path,
@@ -134,6 +135,7 @@ def gateway(
     log_format: LogFormatOption = "text",
     slow_ms: SlowOption = SLOW_MS_DEFAULT,
     watch_stdin: Annotated[bool, typer.Option("--watch-stdin", hidden=True)] = False,
+    verify: VerifyOption = False,
 ) -> None:
     """Serve a cluster to Redis clients on this machine until Ctrl-C or SIGTERM.
 
@@ -174,7 +176,13 @@ def gateway(
             raise Misuse(f"--metrics-listen needs one port for each of the {processes} processes: choose a lower port")
         path = cluster_path(cluster)
         writer = None if read_only else read_key(key_path(path, key_file))
-        connect = {"key": writer, "data_keys": read_data(data_keys), "timeout": timeout, "strict": strict}
+        connect = {
+            "key": writer,
+            "data_keys": read_data(data_keys),
+            "verify": verify,
+            "timeout": timeout,
+            "strict": strict,
+        }
         if processes == 1:
             run_loop(_serve(path, connect, settings, socket_mode, watch_stdin, metrics, log_format, None))
             return

@@ -15,6 +15,7 @@ from quorumcache.cli.options import (
     KeyOption,
     MetricsListenOption,
     TimeoutOption,
+    VerifyOption,
     cluster_path,
     key_path,
     listen_address,
@@ -45,6 +46,7 @@ def http(
     log_format: LogFormatOption = "text",
     slow_ms: SlowOption = SLOW_MS_DEFAULT,
     watch_stdin: Annotated[bool, typer.Option("--watch-stdin", hidden=True)] = False,
+    verify: VerifyOption = False,
 ) -> None:
     """Serve a cluster over HTTP on this machine until Ctrl-C or SIGTERM.
 
@@ -66,7 +68,7 @@ def http(
         metrics = listen_address("--metrics-listen", metrics_listen)
         path = cluster_path(cluster)
         writer = None if read_only else read_key(key_path(path, key_file))
-        connect = {"key": writer, "data_keys": read_data(data_keys), "timeout": timeout}
+        connect = {"key": writer, "data_keys": read_data(data_keys), "verify": verify, "timeout": timeout}
         run_loop(_serve(path, connect, host, port, allow_remote, watch_stdin, metrics, log_format))
 
 

@@ -18,6 +18,7 @@ from quorumcache.cli.options import (
     KeyOption,
     NamespaceOption,
     TimeoutOption,
+    VerifyOption,
     bytes_of,
     cluster_path,
     read_data,
@@ -42,6 +43,7 @@ def keys(
     null: Annotated[bool, typer.Option("--null", "-0", help="End each key with a zero byte, for xargs -0.")] = False,
     data_keys: DataKeysOption = None,
     timeout: TimeoutOption = 5.0,
+    verify: VerifyOption = False,
 ) -> None:
     """Print the keys of a namespace that begin with a prefix, one per line. Their order is not alphabetical.
 
@@ -53,6 +55,7 @@ def keys(
         "key": read_key(key_file),
         "namespace": namespace,
         "data_keys": read_data(data_keys),
+        "verify": verify,
         "timeout": timeout,
     }
     from quorumcache.cli.event_loops import run_loop

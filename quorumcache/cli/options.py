@@ -57,6 +57,14 @@ NamespaceOption: TypeAlias = Annotated[
     str | None,
     typer.Option("--namespace", "-n", help="The namespace. Default: the cluster's first.", show_default=False),
 ]
+VerifyOption: TypeAlias = Annotated[
+    bool,
+    typer.Option(
+        "--verify",
+        envvar="QUORUMCACHE_VERIFY",
+        help="Check the writer's signature of each value, so that not even all nodes together can forge one.",
+    ),
+]
 TimeoutOption: TypeAlias = Annotated[
     float, typer.Option(min=0.1, max=3600, help="Seconds to wait for enough nodes to connect.")
 ]

@@ -17,7 +17,15 @@ import typer
 
 from quorumcache.cli import options
 from quorumcache.cli.gateway import DatabaseOption, PrefixOption, databases_in, prefixes_in
-from quorumcache.cli.options import ClusterOption, DataKeysOption, KeyOption, TimeoutOption, each_once, names_in
+from quorumcache.cli.options import (
+    ClusterOption,
+    DataKeysOption,
+    KeyOption,
+    TimeoutOption,
+    VerifyOption,
+    each_once,
+    names_in,
+)
 from quorumcache.cli.output import clear_line, say, write_whole
 from quorumcache.cli.progress import progress_line
 from quorumcache.errors import DiskFailed, Misuse, QuorumCacheError
@@ -138,6 +146,7 @@ def export(
     database: DatabaseOption = None,
     prefix: PrefixOption = None,
     timeout: TimeoutOption = 10.0,
+    verify: VerifyOption = False,
 ) -> None:
     """Write the Redis keys of a running cluster as commands that redis-cli --pipe loads into Redis or Valkey.
 
@@ -158,7 +167,7 @@ def export(
     wanted = dict.fromkeys(names_in(select) or available)
     if lacking := [name for name in wanted if name not in available]:
         raise Misuse(f"--select: the cluster has no database {lacking[0][:80]}")
-    origin = _gateway(cluster, key, data_keys, database, prefix, timeout, may_write=False)
+    origin = _gateway(cluster, key, data_keys, database, prefix, timeout, may_write=False, verify=verify)
 
     async def run(output: IO[bytes], report: Report) -> bool:
         async with origin as gateway:
@@ -227,6 +236,7 @@ def _gateway(
     timeout_s: float,
     *,
     may_write: bool,
+    verify: bool = False,
 ) -> contextlib.AbstractAsyncContextManager[Server]:
     """Read the keys, and return a context that runs a gateway in this process and connects to it."""
     from quorumcache.client import Client
@@ -246,7 +256,9 @@ def _gateway(
 
     @contextlib.asynccontextmanager
     async def connected() -> AsyncIterator[Server]:
-        async with await Client.connect(path, key=writer, data_keys=data, timeout=timeout_s, strict=True) as client:
+        async with await Client.connect(
+            path, key=writer, data_keys=data, timeout=timeout_s, strict=True, verify=verify
+        ) as client:
             gateway = RedisGateway(client, settings)
             await gateway.start()
             try:

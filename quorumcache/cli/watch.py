@@ -17,6 +17,7 @@ from quorumcache.cli.options import (
     KeyOption,
     NamespaceOption,
     TimeoutOption,
+    VerifyOption,
     bytes_of,
     cluster_path,
     read_data,
@@ -50,6 +51,7 @@ def watch(
     ] = 0.1,
     data_keys: DataKeysOption = None,
     timeout: TimeoutOption = 5.0,
+    verify: VerifyOption = False,
 ) -> None:
     """Print the changes in the keys of a namespace, one per line, until Ctrl-C.
 
@@ -62,6 +64,7 @@ def watch(
         "key": read_key(key_file),
         "namespace": namespace,
         "data_keys": read_data(data_keys),
+        "verify": verify,
         "timeout": timeout,
     }
     from quorumcache.cli.event_loops import run_loop

@@ -144,6 +144,7 @@ class Client(Generic[V]):
         compress: bool = False,
         data_keys: DataKeysSource | None = None,
         strict: bool = False,
+        verify: bool = False,
         outage_loaders_max: int = OUTAGE_LOADERS_MAX,
     ) -> None:
         """Read the given files. The network is not used yet.
@@ -158,6 +159,8 @@ class Client(Generic[V]):
         - `data_keys`: the keys for encrypted namespaces. Give a file, `DataKeys`, or a function that returns one of
           them for a namespace's name. Each file is read once.
         - `strict`: reads raise Unavailable instead of reporting a miss that too few nodes confirm.
+        - `verify`: check the writer's signature and right for each value. Then not even all nodes together can forge
+          one, but they can still show old values, and misstate counters.
         - `outage_loaders_max`: how many loaders run at a time while too few nodes answer.
 
         Raises ConfigurationError, KeyFileError and Misuse. The first call raises PermissionDenied if the cluster does
@@ -177,7 +180,7 @@ class Client(Generic[V]):
         if problem:
             raise KeyFileError(problem)
         file = None if isinstance(cluster, SignedConfiguration) else cluster_file_of(Path(cluster))
-        engine = Engine(signed, writer, compress=compress, cluster_file=file)
+        engine = Engine(signed, writer, compress=compress, cluster_file=file, verifies=verify)
         connection = Connection(
             engine, seconds_of(timeout, "timeout"), integer_of(outage_loaders_max, "outage_loaders_max", 1)
         )
@@ -202,6 +205,7 @@ class Client(Generic[V]):
         compress: bool = False,
         data_keys: DataKeysSource | None = None,
         strict: bool = False,
+        verify: bool = False,
         outage_loaders_max: int = OUTAGE_LOADERS_MAX,
     ) -> Self:
         """Return a connected client. It takes the arguments of `Client`, and also raises the errors of a first call.
@@ -220,6 +224,7 @@ class Client(Generic[V]):
                 compress=compress,
                 data_keys=data_keys,
                 strict=strict,
+                verify=verify,
                 outage_loaders_max=outage_loaders_max,
             )
         finally:

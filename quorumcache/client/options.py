@@ -36,6 +36,7 @@ class ConnectionOptions(TypedDict, total=False):
     compress: bool
     data_keys: DataKeysSource | None
     strict: bool
+    verify: bool
     outage_loaders_max: int
 
 

@@ -20,8 +20,8 @@ from quorumcache.client.expiries import Expiries
 from quorumcache.core.client.outcome import Failed, Found, Heard, Missed, Outcome
 from quorumcache.core.client.watch import Standing, Subject, Told, Watching
 from quorumcache.core.client.watch_stream import WatchStream
-from quorumcache.core.model import STAMP_AT, header_expires_at, header_stamp, slot_parts, stamp_parts
-from quorumcache.core.types.base import field_name, is_base_slot
+from quorumcache.core.model import STAMP_AT, header_expires_at, header_slot, header_stamp, slot_parts, stamp_parts
+from quorumcache.core.types.base import field_name, is_base_slot, tombstone_of
 from quorumcache.driver.cursor import as_given, listing_name, prefix_bytes
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.namespace.paging import CLIENT_PAGE_PREFIX
@@ -280,20 +280,22 @@ class Watch:
             listening.stop()
 
     async def _take_changes(self, watching: Watching) -> list[Change]:
-        """Take the changes that `watching` has found. With `values=True`, a change stays until its value can be
-        read."""
+        """Take the changes that `watching` has found. With `values` or `verify`, each stays until a read shows it."""
         watching.told = [one for one in watching.told if not slot_parts(one.slot)[1].startswith(CLIENT_PAGE_PREFIX)]
         if self._expiries is not None:
             for one in watching.told:
-                self._expiries.note(one)
-        if not self._values or not watching.told:
+                if one not in self._early:
+                    self._expiries.note(one)
+        verifies = self._operations.engine.core.verifies
+        if not (self._values or verifies) or not watching.told:
             told, watching.told = watching.told, []
             return [self._change_of(one) for one in told]
         told = watching.told.copy()  # Nodes may report more during the read.
         last = {one.slot: one for one in told}
         slots = list(map(self._slot_to_read, last.values()))
+        read = self._operations.read_values if self._values else self._operations.read_many
         with unrefused():
-            outcomes = dict(zip(last, await self._operations.read_values(slots), strict=True))
+            outcomes = dict(zip(last, await read(slots), strict=True))
         changes: list[Change] = []
         early: dict[Told, int] = {}
         present_us = now_us()
@@ -306,8 +308,12 @@ class Watch:
                 if last[one.slot] is one:
                     early[one] = until_us
                 continue
-            change = self._change_of(one)
-            if type(outcome) is Found:
+            shown = self._as_read(one, outcome) if verifies else one
+            is_overtaken = shown != one and not one.is_delete and last[one.slot] is not one
+            if shown is None or is_overtaken:
+                continue
+            change = self._change_of(shown)
+            if self._values and type(outcome) is Found:
                 try:
                     value = self._value_in(change, one.slot, outcome)
                 except QuorumCacheError:
@@ -317,6 +323,26 @@ class Watch:
             changes.append(msgspec.structs.replace(change, value=value))
         watching.told, self._early = [*early, *watching.told[len(told) :]], early
         return changes
+
+    def _as_read(self, told: Told, outcome: Outcome) -> Told | None:
+        """Return a change with the verified header from `outcome`, or None to leave it out. Feeds are not signed."""
+        assert isinstance(outcome, Found | Missed)
+        fields = (outcome.fields or []) if isinstance(outcome, Found) else []
+        headers = filter(None, [outcome.header, *(raw for raw, _ in fields)])
+        header = next((raw for raw in headers if header_slot(raw) == told.slot), None)
+        if header == told.header:
+            return told
+        if told.header is None or told.is_delete:
+            return Told(told.slot, None)
+        if header == tombstone_of(told.header) and header_expires_at(told.header):
+            return told  # The member has expired since.
+        if header is not None:
+            return Told(told.slot, header) if header_stamp(header) > header_stamp(told.header) else None
+        if isinstance(outcome, Missed) and not is_base_slot(told.slot):
+            return None  # The end of the whole key, or its move, is a change of its own.
+        # A counter or siblings key still exists after one of its fields has gone.
+        is_merged = isinstance(outcome, Found) and self._slot_to_read(told) != told.slot
+        return Told(told.slot, outcome.header if is_merged else None)
 
     def _note_standings(self, watching: Watching) -> None:
         """Advance the token's positions, but not past a change that waits for its value (for `op_time` at most)."""

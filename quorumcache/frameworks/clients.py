@@ -19,11 +19,13 @@ CLIENT_OPTIONS: Final = (
     "timeout",
     "attempts",
     "strict",
+    "verify",
     "compress",
     "data_keys",
 )
 #: The environment variables for options that are not set. The command line reads the same ones.
 _VARIABLES: Final = {"cluster": "QUORUMCACHE_CLUSTER", "key": "QUORUMCACHE_KEY", "data_keys": "QUORUMCACHE_DATA_KEYS"}
+_OFF: Final = ("", "0", "false", "f", "no", "n", "off")
 
 #: Django makes a backend for each thread and request, but sessions with the nodes have to last. The options stay
 #: referenced, because the keys hold the ids of some.
@@ -58,6 +60,7 @@ def close_all() -> None:
 
 def _open(options: Mapping[str, Any]) -> Entries:
     given: dict[str, Any] = {option: os.environ[name] for option, name in _VARIABLES.items() if os.environ.get(name)}
+    given["verify"] = os.environ.get("QUORUMCACHE_VERIFY", "").lower() not in _OFF
     given |= {option: value for option, value in options.items() if value is not None}
     cluster, lock, attempts = (given.pop(option, None) for option in ("cluster", "lock", "attempts"))
     if not cluster:

@@ -391,7 +391,7 @@ class RunningNode:
             if values is not None and journal.reported_bytes:
                 values.cool_excess()
             journal.clear()
-        reads = [request for request in answered if type(request) is m.Read]
+        reads = [request for request in answered if isinstance(request, m.Read)]
         if reads and len(reads) == len(answered):
             synced = self.storage.synced([*chain.from_iterable([read.slots for read in reads])])
         else:

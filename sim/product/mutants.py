@@ -39,14 +39,17 @@ from quorumcache.redis_store.keyspace import pages
 from quorumcache.redis_store.records import Record
 from quorumcache.redis_store.structures.long_string import LongString
 from sim.mutants.base import Catalogue, Patches
-from sim.product import lasting_mutants, load_mutants, nodes, wear_mutants
+from sim.product import lasting_mutants, load_mutants, nodes, verify_mutants, wear_mutants
 from sim.product.process import current
 
 _CATALOGUE: Final = Catalogue()
 _mutant: Final = _CATALOGUE.add
 PRODUCT_MUTANTS: Final = _CATALOGUE.mutants
 PRODUCT_MUTANTS.update(
-    wear_mutants.catalogue.mutants | lasting_mutants.catalogue.mutants | load_mutants.catalogue.mutants
+    wear_mutants.catalogue.mutants
+    | lasting_mutants.catalogue.mutants
+    | load_mutants.catalogue.mutants
+    | verify_mutants.catalogue.mutants
 )
 #: Calls overlap often, and few processes die with a claim that stops the others.
 _MANY_RACES: Final[dict[str, Any]] = {"think_s": 0.4, "stop_chance": 0.15, "latency_us": 4000, "node_fault_s": 0}

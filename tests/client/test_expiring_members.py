@@ -111,8 +111,9 @@ async def test_a_renewal_that_a_move_has_missed_is_repeated(cluster, monkeypatch
 
 @BOTH_TYPES
 @pytest.mark.parametrize("moves", ["never", "before", "meanwhile"])
-async def test_a_watch_reports_each_expired_name_once(cluster, space, moves):
-    client = await cluster.client()
+@pytest.mark.parametrize("verify", [False, True])
+async def test_a_watch_reports_each_expired_name_once(cluster, space, moves, verify):
+    client = await cluster.client(verify=verify)
     key, deleted, expired = Named(client, space), Named(client, space, "deleted"), []
     await key.add("older", "renewed", "kept", "removed", ttl=2)
     await deleted.add("older", ttl=2)

@@ -4,15 +4,20 @@ from __future__ import annotations
 
 from collections import Counter
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from quorumcache.core import messages as m
+from quorumcache.core.client.coordinator import Coordinator
+from quorumcache.core.client.verifying.coordinator import VerifyingCoordinator
 from sim import scenarios
 from sim.adversary.shared_knowledge import FORGED_PARTS
+from sim.engine.loads.base import _Question
 from sim.engine.plan import plan_of
 from sim.runner import Engine
 from sim.settings import SimConfig
+from sim.world import clients
 from sim.world.record import MESSAGE_COLUMNS, MESSAGE_KINDS
 from tests.soak import rules
 
@@ -25,6 +30,18 @@ SETTINGS = [
 ]
 #: Only a key with many siblings needs `ReportRest`.
 SPLIT_KEYS = scenarios.load("many_siblings").but(features=("forgery", "tight"))
+
+
+class Verifying(VerifyingCoordinator):
+    """A client with `verify=True` among nodes of the latest protocol."""
+
+    def __init__(self, *arguments: Any, **options: Any) -> None:
+        super().__init__(*arguments, **options)
+        self.proving = {node.index for node in self.configuration.nodes}
+
+    def receive(self, node: int, reply: m.Reply, now_us: int) -> None:
+        is_of_load = isinstance(self._routes.get(reply.id), _Question)  # A load sends these past the client.
+        (Coordinator if is_of_load else VerifyingCoordinator).receive(self, node, reply, now_us)
 
 
 def test_each_marked_rule_has_a_mutant() -> None:
@@ -46,11 +63,12 @@ def test_the_simulator_knows_each_message_type() -> None:
 
 
 @pytest.mark.thorough
-def test_each_message_type_is_sent_and_forged() -> None:
+def test_each_message_type_is_sent_and_forged(monkeypatch: pytest.MonkeyPatch) -> None:
     """If this fails for a new type, let a load send it to the nodes. The feature "forgery" then forges it."""
     sent, forged = set[str](), Counter[str]()
     runs = [(SPLIT_KEYS, seed) for seed in range(6)] + [(SETTINGS[seed % len(SETTINGS)], seed) for seed in range(40)]
     for config, seed in runs:
+        monkeypatch.setattr(clients, "Coordinator", Verifying if seed % 3 == 2 else Coordinator)
         engine = Engine(config, seed, plan_of(config, seed))
         engine.run()
         assert not engine.record.violations, f"seed {seed}"

@@ -181,6 +181,8 @@ def every_message() -> list[m.Request | m.Reply]:
         m.ExactReportReply(12, clock_us, START_US, [m.ExactHeld(hand.entry(ballot), locked)], True),
         m.Confirm(30, digest, START_US, 17, slots[:1]),
         m.ConfirmReply(30, clock_us, START_US, 19, slots, False, bytes(32)),
+        m.ReadSigned(31, digest, slots[:1], 0, 1, bytes(32)),
+        m.ReadSignedReply(31, clock_us, digest, [], [m.Intent(digest, digest, bytes(64), 1, 0, 0)], [digest]),
         m.AskSilence(17, digest),
         m.SilenceReply(17, clock_us, b"\x81", 21_000_000),
         m.AskRoom(18, digest, b"exact"),

@@ -105,6 +105,7 @@ class SyncClient(Generic[V]):
         compress: bool = False,
         data_keys: DataKeysSource | None = None,
         strict: bool = False,
+        verify: bool = False,
         outage_loaders_max: int = OUTAGE_LOADERS_MAX,
     ) -> None:
         """Read the given files. The network is not used yet. Arguments and errors are those of `Client`."""
@@ -119,6 +120,7 @@ class SyncClient(Generic[V]):
                 compress=compress,
                 data_keys=data_keys,
                 strict=strict,
+                verify=verify,
                 outage_loaders_max=outage_loaders_max,
             )
         finally:

@@ -31,6 +31,8 @@ class Context(WriteQueue):
 
     #: The client remembers stamp times ahead of cluster time for at most this many slots.
     ahead_max = 4096
+    #: Whether the client checks the writer of each value, however many nodes agree (verifying/).
+    verifies = False
 
     def __init__(
         self,
@@ -60,6 +62,8 @@ class Context(WriteQueue):
         self.telling_silence: set[int] = set()
         #: The same for `CONFIRM_PROTOCOL`.
         self.confirming: set[int] = set()
+        #: The same for `SIGNED_READ_PROTOCOL`.
+        self.proving: set[int] = set()
         #: The nodes that may have restarted, and have not said since that they vote in all their shards.
         self.maybe_silent: set[int] = set()
         #: Whether all slots were absent in the last batch of `Creating` changes. The next one then votes early.

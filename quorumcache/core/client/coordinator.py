@@ -371,7 +371,7 @@ class Coordinator(Context):
 
     def successor(self, configuration: Configuration, known: Sequence[Configuration], now_us: int) -> Coordinator:
         """Return a coordinator of the same client for a later epoch. It takes over only the transactions."""
-        new = Coordinator(
+        new = type(self)(
             configuration,
             self.verifier.under(valid_configurations(configuration, known)),
             writer=self.writer,

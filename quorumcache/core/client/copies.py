@@ -20,6 +20,7 @@ from quorumcache.core.client.outcome import Found, Missed, Outcome
 from quorumcache.core.model import (
     ABSENT_DIGEST,
     VALUE_HASH_AT,
+    WRITER_AT,
     digest_of,
     header_expires_at,
     header_is_delete,
@@ -55,6 +56,8 @@ class Copy(msgspec.Struct, eq=False, gc=False):
     is_kept: bool = False
     #: One bit for each node that has listed the slot as changed.
     doubts: int = 0
+    #: The public key that has signed the value, if there is a value.
+    writer: bytes = b""
 
 
 class Cursor:
@@ -205,7 +208,7 @@ def _copy_of(context: Context, slot: bytes, outcome: Outcome) -> Copy | None:
         # The read of a mark may end with one of the mark's contents, under a header that is made for it.
         if header_is_mark(header) or value_hash_of(outcome.salted) != header[VALUE_HASH_AT]:
             return None
-        return Copy(slot, digest_of(header), expires_at_us=header_expires_at(header))
+        return Copy(slot, digest_of(header), expires_at_us=header_expires_at(header), writer=header[WRITER_AT])
     if type(outcome) is not Missed or outcome.vouchers < configuration.q:
         return None
     if not (header := outcome.header):

@@ -81,11 +81,13 @@ class ScanPart(Operation):
         if tally.result() != WON:
             return
         equal = [a for a in tally.answers.values() if a.digests == reply.digests and a.keys == reply.keys]
-        if tally.result_for(sum(a.stop == reply.stop for a in equal)) == WON:
+        if tally.result_for(sum(a.stop == reply.stop for a in equal)) != WON:
+            self._merge(is_over=False)
+        elif self._context.verifies:
+            self._merge(is_over=True)
+        else:
             # f+1 of these nodes are correct, so the list needs no check.
             self._finish(Listed(list(reply.keys), [], reply.stop))
-        else:
-            self._merge(is_over=False)
 
     def _fail_if_lost(self) -> None:
         if self._tally.result() == LOST:
@@ -153,6 +155,8 @@ class ScanPart(Operation):
         if waits and (len(doubtful) * _DOUBTS_PART > count or (end != _END and 2 * len(places) < count)):
             return
         context.counts["keys_doubted"] += len(doubtful)
+        if context.verifies:
+            doubtful = list(range(len(places)))
         stop = None if end == _END else m.Position(end[0], end[2])
         self._finish(Listed([place[2] for place in places], doubtful, stop))
 

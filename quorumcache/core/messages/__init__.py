@@ -7,7 +7,7 @@ exact.py.
 To add a message, list its classes in `AnyRequest`, `AnyReply` and `TABLE`, and in `MESSAGE_KINDS` of
 sim/world/record.py. If the reply shows entries, add the request to `slots_read_by`, or nodes do not check the right to
 read them. Add samples to tests/support/messages.py and tests/wire/test_vectors.py, and classify the request in
-tests/core/config/test_rights.py.
+tests/core/config/test_rights.py. Classify a reply to clients in core/client/verifying/coordinator.py.
 """
 
 from __future__ import annotations
@@ -68,6 +68,7 @@ from quorumcache.core.model import (
     Entry,
     header_slot,
 )
+from quorumcache.core.proofs.ballots import PROOF_BYTES_MAX
 from quorumcache.core.proofs.evidence import Proof
 from quorumcache.core.types.base import KEY_FIELDS_MAX
 
@@ -97,6 +98,9 @@ HELD_US: Final = 60_000_000
 #: Nodes of this protocol and later answer `Confirm`. Changed slots with more bytes than this count as lost.
 CONFIRM_PROTOCOL: Final = 4
 CHANGED_SLOTS_BYTES_MAX: Final = 128 << 10
+#: Nodes of this protocol and later answer `ReadSigned`, with at most so many intents.
+SIGNED_READ_PROTOCOL: Final = 6
+INTENTS_MAX: Final = 4096
 
 # Reasons to refuse one header of a prepare (§3).
 DENIED: Final = 1
@@ -256,6 +260,36 @@ class ReadReply(Reply, tag=6):
 
     digests: Annotated[bytes, Meta(max_length=32 * READ_SLOTS_MAX)]
     values: Annotated[list[bytes], Meta(max_length=2 * READ_SLOTS_MAX)]
+
+
+class ReadSigned(Read, tag=72):
+    """A `Read` that also asks for the writers' signatures of the values.
+
+    `known` has a digest for each slot in the range of values. A slot that has this digest needs no signatures.
+    """
+
+    known: Annotated[bytes, Meta(max_length=32 * READ_SLOTS_MAX)] = b""
+
+
+class Intent(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
+    """The writer's part of the certificate of the header with `digest`.
+
+    `tree` is the header's Merkle path, or the place of its batch in `ReadSignedReply.batches`.
+    """
+
+    digest: Hash
+    configuration: Hash
+    signature: Annotated[bytes, Meta(max_length=PROOF_BYTES_MAX)]
+    count: Annotated[int, Meta(ge=1, le=BATCH_COUNT_MAX)]
+    position: Index
+    tree: PathBytes | Annotated[int, Meta(ge=0, lt=INTENTS_MAX)]
+
+
+class ReadSignedReply(ReadReply, tag=73):
+    """A `ReadReply` with the intents of its headers, as far as they fit. `batches` has the leaves of some batches."""
+
+    intents: Annotated[list[Intent], Meta(max_length=INTENTS_MAX)]
+    batches: Annotated[list[Annotated[bytes, Meta(max_length=32 * BATCH_COUNT_MAX)]], Meta(max_length=INTENTS_MAX)]
 
 
 class ReadFull(Request, tag=7):
@@ -569,6 +603,7 @@ AnyRequest = (
     Prepare
     | Commit
     | Read
+    | ReadSigned
     | ReadFull
     | Report
     | Ping
@@ -601,6 +636,7 @@ AnyReply = (
     PrepareReply
     | CommitReply
     | ReadReply
+    | ReadSignedReply
     | ReadFullReply
     | ReportReply
     | Reject
@@ -671,4 +707,5 @@ TABLE: Final[dict[type[Request], type[Reply]]] = {
     AskRoom: RoomReply,
     Follow: FollowReply,
     SealEpoch: SealReply,
+    ReadSigned: ReadSignedReply,
 }

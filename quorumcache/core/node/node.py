@@ -25,6 +25,7 @@ from quorumcache.core.node import (
     primary,
     read,
     reports,
+    signed_read,
 )
 from quorumcache.core.node.state import NodeState
 
@@ -94,6 +95,7 @@ def _silence(node: Node, request: m.AskSilence, now_us: int) -> m.Reply:
 #: Request -> the function that answers it. It gets the node, the request and the time, and may raise Malformed.
 ANSWERS: Final[dict[type[m.Request], Callable[..., m.Reply]]] = {
     m.Read: read.read,
+    m.ReadSigned: signed_read.read_signed,
     m.Prepare: prepare.prepare,
     m.Commit: commit.commit,
     m.Report: reports.report,

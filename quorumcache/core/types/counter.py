@@ -44,6 +44,11 @@ def totals_of(raw: bytes) -> tuple[int, int]:
     return added, taken
 
 
+def has_totals(raw: bytes) -> bool:
+    """Return whether `totals_of` can read a header."""
+    return len(metadata_of(raw)) == GENERATION_BYTES + _TOTALS.size
+
+
 def encode_totals(added: int, taken: int) -> bytes:
     """Return the totals as metadata, without the generation. Raises ValueError if one is above 2^63-1."""
     if not 0 <= added <= TOTAL_MAX or not 0 <= taken <= TOTAL_MAX:

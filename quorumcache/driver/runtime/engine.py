@@ -22,9 +22,10 @@ from typing import Final, Protocol
 from quorumcache.core.client.coordinator import Coordinator
 from quorumcache.core.client.epoch_change import move_to_epoch
 from quorumcache.core.client.outcome import UNKNOWN, Failed, Outcome
+from quorumcache.core.client.verifying.coordinator import VerifyingCoordinator
 from quorumcache.core.config import Configuration, NodeInfo, SignedConfiguration
 from quorumcache.core.config.succession import valid_configurations
-from quorumcache.core.messages import CONFIRM_PROTOCOL, SILENCE_PROTOCOL, AnyReply
+from quorumcache.core.messages import CONFIRM_PROTOCOL, SIGNED_READ_PROTOCOL, SILENCE_PROTOCOL, AnyReply
 from quorumcache.core.messages.exact import TOGETHER_PROTOCOL
 from quorumcache.core.proofs.certificate import Verifier
 from quorumcache.driver.runtime.delay import Delay
@@ -95,17 +96,18 @@ class Engine:
         compress: bool,
         cluster_file: Path | None,
         known: Sequence[Configuration] = (),
+        verifies: bool = False,
     ) -> None:
         """`cluster_file`: the file that `signed` is from, if any. The files of earlier epochs may be beside it.
 
-        `known`: the earlier configurations, the oldest first.
+        `known`: the earlier configurations, the oldest first. `verifies`: the option `verify` of `Client`.
         """
         self.configuration = configuration = signed.configuration
         self.key = key
         #: The known configurations, by their digests.
         self.signed = {configuration.digest: signed}
         self.cluster_file = cluster_file
-        self.core = Coordinator(
+        self.core: Coordinator = (VerifyingCoordinator if verifies else Coordinator)(
             configuration,
             Verifier(verify, valid_configurations(configuration, known)),
             writer=key.public if key is not None else None,
@@ -180,7 +182,9 @@ class Engine:
     def renewed(self, signed: SignedConfiguration | None = None) -> Engine:
         """Return an unstarted engine with the same settings, for `signed` or else the current configuration."""
         signed = signed or self.signed[self.configuration.digest]
-        return Engine(signed, self.key, compress=self.compress, cluster_file=self.cluster_file)
+        return Engine(
+            signed, self.key, compress=self.compress, cluster_file=self.cluster_file, verifies=self.core.verifies
+        )
 
     def beside(self) -> Engine:
         """Return an unstarted engine with a coordinator of its own, for another thread.
@@ -194,10 +198,12 @@ class Engine:
             compress=self.compress,
             cluster_file=self.cluster_file,
             known=core.epoch_watcher.known,
+            verifies=core.verifies,
         )
         other.signed, other.statistics, other._testifies = self.signed, self.statistics.beside(), False
         other.core.counts, other.core.evidence, other.core.upgraded = core.counts, core.evidence, set(core.upgraded)
         other.core.telling_silence, other.core.confirming = set(core.telling_silence), set(core.confirming)
+        other.core.proving = set(core.proving)
         return other
 
     def take_findings(self, other: Coordinator) -> None:
@@ -568,6 +574,7 @@ class Engine:
             (TOGETHER_PROTOCOL, core.upgraded),
             (SILENCE_PROTOCOL, core.telling_silence),
             (CONFIRM_PROTOCOL, core.confirming),
+            (SIGNED_READ_PROTOCOL, core.proving),
         ):
             if protocol in self.links[node].protocols:
                 nodes.add(node)

@@ -42,6 +42,7 @@ class Program:
             "compress": draw.random() < 0.5,
             "data_keys": DataKeys(draw.sample(DATA_SECRETS, 2)),
             "strict": True,
+            "verify": records.stage.world.random("verify").random() < 0.2,
             "outage_loaders_max": draw.choice((1, 16)),
         }
 

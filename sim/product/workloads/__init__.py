@@ -27,6 +27,7 @@ from sim.product.workloads import (
     revocation,
     skew,
     strings,
+    takeover,
     wear,
     whole,
 )
@@ -61,6 +62,7 @@ WORKLOADS: Final[dict[str, Callable[[Stage], Coroutine[Any, Any, None]]]] = {
     "wear": wear.run,
     "disks": disks.run,
     "peaks": peaks.run,
+    "takeover": takeover.run,
     "whole": whole.run,
     **dict.fromkeys(PARTS_OF_WHOLE, whole.run),
 }

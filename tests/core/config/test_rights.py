@@ -223,6 +223,7 @@ def test_every_message_that_tells_of_entries_is_checked() -> None:
     header = encode_header(secret, bytes(48), 0, bytes(32), 0, 0)
     closed = {
         m.Read: m.Read(1, digest, [secret], 0, 1),
+        m.ReadSigned: m.ReadSigned(1, digest, [secret], 0, 1),
         m.Confirm: m.Confirm(1, digest, 0, 0, [secret]),
         m.ReadFull: m.ReadFull(1, digest, [secret]),
         m.Report: m.Report(1, digest, 0, b""),

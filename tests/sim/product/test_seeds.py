@@ -38,6 +38,7 @@ CHECKERS = {
     "plain": {"plain-keys"},
     "former": {"former-keys"},
     "members": {"members"},
+    "takeover": {"no-forgery"},
     "wear": {"worn-keys"},
     "disks": {"old-disks"},
     "peaks": {"below-capacity", "successes", "known-outcomes", "recovery", "refusals"},
@@ -55,7 +56,7 @@ def test_a_seed_passes_and_its_checkers_give_a_verdict(workload: str) -> None:
     assert not result.violations, result.replay
     own = CHECKERS.get(workload, CHECKERS["whole"])
     assert result.verdicts - result.undecided >= own | {"no-crash", "progress", "writable"}
-    assert result.counts["kills"] + result.counts["pauses"] + result.counts["peaks"] > 0
+    assert any(result.counts[fault] for fault in ("kills", "pauses", "peaks", "takeovers"))
     assert engine.time is time
 
 

@@ -1,0 +1,1 @@
+"""A client that takes no node's word for a value: `verify=True` (§4, verified reads)."""
