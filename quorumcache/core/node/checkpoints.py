@@ -82,6 +82,9 @@ def refusal_of(node: NodeState, wanted: Promise, now_us: int) -> m.Refusal | Non
     own = compute(node, base_slot, rounds.cut_us(round_us))
     if own is None or not is_same(node, header, own):
         return m.Refusal(wanted.position, m.BUSY, 0, None, "it computes another checkpoint")
+    is_first = not last_round_us(node, base_slot)
+    if is_first and not slots.has_waste(base_slot) and not rounds.spend_needless(header.writer, now_us):
+        return m.Refusal(wanted.position, m.BUSY, 0, None, "the key has no waste")
     for earlier in list(slots.open.get(header.slot, ())):
         slots.supersede_promise(earlier)
     wear.granted = own

@@ -6,6 +6,7 @@ from quorumcache.core import messages as m
 from quorumcache.core.client.full_read import commit_of
 from quorumcache.core.client.outcome import NO_PERMISSION, Written
 from quorumcache.core.model import PUT, Malformed, parse_header
+from quorumcache.core.node.store.wear import NEEDLESS_MAX, NEEDLESS_PAUSE_US
 from quorumcache.core.node.upkeep.compaction import Compaction
 from quorumcache.core.node.upkeep.recovery import Recovery
 from quorumcache.core.proofs.orphans import check_comparable
@@ -76,6 +77,21 @@ def test_q_nodes_make_a_checkpoint(f):
     worn = Worn("set", f)
     worn.send(worn.propose(0, range(1, 2 * f + 1)), 0)
     assert (len(worn.key(0).fields), worn.value()) == (1, {b"stays"})
+
+
+def test_a_proposer_gets_few_checkpoints_without_waste():
+    worn = Worn("set")
+
+    def is_granted(proposer, name, after_us=20 * S):
+        finish(worn.client, put(worn.client, "set", b"member", key=name))
+        worn.base, slots = base_slot("set", name), worn.cluster.nodes[proposer].slots
+        slots.worn.clear()
+        slots.follow_wear(worn.base).is_unsure = True
+        return worn.propose(proposer, [0, 1], after_us) is not None
+
+    assert [is_granted(3, f"k{number}") for number in range(NEEDLESS_MAX + 1)] == [True] * NEEDLESS_MAX + [False]
+    assert is_granted(2, "of another proposer")
+    assert is_granted(3, "later", NEEDLESS_PAUSE_US)
 
 
 def test_a_node_refuses_a_checkpoint_that_lacks_an_acknowledged_field():
@@ -228,6 +244,7 @@ def test_a_recovery_takes_the_checkpoint_and_no_void_entry(kind):
 @pytest.mark.parametrize(
     ("rule", "bug", "test"),
     [
+        ("store.wear.Rounds.spend_needless", lambda *_: True, test_a_proposer_gets_few_checkpoints_without_waste),
         ("store.wear.Wear.note_replaced", lambda *_: None, test_an_unfinished_overwrite_does_not_make_its_field_void),
         (
             "upkeep.entry_verdicts._without_void",

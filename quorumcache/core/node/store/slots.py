@@ -329,15 +329,18 @@ class Slots(Promises):
 
     def note_waste(self, base_slot: bytes) -> None:
         """Follow the wear of a key whose fields have changed, if it may need a checkpoint."""
+        if (wear := self.keys[base_slot].wear) is not None:
+            wear.due_us = 0
+        elif self.has_waste(base_slot):
+            self.follow_wear(base_slot)
+
+    def has_waste(self, base_slot: bytes) -> bool:
+        """Return whether enough of a key's fields are or will be waste to pay for a checkpoint."""
         key, kind = self.keys[base_slot], self.type_of(base_slot)
         assert kind is not None
-        if key.wear is not None:
-            key.wear.due_us = 0
-            return
         count = kind.waste_count(key.headers(), len(key.fields), key.removed_count + key.expiring_count)
         may_free_much = key.is_nearly_full or (key.expiring_count and key.size >= WASTE_BYTES_MIN)
-        if count >= (1 if may_free_much else kind.waste_min):
-            self.follow_wear(base_slot)
+        return count >= (1 if may_free_much else kind.waste_min)
 
     def drop_void_fields(self, base_slot: bytes) -> None:
         """Remove the fields that the key's checkpoint makes void."""

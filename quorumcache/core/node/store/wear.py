@@ -11,6 +11,9 @@ from quorumcache.core.types.checkpoints import Checkpoint
 
 #: The most bytes of replaced headers that a node remembers for one key.
 PAST_BYTES_MAX: Final = 32 << 20
+#: A proposer gets this many first checkpoints of keys without waste, and one more after each pause.
+NEEDLESS_MAX: Final = 16
+NEEDLESS_PAUSE_US: Final = 600_000_000
 
 
 class Rounds:
@@ -19,6 +22,15 @@ class Rounds:
     def __init__(self, configuration: Configuration) -> None:
         self._configuration = configuration
         self.length_us = max(configuration.max_skew_us, configuration.op_time_us // 4)
+        #: Proposer -> when it has its whole allowance of needless checkpoints again.
+        self._rested_us: dict[bytes, int] = {}
+
+    def spend_needless(self, proposer: bytes, now_us: int) -> bool:
+        """Count a checkpoint that only adds bytes. Return False instead if `proposer` has had too many."""
+        rested_us = max(self._rested_us.get(proposer, 0), now_us) + NEEDLESS_PAUSE_US
+        if is_allowed := rested_us <= now_us + NEEDLESS_MAX * NEEDLESS_PAUSE_US:
+            self._rested_us[proposer] = rested_us
+        return is_allowed
 
     def start_us(self, time_us: int) -> int:
         """Return when the round of `time_us` began."""
