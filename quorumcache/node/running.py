@@ -336,7 +336,7 @@ class RunningNode:
                     self._thaw()
                 self.node.has_outdated_sessions = self.server.outdated_count > 0
                 self.lifecycle.tick(self.clock_us())
-                self._tasks.update()
+                self._take_events()
                 self._tasks.check()
                 self._convictions.keep(self.node)
                 if self._waiting:

@@ -19,6 +19,7 @@ from quorumcache.dashboard.page import render
 from quorumcache.errors import Misuse, OutcomeUnknown, Unavailable
 from quorumcache.files.founding import found_cluster, node_key_path
 from quorumcache.files.sealrecord import SealRecord, record_beside
+from quorumcache.files.signing import read_draft
 from quorumcache.net import open_files
 from quorumcache.net.http_server import free_ports
 from quorumcache.node import RunningNode
@@ -187,3 +188,21 @@ def test_a_process_without_any_free_descriptor_logs_that(caplog: pytest.LogCaptu
         is_short = open_files.OpenFiles().are_short()
     assert is_short
     assert "ulimit" in caplog.text
+
+
+async def test_the_only_node_completes_a_change_that_a_crash_interrupted_after_its_seal(tmp_path: Path) -> None:
+    machine = Machine(tmp_path)
+    node = await machine.start()
+    async with await machine.client() as client:
+        await client.set("k", b"v")
+    await node.stop()
+    assert run("admin", "add-namespace", "more", "-c", tmp_path)[0] == 0
+    assert run("admin", "sign", "--yes", "-k", tmp_path / "keys/admin.key", "-c", tmp_path)[0] == 0
+    node.membership.seal(read_draft(tmp_path / "next.toml"), node.clock_us())
+    node = await machine.start()
+    try:
+        await _until(lambda: node.configuration.epoch == 2)
+        async with await machine.client() as client:
+            assert await client.get("k") == b"v"
+    finally:
+        await node.stop()

@@ -184,6 +184,8 @@ class Lifecycle:
 
     def tick(self, now_us: int) -> None:
         """Do the node's regular work, remove finished jobs, and add those that became necessary."""
+        if (request := self.membership.request_to_itself()) is not None:
+            self._handle_own(request, now_us)
         if self.is_stuck:
             return
         self.membership.node.tick(now_us)

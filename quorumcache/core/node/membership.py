@@ -265,6 +265,13 @@ class Membership:
             self._tell_us, self._tell_at_us = TELL_US, now_us
             self.deadline_us = now_us
 
+    def request_to_itself(self) -> m.SealEpoch | None:
+        """Return the request that completes the change, if the node has sealed and no other node could answer it."""
+        signed = self._ending.successor
+        if signed is None or self.has_left or len(self.configuration.nodes) > 1:
+            return None
+        return m.SealEpoch(self._new_id(), self._digest, signed_of(signed), [])
+
     def _end(self) -> None:
         if self.ended is not None and self.ended.node is not self.node:
             self.ended.forget()
