@@ -22,7 +22,7 @@ endif
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help demo up lab test test-all test-thorough test-ci test-slow test-lowest test-postgres test-programs test-like-redis test-deploy attack fuzz check docs reference bench sim model soak coverage notebooks notebooks-save
+.PHONY: help demo up lab test test-all test-thorough test-ci test-slow test-lowest test-postgres test-programs test-like-redis test-deploy test-machine attack fuzz check docs reference bench sim model soak coverage notebooks notebooks-save
 
 help:  ## Show this list.
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  make \1\t\2/' | expand -t 22
@@ -64,6 +64,10 @@ test-postgres: $(READY)  ## Run the tests that need a PostgreSQL server; it is i
 
 test-deploy: $(READY)  ## Check deploy/ with its linters and a real Prometheus, as far as they are installed.
 	$(PY) -m pytest -q tests/deploy $(ARGS)
+
+test-machine: $(READY)  ## Try the systemd units, Docker and power cuts in emulated machines. Needs root on Debian 12.
+	tests/machine/build $(PY)
+	$(PY) -m pytest -v -m machine tests/machine $(ARGS)
 
 test-programs: $(READY)  ## Run Celery, BullMQ and other Redis libraries against a cluster with a liar. Needs Node.js.
 	tests/programs/install $(PY)
