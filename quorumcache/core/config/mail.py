@@ -15,9 +15,9 @@ _VALUE: Final = rf"{_STRING}|\w++|\[(?:{_STRING}|[\s,])*+\]"
 _STATEMENT: Final = re.compile(
     rf"(?:\s|#.*+)*+(\[\[\w++\]\]|(\w++)\s*+=\s*+({_VALUE}))[ \t]*+(?:#.*+)?$", re.MULTILINE | re.ASCII
 )
-_LIKE_A_SETTING: Final = re.compile(
-    r'^(?:\[\[|\w++[ \t]*+=|[a-z_]++[: \t]++(?:["\[]|(?:\d+|true|false)$))', re.MULTILINE
-)
+_TOML_START: Final = r"""\[\[|\[\w++\]$|(?:[\w.-]++|"[^"\n]*+"|'[^'\n]*+')++[ \t]*+="""
+_WITHOUT_EQUALS_SIGN: Final = r'[a-z_]++[: \t]++(?:["\[]|(?:\d++|true|false)$)'
+_LIKE_A_SETTING: Final = re.compile(f"^(?:{_TOML_START}|{_WITHOUT_EQUALS_SIGN})", re.MULTILINE)
 
 
 def out_of_mail(mail: str) -> str | None:
