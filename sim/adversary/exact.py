@@ -95,6 +95,8 @@ def _false_lock(node: Liar, source: int, request: m.Request, honest: m.Reply) ->
         message = vote_string(request.configuration, request.group, root, request.ballot)
         group = node.configuration.groups.get(request.group)
         members = range(node.configuration.q) if group is None else group.members
+        if request.id % 2:
+            members = (node.index,) * node.configuration.q  # Each signature is valid then.
         votes = tuple(Grant(i, BITMAP, node.key.sign(message)) for i in members[: node.configuration.q])
         locked = m.Locked(request.header, request.salted, request.signature, request.ballot, votes)
     return m.BallotReply(request.id, honest.clock_us, m.LOCKED, locked=locked)
@@ -192,7 +194,7 @@ class ExactProposal:
                 )
 
     @classmethod
-    def found(cls, writer: ByzantineWriter, request: m.Vote) -> ExactProposal:
+    def found(cls, writer: ByzantineWriter, request: m.Vote | m.Lock) -> ExactProposal:
         """Return a proposal for another writer's header, which the adversary knows from a request for a vote."""
         proposal = cls.__new__(cls)
         proposal.writer, proposal.configuration = writer, writer.configuration

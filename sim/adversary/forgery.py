@@ -142,7 +142,7 @@ class Forger:
                 items.append(m.ExactHeld(entry, locked))
         return items[: m.REPORT_ENTRIES_MAX]
 
-    def _lock(self, vote: m.Vote) -> m.Locked:
+    def _lock(self, vote: m.Vote | m.Lock) -> m.Locked:
         """Return a lock of a real header in a recent ballot. The node has signed all its votes itself."""
         node = self._node
         ballot = stamp_of(max(node.world.now_us, header_time(vote.header) + 1), node.key.public, 0)

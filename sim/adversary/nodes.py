@@ -120,10 +120,9 @@ class ByzantineNode(Liar):
                 self._complete()
         elif type(message) is m.Vote:
             self.conspiracy.saw_vote(message)
-        elif type(message) is m.VoteAll and message.salted:
-            for vote in asked_in(message):
-                assert isinstance(vote, m.Vote)
-                self.conspiracy.saw_vote(vote)
+        elif isinstance(message, m.VoteAll | m.LockAll) and len(message.salted) == len(message.headers):
+            for asked in asked_in(message):  # In the latest protocol, values come only with the request for locks.
+                self.conspiracy.saw_vote(asked)
         elif type(message) is m.Prepare and "complete" in self.lies:
             self._gather(message)
         clock_us = self.clock.read_us()

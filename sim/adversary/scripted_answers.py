@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from msgspec.structs import replace
+
 from quorumcache.core import merkle
 from quorumcache.core import messages as m
 from quorumcache.core.model import ABSENT_DIGEST, Entry, digest_of, header_slot
@@ -18,6 +20,11 @@ from sim.world.nodes import NodeProcess
 
 #: The name under which `run.lies` lists scripted answers.
 SCRIPTED: Final = "scripted"
+
+
+def _with_lock(item: m.ExactHeld, lock: m.Locked) -> m.ExactHeld:
+    is_its_slot = item.entry is not None and header_slot(item.entry.header) == header_slot(lock.header)
+    return m.ExactHeld(item.entry, lock) if is_its_slot else item
 
 
 class Role:
@@ -31,6 +38,8 @@ class Role:
         self.slot = slot
         self.shown: Entry | None = None
         self.reported: Entry | None = None
+        #: Reports of exact keys show this lock beside the entry of its slot.
+        self.lock: m.Locked | None = None
         self.floor_us = self.shown_floor_us = 0
 
     def concerns(self, node: NodeProcess, request: m.Request) -> bool:
@@ -44,7 +53,7 @@ class Role:
             return any(header_slot(header) == slot for header in request.headers)
         if isinstance(request, m.Commit):
             return any(header_slot(item.header) == slot for bundle in request.bundles for item in bundle.items)
-        return isinstance(request, m.ShardSums)
+        return isinstance(request, m.ShardSums) or (isinstance(request, m.ExactReport) and self.lock is not None)
 
     def answer(self, node: NodeProcess, source: int, request: m.Request, honest: m.Reply) -> m.Reply | None:
         """Return the scripted reply to `request`, based on the `honest` one. `source` is not used."""
@@ -78,6 +87,8 @@ class Role:
                 entries[slot] = self.reported
             page = [entries[each] for each in sorted(entries)]
             return m.ReportReply(request.id, honest.clock_us, self.floor_us, page, honest.more)
+        if isinstance(honest, m.ExactReportReply) and self.lock is not None:
+            return replace(honest, items=[_with_lock(item, self.lock) for item in honest.items])
         if isinstance(honest, m.ShardSumsReply):  # Differing sums make the peer ask for the lists.
             return m.ShardSumsReply(request.id, honest.clock_us, b"?" * len(honest.sums))
         if isinstance(honest, m.ShardListReply):

@@ -106,7 +106,7 @@ class Conspiracy:
         #: By slot: compare-and-set locks that the adversary saw or made.
         self.locks: dict[bytes, list[m.Locked]] = {}
         #: By slot: the vote requests that the adversary's nodes received.
-        self.asked: dict[bytes, list[m.Vote]] = {}
+        self.asked: dict[bytes, list[m.Vote | m.Lock]] = {}
         #: Signed successor configurations, by the digest of the configuration that they replace.
         self.successors: dict[bytes, SignedConfiguration] = {}
         #: Every header that the adversary's writers signed. Checkers accept values of these headers as validly written.
@@ -138,7 +138,7 @@ class Conspiracy:
             if key is not None:
                 proposal.grants[node] = Grant(node, bitmap, key.sign(message))
 
-    def saw_vote(self, request: m.Vote) -> None:
+    def saw_vote(self, request: m.Vote | m.Lock) -> None:
         """Remember a header that somebody proposed."""
         known = self.asked.setdefault(header_slot(request.header), [])
         known.append(request)

@@ -37,6 +37,10 @@ def excuse_for_damage(view: View, slot: bytes) -> str:
     # Events before the oldest of these entries was written cannot have damaged them.
     since_us = min((held.time_us for held in entries), default=view.now_us) - 2 * view.max_skew_us
     has_lost = view.exact_losses.was_lacked(slot, view.configuration.shard_of(slot), since_us)
+    if has_lost and view.configuration.shard_of(slot) in view.hampered:
+        # The nodes that join still depend on an earlier group, so its liars count.
+        groups = ([view.node_at(index, epoch) for index in epoch.group_of(slot).members] for epoch in view.chain)
+        liars_count = max(sum(node.is_byzantine for node in group) for group in groups)
     if view.exact_losses.affects(slot, 0 if has_lost else since_us) or liars_count + has_lost > view.configuration.f:
         return "exact keys that more than f faulty nodes have blocked"
     if view.room.affects_exact(slot, since_us) or slot in view.exact_history.crowded:

@@ -30,8 +30,8 @@ def _fields_left_behind(patches: Patches) -> None:
 
 @add(
     "9, client rule 3: after a client has sent a commit, it proposes nothing else for this write",
-    features_add=(*EPOCHS, "far"),
-    features_drop=("types",),
+    features=("turnover", "far", "lateness"),
+    byzantine_writers=0,
 )
 def _proposed_anew_though_sent(patches: Patches) -> None:
     def mutant(new: Any, write: PendingWrite, entry: Any, now_us: int) -> None:

@@ -139,7 +139,11 @@ def _join_keeps_the_first_time(patches: Patches) -> None:
     patches.set(siblings, "join", lambda vectors: dict(ChainMap(*vectors)))
 
 
-@add("6, siblings: a context covers no write that the read did not see", **_WITH_SIBLINGS)
+@add(
+    "6, siblings: a context covers no write that the read did not see",
+    features=("types", "lateness", "burst"),
+    byzantine_writers=0,
+)
 def _join_mixes_up_authors(patches: Patches) -> None:
     def make(join: Any) -> Any:
         return lambda vectors: dict.fromkeys(joined := join(vectors), max(joined.values(), default=0))

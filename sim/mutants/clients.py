@@ -208,7 +208,9 @@ def _believe_claims(patches: Patches) -> None:
     "4, write 2: a client uses the (f+1)-th highest floor that nodes claim, not the highest",
     byzantine_nodes=1,
     lies=("refuse",),
-    features=("contention", "burst"),
+    features=("contention", "far"),
+    byzantine_writers=2,
+    schemes=("edge",),
 )
 def _believe_highest_floor(patches: Patches) -> None:
     patches.set(refusal, "nth_highest", lambda values, n: max(values, default=None))
@@ -303,7 +305,7 @@ def _propose_again_after_commit(patches: Patches) -> None:
 @add(
     "4, read 2d: a read without a good set ends as a miss after the grace time",
     features=("evict",),
-    keys=4,
+    keys=12,
     byzantine_nodes=1,
     lies=("silent",),
 )

@@ -153,8 +153,7 @@ def _hoard_stays(patches: Patches) -> None:
 
 @add(
     "5.5: nodes refuse a revoked writer at commit too, not only at prepare",
-    features_add=(*EPOCHS, "lateness"),
-    features_drop=("types",),
+    features=("revoke", "lateness"),
     schemes=("lurk", "hoard"),
     byzantine_writers=2,
 )

@@ -113,13 +113,7 @@ def _comparison_covers_listed_slots(patches: Patches) -> None:
     patches.set(Comparisons, "only_at_peer", lambda self, shard, peer, slot: None)
 
 
-@add(
-    "17, start, rule 4: a node verifies the locks in reports",
-    features=("exact", "forgery", "wipe", "audit", "contention"),
-    faults=2,
-    byzantine_nodes=1,
-    lies=("votes_for_all",),
-)
+@add("17, start, rule 4: a node verifies the locks in reports", scenario="false_lock_reported")
 def _reported_locks_unverified(patches: Patches) -> None:
     patches.set(exact_recovery, "verify_lock", lambda verifier, configuration, locked: parse_header(locked.header))
     patches.set(exact_recovery, "is_orphan_lock", lambda verifier, locked, since: False)

@@ -260,14 +260,7 @@ def _evicted_keeps_promises(patches: Patches) -> None:
     commit_rules(patches, settle_on_evict=False)
 
 
-@add(
-    "4, write 4: EVICTED confirms a write",
-    features=("evict", "ballast", "far", "contention"),
-    keys=4,
-    shards=1,
-    byzantine_nodes=1,
-    lies=("no_commits",),
-)
+@add("4, write 4: EVICTED confirms a write", scenario="late_for_a_reaped_key")
 def _evicted_does_not_count(patches: Patches) -> None:
     commit_rules(patches, evicted=m.INVALID)
 
@@ -365,7 +358,13 @@ def _bitmaps_ignored(patches: Patches) -> None:
     patches.wrap(Verifier, "check_certificate", make)
 
 
-@add("3: a committed value has the hash that its header names", fast=True, features=(), byzantine_writers=2)
+@add(
+    "3: a committed value has the hash that its header names",
+    fast=True,
+    features=(),
+    byzantine_writers=2,
+    schemes=("wrong_value",),
+)
 def _value_unchecked(patches: Patches) -> None:
     patches.set(commit, "check_value", lambda header, salted: None)
     patches.set(commit, "check_value_of", lambda header, salted: None)

@@ -153,7 +153,7 @@ def _no_catching_up(patches: Patches) -> None:
     patches.set(primary, "restore", lambda node, header, held, now_us: m.OK)
 
 
-@add("10, recovery: an older entry does not replace a newer one", features_add=("primary", "repair"), byzantine_nodes=1)
+@add("10, recovery: an older entry does not replace a newer one", features=("primary",), byzantine_nodes=1, shards=1)
 def _restores_older(patches: Patches) -> None:
     def make(restore: Any) -> Any:
         def mutant(node: Any, header: Any, held: Any, now_us: int) -> int:

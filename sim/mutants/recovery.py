@@ -134,7 +134,7 @@ def _restart_forgets_promises(patches: Patches) -> None:
     patches.wrap(Disk, "load", make)
 
 
-@add("7: a restart does not lower floors", features_add=("crash", "evict", "ballast"), keys=3)
+@add("7: a restart does not lower floors", features=("crash", "evict"), keys=12, faults=30)
 def _restart_forgets_floors(patches: Patches) -> None:
     def make(load: Any) -> Any:
         def mutant(self: Disk, slots: Slots) -> None:

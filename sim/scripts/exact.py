@@ -209,3 +209,23 @@ def decide(director: Director, header: bytes, granters: list[int], holders: list
     proposal.lock(ballot, granters)
     yield director.between(4_000, 10_000)
     proposal.commit([node.index for node in holders])
+
+
+@script("exact", shards=1)
+def false_lock_reported(director: Director) -> Iterator[int]:
+    """A liar reports a lock to a recovering node. Its quorum is the liar's own vote, repeated."""
+    yield from write_first_entry(director)
+    if not director.first_header:
+        return
+    proposal, ballot = proposed(director, director.first_header)
+    yield director.between(4_000, 10_000)
+    votes = (proposal.votes[ballot][director.liars[0].index],) * director.cluster.configuration.q
+    forged = director.role.lock = m.Locked(proposal.header, proposal.salted, proposal.signature, ballot, votes)
+    for liar in director.liars:
+        liar.role = director.role
+    yield from director.wipe()
+    for _ in range(24):
+        yield director.op_time_us // 2
+        instances = director.forgetful.node.slots.instances
+        if instances is not None and instances.get(director.exact_slot).locked == forged:
+            director.cluster.fail("no forged ballots", f"node {director.forgetful.number} has recovered a forged lock")

@@ -205,3 +205,18 @@ def hidden_by_half(director: Director) -> Iterator[int]:
     yield director.between(4_000, 10_000)
     director.release([director.reader], director.keepers)
     yield from director.found(read)
+
+
+@script(keeps_state=True, max_skew_ms=20)
+def late_for_a_reaped_key(director: Director) -> Iterator[int]:
+    """A commit arrives after nodes have reaped a later deletion. Their floors have to confirm the write."""
+    nodes = director.cluster.nodes
+    for node in nodes:
+        node.reap_early()
+    director.hold(m.Commit, [director.writer], nodes)
+    write = director.start(director.writer, "write")
+    yield 3 * director.skew_us
+    yield from director.ended(director.start(director.reader, "delete"))
+    yield director.op_time_us // 2
+    director.release([director.writer], nodes)
+    yield from director.found(write)
