@@ -32,6 +32,10 @@ class CannotListen(errors.Unavailable):
     """A service cannot listen on its address. The same command may work later, for example after a boot."""
 
 
+class Unfinished(errors.Unavailable):
+    """A command may have done a part of its work. Repeating it is safe, and completes the work."""
+
+
 # The first row with a matching class counts: class, exit code, headline, what to do next.
 _TABLE: Final[tuple[tuple[type[errors.QuorumCacheError], int, str, str], ...]] = (
     (
@@ -47,6 +51,7 @@ _TABLE: Final[tuple[tuple[type[errors.QuorumCacheError], int, str, str], ...]] =
         "Permission denied",
         "Ask an administrator for the right, or use another key.",
     ),
+    (Unfinished, EXIT_UNAVAILABLE, "Unfinished", ""),
     (CannotListen, EXIT_UNAVAILABLE, "Error", ""),
     (
         errors.ConfigurationMismatch,

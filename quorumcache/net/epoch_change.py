@@ -36,6 +36,8 @@ _REST_S_MAX = 3.0
 class Progress:
     """How far the nodes of the ending epoch are. Nodes are given by their indices."""
 
+    #: Whether any node was asked to seal. A node may have sealed even if its answer never came.
+    has_asked: bool = False
     #: Nodes that have sealed the epoch.
     sealed: set[int] = field(default_factory=set)
     #: Nodes that have begun the next epoch.
@@ -73,7 +75,7 @@ async def move(
 ) -> Progress:
     """Move the nodes of `before` to the successor. Return when `Progress.is_done`, or after `timeout_s`.
 
-    If too few nodes can be reached, no node is asked to seal, and `sealed` of the result is empty.
+    If too few nodes can be reached, no node is asked to seal, and `has_asked` of the result is False.
 
     Raises ConfigurationError, before any node is asked to seal, in three cases. The successor is not valid after
     `before`, the change needs stopped nodes, or a node has ended the epoch for another successor.
@@ -83,12 +85,11 @@ async def move(
     progress = Progress()
     seals = Seals(before, signed.configuration.digest, verify)
     successor = signed_of(signed)
-    next_id = int.from_bytes(os.urandom(7), "big")
-    asked: dict[int, int] = {}
+    first_id = next_id = int.from_bytes(os.urandom(7), "big")
     began_s = 0.0
 
     def receive(node: int, reply: m.Reply) -> None:
-        if asked.get(reply.id) != node:
+        if not first_id < reply.id <= next_id:  # A distant node answers after the request was repeated.
             return
         if isinstance(reply, m.SealReply):
             progress.sealed.add(node)
@@ -122,12 +123,11 @@ async def move(
             began_s = began_s or now_s
             if now_s >= again_s or len(seals.found) > known:
                 again_s, known = now_s + _AGAIN_S, len(seals.found)
-                asked.clear()
+                progress.has_asked = True
                 for info in before.nodes:
                     if info.index in progress.begun:
                         continue
                     next_id += 1
-                    asked[next_id] = info.index
                     request = m.SealEpoch(next_id, before.digest, successor, list(seals.found))
                     peers.send([((info.index,), request)])
             progress.lacking = len(seals.lacking)

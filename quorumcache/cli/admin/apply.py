@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 
 from quorumcache.cli.admin.plan import check_not_edited
-from quorumcache.cli.exit_codes import EXIT_UNAVAILABLE
+from quorumcache.cli.exit_codes import EXIT_UNAVAILABLE, Unfinished
 from quorumcache.cli.options import ClusterOption, cluster_path
 from quorumcache.cli.output import clear_line, console_of, escape, say
 
@@ -98,13 +98,18 @@ def apply(
         show = _Shown(console, before)
         progress = run_loop(move(before, signed, timeout_s=timeout, on_progress=show.update))
         show.end()
-        if not progress.sealed:
+        if not progress.has_asked:
             raise Unavailable(
                 f"no node was asked to change anything: {progress.lacking} of {len(before.groups)} groups have fewer "
                 f"than {before.q} nodes that can be reached. {_problems(before, progress)}"
             )
+        if not progress.sealed:
+            raise Unfinished(
+                f"no node has confirmed the change, but silent ones may have ended epoch {before.epoch}. Keep the "
+                f"draft, and repeat this command when the nodes answer. {_problems(before, progress)}"
+            )
         if not progress.begun:
-            raise Unavailable(
+            raise Unfinished(
                 f"{len(progress.sealed)} nodes have ended epoch {before.epoch} and wait: {progress.lacking} of "
                 f"{len(before.groups)} groups answer no client until more of their nodes have ended it. Start the "
                 f"other nodes: they follow by themselves, and you can repeat this command. "
