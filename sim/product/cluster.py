@@ -10,10 +10,11 @@ from typing import Final
 from quorumcache.client import Client, DataKeys
 from quorumcache.core.config import Configuration, NamespaceInfo, NodeInfo, SignedConfiguration, WriterInfo
 from quorumcache.core.config.amend import successor_of
+from quorumcache.core.model import Sign
 from quorumcache.core.node.state import NodeLimits
 from quorumcache.net.epoch_change import move
 from quorumcache.node.joining import wait_to_join
-from quorumcache.testing.byzantine import LIES
+from quorumcache.testing.byzantine import LIES, Behaviour
 from sim.product.environment import FastKey
 from sim.product.finite_nodes import FiniteNode, simulate_turns
 from sim.product.nodes import Machine, NodeProgram
@@ -88,6 +89,9 @@ class Cluster:
         self.nodes = [self._start(number) for number in range(_NODES)]
         #: The headers of exact entries that some node lacked at the end of a fault, while another had lost its disk.
         self.missed_during_loss: set[bytes] = set()
+        #: The lies that a node may tell, and the least and the most time for each.
+        self.lies: Sequence[Callable[[Sign], Behaviour]] = LIES
+        self.lie_s = (0.5, 4.0)
         self._kinds = stage.world.random(f"kinds of faults {name}")
         self._faulty: int | None = None
         self._fault_tasks: list[asyncio.Task[None]] = []
@@ -165,6 +169,13 @@ class Cluster:
             self.nodes[number] = self._start(number)
         self._note_missed()
 
+    def restart(self, number: int) -> None:
+        """Kill a node and start it again at once, unless it is stopped."""
+        if not self.nodes[number].process.is_stopped:
+            self.nodes[number].process.kill()
+            self.stage.report.event(f"node {number} is killed, and starts again", "node restarts")
+            self.nodes[number] = self._start(number)
+
     def _start(self, number: int) -> NodeProgram:
         machine, stage = self._machines[number], self.stage
         kind = FiniteProcess if self.slowness else Process
@@ -176,9 +187,9 @@ class Cluster:
 
     async def _lie(self, machine: Machine) -> None:
         while self.stage.is_faulty:
-            machine.behaviour = self._draw.choice(LIES)(machine.key.sign)
+            machine.behaviour = self._draw.choice(self.lies)(machine.key.sign)
             self.stage.report.event(f"node {self._machines.index(machine)} lies: {machine.behaviour.name}", "lies")
-            await asyncio.sleep(self._draw.uniform(0.5, 4))
+            await asyncio.sleep(self._draw.uniform(*self.lie_s))
         machine.behaviour = None
 
     async def _disturb(self, wiped: int | None) -> None:

@@ -415,7 +415,13 @@ def _queue_file_orphaned(patches: Patches) -> None:
     patches.set(WriteBehind, "_adopt_all", _succeed)
 
 
-@_mutant("4, write 1: replies that waited during a pause set cluster time back", workload="locks")
+@_mutant(
+    "4, write 1: replies that waited during a pause set cluster time back",
+    workload="locks",
+    stop_chance=0.8,
+    node_fault_s=0,
+    weak_step="Commit",
+)
 def _late_replies_set_time_back(patches: Patches) -> None:
     patches.wrap(ClusterClock, "__init__", lambda init: lambda self, q, guess_us, late_us: init(self, q, guess_us))
 

@@ -92,6 +92,9 @@ class Machine:
 class NodeProgram:
     """One life of a node, in `process`."""
 
+    #: If it is not 0, requests are handled in pieces of so many items.
+    piece_count = 0
+
     def __init__(
         self,
         machine: Machine,
@@ -211,7 +214,15 @@ class NodeProgram:
     def _handle(self, request: m.Request, client: bytes) -> m.Reply | None:
         behaviour = self.machine.behaviour
         if behaviour is None or isinstance(request, m.Follow | m.SealEpoch):
-            return self.lifecycle.handle(request, self._clock_us(), client)
+            membership, reply = self.lifecycle.membership, None
+            if (
+                self.piece_count
+                and not self.lifecycle.is_stuck
+                and (split := membership.cut(request, self.piece_count))
+            ):
+                while reply is None:
+                    reply = membership.go_on(split, self._clock_us(), client)
+            return reply or self.lifecycle.handle(request, self._clock_us(), client)
         return behaviour.answer(self.lifecycle.membership.node, request, self._clock_us(), client)
 
     async def _serve(self, socket: Socket) -> None:

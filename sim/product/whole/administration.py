@@ -56,7 +56,7 @@ class Administrator:
             lambda: change(amend.set_cluster, grace_us=30_000),
             lambda: change(amend.form_teams),
         ]
-        for each in self._draw.sample(changes, 2):
+        for each in self._draw.sample(changes, 4):
             await each()
 
     async def nodes(self) -> None:
@@ -162,8 +162,10 @@ class Administrator:
 
     async def _change(self, change: Callable[..., Configuration], /, *arguments: Any, **options: Any) -> None:
         self._stage.report.event(f"the administrator begins {change.__name__}")
+        rush = self._stage.spawn(self._users.rush(on_new_keys=self._draw.random() < 0.7))
         await self._cluster.change(lambda last: change(last, *arguments, **options))
         self._stage.report.event(f"the administrator has done {change.__name__}", "epochs")
+        await rush
 
     async def _expect(
         self, writer: str, space: str, call: Callable[[Client], Awaitable[object]], right: object

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Collection, Mapping
 from typing import Any, Final
 
@@ -260,7 +261,8 @@ class _Merger:
 
 @ACTIONS.on("siblings", weight=4)
 async def _merge(t: Turn) -> None:
-    def join(values: list[list[bytes]]) -> list[bytes]:
+    async def join(values: list[list[bytes]]) -> list[bytes]:
+        await asyncio.sleep(t.draw.uniform(0, 0.02))
         return [each for value in values for each in value]
 
     merger = _Merger(t)

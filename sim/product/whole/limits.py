@@ -6,6 +6,8 @@ from contextlib import ExitStack
 from typing import Final
 
 from quorumcache.client.collections import homes
+from quorumcache.core.node.store import feed
+from quorumcache.core.proofs import lineage
 from quorumcache.core.types import FieldType
 from quorumcache.driver import listing
 from quorumcache.driver.exact import compare_and_set
@@ -14,12 +16,17 @@ from quorumcache.ops import restore
 from quorumcache.redis_store import large_pages, large_values
 from quorumcache.redis_store.executor import sweeper
 from quorumcache.redis_store.structures import long_string
+from sim.mutants.base import Patches
+from sim.product.nodes import NodeProgram
 from sim.product.stage import Stage
 from sim.product.whole.turn import SMALL_BYTES_MAX
 from sim.world.small_limits import small_limits
 
-#: A run has a random third of these.
-_OF_DRIVER: Final[tuple[tuple[object, dict[str, int]], ...]] = (
+#: A run has a random half of these.
+_FURTHER: Final[tuple[tuple[object, dict[str, int]], ...]] = (
+    (lineage, {"LINE_MAX": 1, "_LINE_BYTES_MAX": lineage._LINE_ITEM.size}),
+    (feed, {"CHANGED_SLOTS_MAX": 1}),
+    (NodeProgram, {"piece_count": 1}),
     (homes, {"_ROOTS_AT_ONCE": 2}),
     (listing, {"LIMIT": 2}),
     (listing, {"PARTS_MAX": 1, "HEADS_MAX": 1}),
@@ -35,16 +42,17 @@ _OF_DRIVER: Final[tuple[tuple[object, dict[str, int]], ...]] = (
 
 def draw_limits(stage: Stage) -> None:
     """Lower limits until the run ends."""
-    draw, patches, limits = stage.world.random("limits"), stage.patches, ExitStack()
+    draw, patches, limits = stage.world.random("limits"), Patches(), ExitStack()
     stage.director.on_end.append(limits.close)
     limits.enter_context(small_limits([each for each in ("large", "tight") if draw.random() < 0.4], draw))
+    limits.callback(patches.undo)
     patches.set(long_string, "STRING_PAGE_BYTES", 64)
     patches.set(long_string, "SHORT_BYTES_MAX", SMALL_BYTES_MAX)
     patches.set(sweeper, "STAGING_S_MAX", 2.0)
     patches.set(sweeper, "PAGE_SWEEP_S", 3 * stage.plan.sweep_s)
     patches.set(FieldType, "waste_min", draw.choice((1, 2)))
     patches.set(increments, "_USE_US_MAX", draw.choice((1, 300_000, increments._USE_US_MAX)))
-    for module, values in _OF_DRIVER:
-        if draw.random() < 1 / 3:
+    for module, values in _FURTHER:
+        if draw.random() < 0.5:
             for name, value in values.items():
                 patches.set(module, name, value)

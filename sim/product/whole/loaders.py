@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any, Final
 
-from sim.product.plan import log_uniform
+from sim.product.plan import OP_TIME_US, log_uniform
 from sim.product.whole import listings
 from sim.product.whole.model import FOR_EVER, Life, Span, Step
 from sim.product.whole.records import VALUES
@@ -22,13 +22,13 @@ class _SourceFailed(Exception):
     """A loader fails."""
 
 
-def _cached(t: Turn, loader: Callable[[], Awaitable[Any]], **options: Any) -> Any:
-    """Return a cached function whose argument is the rest of a key after the family's prefix."""
+def _cached(t: Turn, loader: Callable[[], Awaitable[Any]], ending: str = "", **options: Any) -> Any:
+    """Return a cached function whose argument is the rest of a key between the family's prefix and `ending`."""
 
     async def function(rest: str) -> Any:
         return await loader()
 
-    return t.client.cached(function, key=t.family.prefix + "{rest}", **options)
+    return t.client.cached(function, key=t.family.prefix + "{rest}" + ending, **options)
 
 
 def _options(t: Turn, life: Life) -> dict[str, Any]:
@@ -38,7 +38,7 @@ def _options(t: Turn, life: Life) -> dict[str, Any]:
         "stale": choice((0, 0.5)) if life.ttl_s < math.inf else 0,
         "timeout": choice((None, None, 0.2)),
         "cache_timeout": choice((0.1, 2)),
-        "on_unavailable": choice(("load", "raise")),
+        "on_unavailable": choice(("load", "raise", "raise")),
         "lock": choice((None, None, None, "locks")),
         "lock_ttl": 0.5,
         "keep_none": t.flip(),
@@ -59,7 +59,7 @@ async def load(t: Turn) -> None:
                 key, "a reason to load", lambda old: old is None or (old.content is None and not options["keep_none"])
             )
         content, running = None if t.flip(0.1) else t.content(), Span(t.now_us)
-        await asyncio.sleep(log_uniform(t.draw, 0.001, 0.1 if t.flip(0.8) else 2))
+        await asyncio.sleep(log_uniform(t.draw, 0.003, 0.3 if t.flip(0.8) else 2))
         if t.flip(0.1):
             raise _SourceFailed
         running.end_us = t.now_us
@@ -76,8 +76,11 @@ async def load(t: Turn) -> None:
         else:
             found = await _cached(t, loader, ttl=ttl, **options)(key.name.removeprefix(t.family.prefix))
         # A call may share a load of its own program, unless the program has overwritten the key since that began.
-        own_us = max((x.span.start_us for x in t.overwrites(key) if _ended_before(x, t.span)), default=0)
-        if not any(content == found and running.start_us >= own_us for content, running in loaded):
+        # The same holds for the writes of others, while nodes remember them and the call can read them.
+        known = [each.step for each in key.writes if each.step.span.start_us > t.now_us - OP_TIME_US]
+        newer = t.overwrites(key) + [x for x in known if x.overwrites and options["on_unavailable"] == "raise"]
+        newest_us = max((x.span.start_us for x in newer if _ended_before(x, t.span)), default=0)
+        if not any(content == found and running.start_us >= newest_us for content, running in loaded):
             t.saw(key, found).sees_stale = bool(options["stale"])
 
 
@@ -87,11 +90,15 @@ def _ended_before(step: Step, span: Span) -> bool:
 
 @ACTIONS.on(*VALUES)
 async def invalidate(t: Turn) -> None:
-    """Let a cached function forget one result, or all."""
+    """Let a cached function forget one result."""
     function, rest = _cached(t, lambda: asyncio.sleep(0)), t.key.name.removeprefix(t.family.prefix)
     t.expect(function.key_of(rest) in (t.key.name, t.key.name.encode()), f"the key is {function.key_of(rest)}")
-    if t.flip(0.2):
-        await listings.deleting(t, t.family.keys, function.clear)
-        return
     with t.writing(put(t, t.key, MISSING)):
         await function.invalidate(rest)
+
+
+@ACTIONS.on(*VALUES, weight=0.5)
+async def _clear(t: Turn) -> None:
+    ending = t.draw.choice(("", "a", "a", "b"))
+    keys = [key for key in t.family.keys if key.name.endswith(ending)]
+    await listings.deleting(t, keys, _cached(t, lambda: asyncio.sleep(0), ending).clear)

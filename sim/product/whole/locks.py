@@ -61,7 +61,7 @@ async def _hold_shared(t: Turn) -> None:
 @ACTIONS.on("locks")
 async def _hold_own(t: Turn) -> None:
     with suppress(LockLost):
-        async with t.client.lock("lock", _TTL_S, wait=t.draw.choice((0, 1, None)), renew=t.flip()) as lock:
+        async with t.client.lock("lock", _TTL_S, wait=t.draw.choice((0, 0.3, 0.3, None)), renew=t.flip()) as lock:
             await _work(t, lock)
             is_lost = _was_taken_over(t, lock.token)
         t.records.expect(not is_lost, "a block has lost its lock, and ends without an error", "locks")

@@ -8,6 +8,8 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
+from functools import cache
+from heapq import heappop, heappush
 from itertools import product
 from typing import Any, Final, NamedTuple
 
@@ -17,7 +19,9 @@ from sim.world.clock import START_US
 
 #: The clocks of the writer and of the reader both count.
 MARGIN_US: Final = 2 * CLOCK_SKEW_US
-_STATES_MAX: Final = 30_000
+_POINTS_MAX: Final = 20_000
+#: The search prefers orders that have come far. Each step that is only possible counts as so many steps back.
+_DETOUR: Final = 5
 
 
 @dataclass(eq=False)
@@ -98,45 +102,76 @@ class Step:
 
 def unexplained(steps: Sequence[Step]) -> str | None:
     """Return "" if an order explains `steps`, or else the problem. Return None if the search takes too long."""
-    keys = sorted({key for step in steps for key in (*step.conditions, *step.effects)})
-    certain = sorted((step for step in steps if step.is_certain), key=lambda step: step.span.end_us)
-    possible = [(step, _ending_lease(step, certain)) for step in steps if not step.is_certain]
-    rivals: dict[int, list[int]] = {}
-    # A point of the search has a bit for each step that has happened, and the keys. Those with few possible steps come
-    # first, because they can explain all that the same point with more of them can.
-    stack: list[tuple[int, int, _State]] = [(0, 0, (None,) * len(keys))]
-    later: list[tuple[int, int, _State]] = []
-    seen: dict[tuple[int, _State], list[int]] = {}
-    furthest, count = (0, stack[0][2]), 0
-    while stack or later:
-        if not stack:
-            # Most histories are right, so the search first tries the points that have come furthest.
-            stack, later = ([later.pop()], later) if count < _STATES_MAX // 10 else (later, [])
-        done, used, state = stack.pop()
-        if (first := (~done & (done + 1)).bit_length() - 1) == len(certain):
-            return ""
-        if any(each & used == each for each in seen.setdefault((done, state), [])):
-            continue
-        if (count := count + 1) > _STATES_MAX:
-            return None
-        seen[done, state].append(used)
-        furthest = (first, state) if first > furthest[0] else furthest
-        now_us = certain[first].span.end_us
-        if first not in rivals:
-            rivals[first] = [i for i in range(first, len(certain)) if certain[i].span.start_us <= now_us]
-        ready = [i for i in rivals[first] if not done >> i & 1]
-        if reads := sum(1 << i for i in ready if not certain[i].effects and any(_after(certain[i], keys, state))):
-            stack.append((done | reads, used, state))  # A read that fits now gains nothing by waiting.
-            continue
-        passed_us = certain[first - 1].span.start_us if first else 0
-        for i, (step, enders) in enumerate(possible):
-            if step.span.start_us <= now_us and step.span.end_us >= passed_us and not (used >> i & 1 or done & enders):
-                later += [(done, used | 1 << i, x) for x in _after(step, keys, state, now_us) if x != state]
-        for i in reversed(ready):
-            if certain[i].effects:
-                stack += [(done | 1 << i, used, x) for x in _after(certain[i], keys, state)]
-    step = certain[furthest[0]]
-    return f"no order explains {step.text} at {step.span}\nOne order leaves {dict(zip(keys, furthest[1], strict=True))}"
+    return _Search(steps).run()
+
+
+class _Point(NamedTuple):
+    """A bit for each certain step and for each possible step that has happened, and the keys after them."""
+
+    done: int
+    used: int
+    state: _State
+
+    @property
+    def first(self) -> int:
+        """The number of the first certain step that has not happened."""
+        return (~self.done & (self.done + 1)).bit_length() - 1
+
+    @property
+    def cost(self) -> int:
+        """The search prefers points with a low cost."""
+        return _DETOUR * self.used.bit_count() - self.done.bit_count()
+
+
+class _Search:
+    """Tries the steps that are not certain only when the others lead nowhere."""
+
+    def __init__(self, steps: Sequence[Step]) -> None:
+        self._keys = keys = sorted({key for step in steps for key in (*step.conditions, *step.effects)})
+        self._certain = certain = sorted((x for x in steps if x.is_certain), key=lambda step: step.span.end_us)
+        self._possible = [(x, _ending_lease(x, certain)) for x in steps if x.effects and not x.is_certain]
+        self._after = cache(lambda step, state, now_us: list(_after(step, keys, state, now_us)))
+        self._rivals = cache(
+            lambda at: [i for i in range(at, len(certain)) if certain[i].span.start_us <= certain[at].span.end_us]
+        )
+        self._seen: dict[tuple[int, _State], list[int]] = {}
+
+    def run(self) -> str | None:
+        stack, later = [furthest := _Point(0, 0, (None,) * len(self._keys))], list[tuple[int, int, _Point]]()
+        for count in range(_POINTS_MAX):
+            while later and (not stack or later[0][0] + _DETOUR < stack[-1].cost):
+                stack += filter(self._is_new, self._after_possible(heappop(later)[-1]))
+            if not stack:
+                step, left = self._certain[furthest.first], dict(zip(self._keys, furthest.state, strict=True))
+                return f"no order explains {step.text} at {step.span}\nOne order leaves {left}"
+            if (point := stack.pop()).first == len(self._certain):
+                return ""
+            furthest = point if point.first > furthest.first else furthest
+            done, used, state = point
+            ready = [(1 << i, self._certain[i]) for i in reversed(self._rivals(point.first)) if not done >> i & 1]
+            if reads := sum(bit for bit, step in ready if not step.effects and self._after(step, state, NEVER)):
+                following = [_Point(done | reads, used, state)]  # A read that fits now gains nothing by waiting.
+            else:
+                following = [_Point(done | bit, used, x) for bit, s in ready for x in self._after(s, state, NEVER)]
+                heappush(later, (point.cost, count, point))
+            stack += filter(self._is_new, following)
+        return None
+
+    def _after_possible(self, point: _Point) -> Iterator[_Point]:
+        now = Span(point.first and self._certain[point.first - 1].span.start_us, self._certain[point.first].span.end_us)
+        for i, (step, enders) in enumerate(self._possible):
+            if step.span.overlaps(now) and not (point.used >> i & 1 or point.done & enders):
+                yield from (
+                    _Point(point.done, point.used | 1 << i, x) for x in self._after(step, point.state, now.end_us)
+                )
+
+    def _is_new(self, point: _Point) -> bool:
+        """The same point with fewer possible steps can explain all that this one can."""
+        known = self._seen.setdefault((point.done, point.state), [])
+        if any(each & point.used == each for each in known):
+            return False
+        known.append(point.used)
+        return True
 
 
 def _ending_lease(step: Step, others: Sequence[Step]) -> int:
@@ -148,7 +183,7 @@ def _ending_lease(step: Step, others: Sequence[Step]) -> int:
     )
 
 
-def _after(step: Step, keys: Sequence[str], state: _State, now_us: int = NEVER) -> Iterator[_State]:
+def _after(step: Step, keys: Sequence[str], state: _State, now_us: int) -> Iterator[_State]:
     """Return each state that `step` can leave, if it happens by `now_us`."""
     return product(*(_values_after(step, key, value, now_us) for key, value in zip(keys, state, strict=True)))
 

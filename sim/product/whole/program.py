@@ -46,6 +46,11 @@ class Program:
             "outage_loaders_max": draw.choice((1, 16)),
         }
 
+    @property
+    def is_ready(self) -> bool:
+        """Whether it can make a call."""
+        return not (self.is_closed or self.process.is_stopped)
+
     @cached_property
     def client(self) -> Client:
         """The client, which connects at its first call."""

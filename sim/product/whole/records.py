@@ -8,6 +8,7 @@ from typing import Any, Final, NamedTuple
 
 from quorumcache.core.config import NamespaceInfo
 from sim.product.cluster import Cluster
+from sim.product.history import NEVER
 from sim.product.whole.model import Life, Span, Step, unexplained
 
 #: The namespaces in addition to those of every `Cluster`.
@@ -23,9 +24,9 @@ NAMED: Final = ("sets", "maps")
 COLLECTIONS: Final = ("counters", *NAMED, "siblings")
 #: One key is the prefix of another, and one is not ASCII.
 _ENDINGS: Final = ("a", "ab", "é")
-#: A family rests after so many calls, or calls without a known outcome. Both make the search longer.
+#: A family rests after so many calls, or with so many writes that have not ended. Both make the search longer.
 _CALLS_MAX: Final = 60
-_UNKNOWN_MAX: Final = 9
+_OPEN_MAX: Final = 7
 
 
 class Write(NamedTuple):
@@ -63,14 +64,15 @@ class Family:
     def __init__(self, space: str, number: int) -> None:
         self.space = space
         self.prefix = f"{number}:"
-        self.calls_count = self.unknown_count = 0
+        self.calls_count = 0
         shared = list[Step]()
         self.keys = [Key(space, self.prefix + each, shared if space == "exact" else []) for each in _ENDINGS]
 
     @property
     def is_spent(self) -> bool:
         """Whether users should leave these keys alone."""
-        return self.calls_count >= _CALLS_MAX or self.unknown_count >= _UNKNOWN_MAX
+        open_steps = {x.step for key in self.keys for x in key.writes if x.step.span.end_us == NEVER}
+        return self.calls_count >= _CALLS_MAX or len(open_steps) >= _OPEN_MAX
 
 
 @dataclass
@@ -97,14 +99,18 @@ class Records:
         #: The chances that a value needs pages, and that a time to live ends within the run.
         self.large_chance = 0.6 if self.stage.plan.focus == "large" else draw.choice((0, 0, 0.1))
         self.expiry_chance = draw.choice((0, 0.1, 0.4))
-        self._current: dict[str, Family] = {}
+        self.current: dict[str, Family] = {}
 
     def family(self, space: str) -> Family:
         """Return the family that users of `space` work on."""
-        if space not in self._current or self._current[space].is_spent:
-            self._current[space] = Family(space, next(self.numbers))
-            self.families.append(self._current[space])
-        return self._current[space]
+        if space not in self.current or self.current[space].is_spent:
+            self.new_family(space)
+        return self.current[space]
+
+    def new_family(self, space: str) -> None:
+        """Let the users of `space` go on to keys that do not exist yet."""
+        self.current[space] = Family(space, next(self.numbers))
+        self.families.append(self.current[space])
 
     def keys_of(self, space: str) -> list[Key]:
         """Return all keys of a namespace so far."""

@@ -65,6 +65,7 @@ class Turn:
         self.copied: Span | None = None
         #: True if nothing fails, and no other turn runs.
         self.is_calm = False
+        self._writes: list[Step] = []
         self._title = f"{program.process.name} {title} in {family.space}"
 
     @property
@@ -81,6 +82,11 @@ class Turn:
     def client(self) -> Client:
         """The client for the family's namespace."""
         return self.program.within(self.family.space)
+
+    @property
+    def is_unknown(self) -> bool:
+        """Whether one of the turn's writes has no known outcome."""
+        return any(step.effects and not step.is_certain for step in self._writes)
 
     # --- arguments ---
 
@@ -160,6 +166,7 @@ class Turn:
         text = self.tell(f"{key.name} {text}")
         step = Step(text, Span(self.span.start_us), {}, {key.name: effect}, is_certain=False)
         key.steps.append(step)
+        self._writes.append(step)
         key.writes.append(Write(step, names, is_news))
         return step
 

@@ -9,17 +9,22 @@ from typing import Final
 from quorumcache.errors import Misuse, OutcomeUnknown, PermissionDenied, Unavailable
 from sim.product.plan import log_uniform
 from sim.product.stage import HEALING_S_MAX, Died
-from sim.product.whole import collections, duties, edges, exact, listings, loaders, locks, values
+from sim.product.whole import collections, duties, edges, exact, listings, loaders, locks, near, values
+from sim.product.whole.hazards import Hazards
 from sim.product.whole.model import Span
 from sim.product.whole.program import Program
 from sim.product.whole.records import VALUES, Family, Key, Records
 from sim.product.whole.turn import Act, Turn
 
-_PARTS: Final = (values, exact, collections, loaders, listings, locks, edges, duties)
+_PARTS: Final = (values, near, exact, collections, loaders, listings, locks, edges, duties)
 _ACTIONS: Final = [x for part in _PARTS for x in part.ACTIONS]
 _PROGRAMS: Final = 3
-#: After this time without a reply, a user makes the next call.
-_PATIENCE_S: Final = 0.3
+#: After the time of so many messages without a reply, a user makes the next call.
+_PATIENCE: Final = 60
+
+
+def _reads_of(space: str) -> tuple[Act, Act]:
+    return (values.get, values.ttl) if space in VALUES else (collections.read, collections.ttl)
 
 
 class Users:
@@ -33,25 +38,42 @@ class Users:
         self._weights = {each.act: each.weight * draw.choice((0.01, 1, 1, 4)) for each in _ACTIONS}
         if self._stage.plan.focus == "loaders":
             self._weights |= {loaders.load: 30, loaders.invalidate: 10}
-        self._danger = draw.choice((0, 0.05, 0.2))
+        self._danger = draw.choice((0.02, 0.1, 0.25))
+        self._hazards = Hazards(records.cluster)
+        self._patience_s = _PATIENCE * max(self._stage.plan.latency_us, 1000) / 1e6
+        self._reader = Program(records, None)
         self._programs = [self._start() for _ in range(_PROGRAMS)]
-        self._calls: list[asyncio.Task[bool]] = []
+        self._calls: list[asyncio.Task[object]] = []
 
-    async def rush(self) -> None:
-        """Let three users make a few calls each, in one namespace and at the same time."""
-        space = self._draw.choice(self.spaces)
-        await asyncio.gather(*(self._use(space) for _ in range(3)))
+    async def rush(self, *, on_new_keys: bool = False) -> None:
+        """Let three users make a few calls each, in one namespace and at the same time.
+
+        Races need related calls. So often all users share a program, or a few actions.
+        """
+        draw, space = self._draw, self._draw.choice(self.spaces)
+        acts = [each.act for each in _ACTIONS if space in each.spaces and each.weight]
+        if draw.random() < 0.6:
+            (first,) = self._some(acts, 1)
+            acts = [first, *self._some([each for each in acts if each.__module__ == first.__module__], 4)]
+        if on_new_keys:
+            self.records.new_family(space)
+        shared = self._pick() if draw.random() < 0.25 else None
+        await asyncio.gather(*(self._use(space, acts, shared) for _ in range(3)))
+        if draw.random() < 0.5:
+            await self._inspect(self.records.current[space], is_thorough=False)
 
     async def finish(self) -> None:
         """Wait for all calls. Raises TimeoutError."""
         async with asyncio.timeout(HEALING_S_MAX):
-            await asyncio.gather(*self._calls)
+            while self._calls:
+                await self._calls.pop()
 
     async def tour(self, space: str) -> None:
         """Run each action of `space` alone, until it succeeds."""
         acts = [each.act for each in _ACTIONS if space in each.spaces]
         for act in self._draw.sample(acts, len(acts)):
             await self.insist(act, self.records.family(space))
+        await self._inspect(self.records.current[space], is_thorough=False)
 
     async def read_all(self, program: Program | None = None, copied: Span | None = None) -> None:
         """Read each key that was used, and its time to live."""
@@ -60,7 +82,7 @@ class Users:
                 self.insist(act, family, key, program, copied)
                 for family in self.records.families
                 for key in family.keys
-                for act in ((values.get, values.ttl) if key.space in VALUES else (collections.read, collections.ttl))
+                for act in _reads_of(key.space)
                 if key.writes
             )
         )
@@ -82,20 +104,51 @@ class Users:
                     return
                 await asyncio.sleep(0.25)
 
-    async def _use(self, space: str) -> None:
-        draw, acts = self._draw, [each.act for each in _ACTIONS if space in each.spaces]
+    async def _use(self, space: str, acts: Sequence[Act], shared: Program | None) -> None:
+        draw = self._draw
         for _ in range(draw.randint(1, 4)):
             await asyncio.sleep(draw.uniform(0, 8 * self._stage.plan.latency_us / 1e6))
-            program, count = self._pick(), draw.choice((1, 1, 1, 2, 3))  # Calls that begin together share batches.
+            program, family = shared if shared and shared.is_ready else self._pick(), self.records.family(space)
             if draw.random() < self._danger:
+                self._hazards.aim_at(program.process, is_exact=space in ("exact", "locks"))
+            elif draw.random() < self._danger / 2 or space == "locks":  # Pauses are the main danger for a lock.
                 self._stage.endanger(program.process)
-            for act in draw.choices(acts, [self._weights[each] for each in acts], k=count):
-                limit_s = log_uniform(draw, 0.0001, 0.05) if draw.random() < self._danger / 4 else None
-                turn = self._turn(act, program, self.records.family(space))
-                self._calls.append(self._stage.spawn(self._run(act, turn, limit_s)))
-            await asyncio.wait(self._calls[-count:], timeout=_PATIENCE_S)
+            # Calls that begin together share batches.
+            chosen = self._some(acts, draw.choice((1, 1, 1, 2, 3))) if draw.random() < 0.8 else self._some(acts, 1) * 3
+            calls = [self._stage.spawn(self._call(act, program, family)) for act in chosen]
+            self._calls += calls
+            await asyncio.wait(calls, timeout=self._patience_s)
             if draw.random() < 0.02:
                 program.process.create_task(program.close())
+
+    async def _call(self, act: Act, program: Program, family: Family) -> None:
+        """Run an action. After a failure, look at what it has left, and let its program go on with the same key."""
+        limit_s = log_uniform(self._draw, 0.0001, 0.05) if self._draw.random() < self._danger / 4 else None
+        if await self._run(act, first := self._turn(act, program, family), limit_s):
+            return
+        if first.is_unknown:
+            await self._inspect(family, is_thorough=True)
+        if first.is_unknown and program.is_ready:
+            second = self._turn(act, program, family)
+            second.key = first.key
+            await self._run(act, second)
+
+    async def _inspect(self, family: Family, *, is_thorough: bool) -> None:
+        """Read keys before the next write hides a fault. The reader has no key, so it ends no transaction."""
+        read, ttl = _reads_of(family.space)
+        for act in (read, read) if is_thorough else (read, ttl):
+            calls = []
+            for key in family.keys:
+                if key.writes:
+                    t = Turn(self.records, self._reader, family, "inspection")
+                    t.key = key
+                    calls.append(self._stage.spawn(self._run(act, t)))
+            if calls:
+                self._calls += calls
+                await asyncio.wait(calls, timeout=self._patience_s)
+
+    def _some(self, acts: Sequence[Act], count: int) -> list[Act]:
+        return self._draw.choices(acts, [self._weights[each] for each in acts], k=count)
 
     def _turn(self, act: Act, program: Program, family: Family) -> Turn:
         family.calls_count += 1
@@ -111,18 +164,15 @@ class Users:
 
         report = self._stage.report
         report.result.counts["calls"] += 1
-        t.family.unknown_count += 1
         try:
             await self._stage.run_in(t.program.process, work)
         except Exception as error:  # noqa: BLE001 - any other error is a violation
             text = t.tell(f"the call of {t.span} on {t.key.name} fails: {error!r}")
-            t.family.unknown_count -= isinstance(error, Unavailable)
             if not (self._may_raise(t.program, error) or (limit_s and isinstance(error, TimeoutError))):
                 report.bug(text, error)
             return False
         finally:
             t.span.end_us = t.now_us
-        t.family.unknown_count -= 1
         report.result.counts["replies"] += 1
         return True
 
@@ -132,10 +182,9 @@ class Users:
         return isinstance(error, Died | Unavailable | OutcomeUnknown) or (program.is_closed and type(error) is Misuse)
 
     def _pick(self) -> Program:
-        at = self._draw.randrange(_PROGRAMS)
-        program = self._programs[at]
-        is_dismissed = program.writer not in self.records.writers and self._draw.random() < 0.3
-        if program.process.is_stopped or program.is_closed or is_dismissed:
+        program = self._programs[at := self._draw.randrange(_PROGRAMS)]
+        is_idle = program.process.is_paused or program.writer not in self.records.writers
+        if program.process.is_dead or program.is_closed or (is_idle and self._draw.random() < 0.5):
             self._programs[at] = self._start()
         return self._programs[at]
 

@@ -1,16 +1,14 @@
-"""Actions on keys with one value: single and bulk calls, through the client or through a near cache."""
+"""Actions on keys with one value: single and bulk calls."""
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
 from typing import Final
 
-from quorumcache.client import NearCache
 from quorumcache.core.client.outcome import Found
 from quorumcache.driver.runtime.outcomes import check_written
 from quorumcache.errors import ConfigurationError, InvalidValue
 from quorumcache.files.proof import check_proof
-from sim.product.whole.model import FOR_EVER, Life, Span, Step, Value
+from sim.product.whole.model import FOR_EVER, Life, Step, Value
 from sim.product.whole.records import VALUES, Key
 from sim.product.whole.turn import MISSING, SMALL_BYTES_MAX, Actions, Turn
 
@@ -37,9 +35,14 @@ def put(t: Turn, key: Key, content: bytes | None, life: Life = FOR_EVER) -> Step
 
 
 def _may_leave_miss(t: Turn, key: Key, step: Step) -> None:
-    """A plain write of a large value may leave a miss if its outcome is unknown (redis-storage.md, large values)."""
+    """An unknown plain write of a large value may turn a later value into a miss (redis-storage.md, rule 5)."""
+
+    def effect(old: Value | None) -> Value | None:
+        has_later = any(x.step is not step and x.step.span.overlaps(step.span) for x in key.writes)
+        return None if step.effects and not step.is_certain and has_later else old
+
     if key.space != "exact":
-        t.beside(key, step, lambda old: None if step.effects and not step.is_certain else old)
+        t.beside(key, step, effect)
 
 
 def _strictness(t: Turn) -> tuple[bool | None, bool]:
@@ -145,62 +148,3 @@ async def _touch(t: Turn) -> None:
 async def _sweep(t: Turn) -> None:
     if t.records.large_chance:
         await t.client.sweep()
-
-
-@dataclass
-class _Near:
-    cache: NearCache
-    staleness_s: float
-    entries_max: int
-    #: Key -> when the cache was last told to forget it.
-    forgotten_us: dict[Key, int] = field(default_factory=dict)
-
-
-def _near(t: Turn) -> _Near:
-    def make() -> _Near:
-        staleness_s, most = t.draw.choice((0, 0, 0.1, 1)), t.draw.choice((2, 100))
-        cache = t.client.near(staleness=staleness_s, entries_max=most, bytes_max=t.draw.choice((1000, 1 << 20)))
-        return _Near(cache, staleness_s, most)
-
-    return t.program.kept(("near", t.family.space), make)
-
-
-@ACTIONS.on(*VALUES, weight=5)
-async def _near_get(t: Turn) -> None:
-    near, name, keys = _near(t), t.key.name, [t.key]
-    forgotten_us, oldest_us = dict(near.forgotten_us), t.now_us - round(near.staleness_s * 1e6)
-    if t.flip(0.3):
-        found = await near.cache.get_many(key.name for key in t.keys)
-        keys = t.keys
-    elif t.flip() and (entry := near.cache.peek(name)):
-        found = {name: near.cache.value_of(entry, MISSING)}
-    else:
-        found = {name: await near.cache.get(name, MISSING)}
-    for key in keys:
-        t.saw(key, found.get(key.name, MISSING)).span = Span(max(oldest_us, forgotten_us.get(key, 0)), t.now_us)
-    t.expect(near.cache.counts["entries"] <= near.entries_max, f"it has outgrown its bound: {near.cache.counts}")
-
-
-@ACTIONS.on(*VALUES, weight=2)
-async def _near_write(t: Turn) -> None:
-    near, (given, life), is_bulk, deletes = _near(t), t.ttl(), t.flip(0.3), t.flip(0.3)
-    keys, cache, name = t.keys if is_bulk else [t.key], near.cache, t.key.name
-    items: dict[str | bytes, bytes] = {key.name: MISSING if deletes else t.content() for key in keys}
-    with t.writing({key.name: put(t, key, items[key.name], life) for key in keys}):
-        if deletes:
-            await (cache.delete_many(items) if is_bulk else cache.delete(name))
-        else:
-            await (cache.set_many(items, ttl=given) if is_bulk else cache.set(name, items[name], ttl=given))
-    near.forgotten_us |= dict.fromkeys(keys, t.now_us + 1)
-
-
-@ACTIONS.on(*VALUES, weight=0.5)
-async def _near_forget(t: Turn) -> None:
-    near = _near(t)
-    if t.flip():
-        near.cache.forget(t.key.name)
-    elif t.is_calm:
-        await near.cache.close()
-    else:
-        near.cache.clear()
-    near.forgotten_us[t.key] = t.now_us

@@ -21,6 +21,7 @@ from sim.product.whole.limits import draw_limits
 from sim.product.whole.records import COLLECTIONS, MORE_SPACES, VALUES, Records
 from sim.product.whole.turn import Turn
 from sim.product.whole.users import Users
+from sim.product.whole.values import set_value
 from sim.product.whole.watches import Watcher
 
 #: The namespaces for each of `FOCUSES` in plan.py. A run takes one of them, and any other.
@@ -33,7 +34,7 @@ _SPACES: Final = {
     "locks": ("locks",),
 }
 #: Idle nodes cost as much as calls do, so a run is short and dense.
-_LOAD_S: Final = 4.0
+_LOAD_S: Final = 3.0
 
 
 async def _sweep(t: Turn) -> None:
@@ -56,15 +57,15 @@ async def run(stage: Stage) -> None:
     """Check all results against the model, during the faults and after them."""
     draw_limits(stage)
     draw, plan = stage.world.random("workload"), stage.plan
-    main, other = draw.choice(_SPACES[plan.focus]), draw.choice((*VALUES, *COLLECTIONS))
+    main, other = draw.choice(_SPACES[plan.focus]), draw.choice((*VALUES, "exact", *COLLECTIONS))
     records = Records(Cluster(stage, more=MORE_SPACES))
-    users = Users(records, (main, main, other))
+    users = Users(records, (main, other) if main == "locks" else (main, main, other))
     watchers = [Watcher(records, space) for space in (main, other) if space != "locks" and draw.random() < 0.3]
 
     async def use() -> None:
         while stage.is_faulty:
             await users.rush()
-            await asyncio.sleep(draw.expovariate(4))
+            await asyncio.sleep(draw.expovariate(5))
 
     async def administer() -> None:
         await asyncio.sleep(draw.uniform(0.2, 0.8) * _LOAD_S)
@@ -76,11 +77,15 @@ async def run(stage: Stage) -> None:
     await asyncio.gather(use(), administer())
     await stage.healed()
     await users.finish()
-    await users.read_all()
+    await users.read_all()  # The tour may delete all keys.
     await users.tour(main)
     for watcher in watchers:
         await watcher.finish()
     if plan.focus == "large":
+        # The pages of a failed plain write stay until its key is written again (redis-storage.md, rule 5).
+        for key in records.keys_of(main):
+            if main != "exact" and not all(each.step.is_certain for each in key.writes):
+                await users.insist(set_value, records.family(main), key)
         await users.insist(_sweep, records.family(main))
-    await users.read_all()
+        await users.read_all()
     records.check()

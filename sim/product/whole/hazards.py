@@ -1,0 +1,76 @@
+"""Faults that aim at a running call. Most of a run is idle time, so faults at random times rarely meet one."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from msgspec.structs import replace
+
+from quorumcache.core import messages as m
+from quorumcache.core.node.node import Node
+from quorumcache.testing.behaviours import LIES, Behaviour
+from quorumcache.testing.false_replies import with_entries
+from sim.adversary.garbling import Garbler
+from sim.product.cluster import Cluster
+from sim.product.plan import OP_TIME_US, log_uniform
+from sim.product.process import Process
+
+_PLAIN_STEPS: Final = ("Read", "Prepare", "Commit", "Commit")
+_EXACT_STEPS: Final = ("Read", "Vote", "Lock", "Lock", "Commit", "Commit")
+
+
+def _altered(data: bytes) -> bytes:
+    return data and data[:-1] + bytes([data[-1] ^ 1])
+
+
+class _OtherValues(Behaviour):
+    name = "other values under true headers and digests"
+
+    def twist(self, node: Node, request: m.Request, reply: m.Reply) -> m.Reply:
+        if isinstance(reply, m.ReadReply):
+            return replace(reply, values=[_altered(each) if at % 2 else each for at, each in enumerate(reply.values)])
+        return with_entries(reply, lambda entry: replace(entry, salted=_altered(entry.salted)))
+
+
+class _Garbling(Behaviour):
+    name = "replies with one damaged part"
+
+    def __init__(self, garbler: Garbler, sign: Callable[[bytes], bytes]) -> None:
+        super().__init__(sign)
+        self._garbler = garbler
+
+    def twist(self, node: Node, request: m.Request, reply: m.Reply) -> m.Reply:
+        return self._garbler.garbled(reply)
+
+
+class Hazards:
+    """Adds to the usual faults of `cluster`."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self._stage = cluster.stage
+        self._draw = draw = cluster.stage.world.random("hazards")
+        cluster.lies = (*LIES, *[_OtherValues] * 4, *[partial(_Garbling, Garbler(draw))] * 2)
+        cluster.lie_s = (0.1, 1)
+
+    def aim_at(self, process: Process, *, is_exact: bool) -> None:
+        """Cause a fault when a node gets one of the next requests of `process`."""
+        draw = self._draw
+        fault = draw.choice((self._cut_off, self._cut_off, self._cut_off, self._restart_nodes, self._stage.kill))
+        count, step = draw.randint(1, 12 if is_exact else 4), draw.choice(_EXACT_STEPS if is_exact else _PLAIN_STEPS)
+        process.after(count, step, lambda: fault(process) if self._stage.is_faulty else None)
+
+    def _cut_off(self, process: Process) -> None:
+        """Let others overtake the call, or leave its outcome unknown to a client that lives on."""
+        draw, stage = self._draw, self._stage
+        names = [node.process.name for node in draw.sample(self._cluster.nodes, draw.randint(1, 4))]
+        short_us = stage.plan.latency_us * log_uniform(draw, 5, 100)
+        duration_us = round(draw.choice((short_us, short_us, draw.uniform(1, 1.5) * OP_TIME_US)))
+        stage.report.event(f"a partition separates {process.name} from {names} for {duration_us} us", "partitions")
+        stage.network.partition(duration_us, lambda one, other: one == process.name and other in names)
+
+    def _restart_nodes(self, _process: Process) -> None:
+        for number in self._draw.sample(range(len(self._cluster.nodes)), self._draw.randint(1, 4)):
+            self._stage.director.call_soon(self._cluster.restart, number)
