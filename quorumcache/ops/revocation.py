@@ -10,7 +10,7 @@ import time
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager, nullcontext
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Final, Literal
 
@@ -35,7 +35,7 @@ from quorumcache.core.model import (
     slot_parts,
 )
 from quorumcache.core.types import FIELD_TYPES
-from quorumcache.core.types.base import base_slot_of, is_base_slot
+from quorumcache.core.types.base import base_slot_of, generation_of, is_base_slot
 from quorumcache.core.types.counter import writers_of
 from quorumcache.driver.exact.transaction import read_versions
 from quorumcache.driver.namespace.operations import Operations
@@ -47,6 +47,7 @@ from quorumcache.ops.backup_file import NAMED_MAX, Backup, Key, create_backup, n
 from quorumcache.ops.feeds import follow
 from quorumcache.ops.paged_values import PagesMissing, is_tree_page
 from quorumcache.ops.restore import Restorer, is_crowded, revoked_in
+from quorumcache.ops.shared_keys import without_untrusted
 from quorumcache.ops.stored_keys import KEYS_AT_ONCE, KeyReader, Source, Stored
 from quorumcache.redis_store.records import FUNCTIONS_PREFIX, HIDDEN
 from quorumcache.wire.keys import SigningKey
@@ -54,8 +55,8 @@ from quorumcache.wire.keys import SigningKey
 #: How often an exact key is read, if it keeps changing.
 REVOCATION_LOOKS_MAX: Final = 8
 
-#: The result for one key that has entries of the writer.
-Result = Literal["kept", "set back", "untrusted", "crowded"]
+#: The result for one key that has entries of the writer. The last three need a decision of the administrator.
+Result = Literal["kept", "set back", "cleaned", "untrusted", "shared", "inseparable", "crowded"]
 
 
 def _is_visible(operations: Operations, slot: bytes) -> bool:
@@ -80,6 +81,8 @@ class Losses:
     examined: int = 0
     #: False if the time was over before the last key.
     is_complete: bool = True
+    #: How many of the lost keys have fields of other writers.
+    shared: int = 0
 
 
 async def count_losses(
@@ -91,13 +94,14 @@ async def count_losses(
         slots = [slot for slot in listed if _is_visible(operations, slot)]
         for slot, found in zip(slots, await reader.outcomes(slots, full=False), strict=True):
             if time.monotonic() > end_s:
-                return Losses(losses.lost, losses.examined, is_complete=False)
+                return replace(losses, is_complete=False)
             if not isinstance(found, Found):
                 operations.check_miss(found, strict=not operations.configuration.is_primary(slot))
                 continue
             entries = ((found.header, found.salted), *(found.fields or ()))
             is_lost = any(writer in writers for entry in entries for writer in writers_of(*entry))
             losses.lost += is_lost or (operations.is_exact and await _has_page_of(reader, found, writers))
+            losses.shared += is_lost and any(x not in writers for entry in entries[1:] for x in writers_of(*entry))
             losses.examined += 1
         show(f"{operations.namespace}: looked at {losses.examined:,} keys")
     return losses
@@ -126,6 +130,8 @@ class Trust:
     until_epoch: int = 0
     #: A verified backup has the entry.
     backup: Backup | None = None
+    #: Whether the writer's other entries may be taken out of shared keys, even of those that the backup lacks.
+    drops_rest: bool = False
 
 
 @dataclass
@@ -138,13 +144,17 @@ class Report:
     #: Keys for which another client's write may have been replaced by the older value, and the names of the first ones.
     raced_count: int = 0
     raced: list[str] = field(default_factory=list)
+    #: The names of the first keys with the result "shared" or "inseparable".
+    endangered: dict[Result, list[str]] = field(default_factory=dict)
 
 
 class Keeper:
     """Signs the trusted entries of a retired `writer` again, with the key of the client in `source`.
 
-    An untrusted key gets its value from the trusted backup, if it is there. A key with fields that has to be
-    deleted first waits in the file `spare`. If the process dies, the next run finds it there.
+    An untrusted key gets its value from the trusted backup, if it is there. The fields of other writers stay.
+
+    A key with fields that has to be deleted first waits in the file `spare`, or beside it if a part is untrusted.
+    If the process dies, the next run finds it there.
     """
 
     def __init__(
@@ -166,6 +176,7 @@ class Keeper:
         self._key = key
         self._data_keys = data_keys
         self._spare = spare
+        self._untrusted_spare = spare.with_suffix(".untrusted")
         self._timeout_s = timeout_s
         infos = ((each.epoch, each.writer_by_key(writer)) for each in source.earlier())
         self._last_active_epoch = max((epoch for epoch, info in infos if info and info.status == "active"), default=0)
@@ -180,8 +191,9 @@ class Keeper:
         """Go through `namespaces`. Without anything to trust, only count. Raises the client's errors."""
         self._show = show
         (await self._source.client._operations.open()).core.transactions.trusts_mark = self._trusts_mark
-        if self._spare.exists():
-            await self._take_spare()
+        for file in filter(Path.exists, (self._spare, self._untrusted_spare)):
+            await self._take_spare(file)
+            file.unlink()
         for name in namespaces:
             self._report.results[name] = Counter()
             reader = self._source.reader(name)
@@ -203,9 +215,12 @@ class Keeper:
 
     def _doubts(self, entries: Sequence[Entry]) -> list[int]:
         """Return the epochs of the writer's untrusted entries among those of one key or page."""
+        return list(map(self._epoch_of, self._untrusted(entries)))
+
+    def _untrusted(self, entries: Sequence[Entry]) -> list[Entry]:
         doubted = [x for x in self._theirs(entries) if not 0 < self._epoch_of(x) <= self._trust.until_epoch]
         saved = self._trust.backup.headers_in(header_slot(entries[0].header)) if doubted and self._trust.backup else ()
-        return [self._epoch_of(entry) for entry in doubted if entry.header not in saved]
+        return [entry for entry in doubted if entry.header not in saved]
 
     def _theirs(self, entries: Sequence[Entry]) -> list[Entry]:
         return [entry for entry in entries if self._writer in writers_of(entry.header, entry.salted)]
@@ -227,16 +242,25 @@ class Keeper:
             is_busy = operations.is_exact and header_is_mark(stored.header) and not self._theirs(stored.entries)
             replaces = b"" if is_busy else stored.header  # Another writer's transaction has to end first.
             result = None
-            with self._spared(key) if operations.type in FIELD_TYPES else nullcontext(), self._until_untrusted_mark():
+            with (
+                self._spared(key, self._spare) if operations.type in FIELD_TYPES else nullcontext(),
+                self._until_untrusted_mark(),
+            ):
                 result = await self._restorer(backup, overwrite=True).restore_one(key, replaces)
             if result == "exists":
                 return False
             if result in ("restored", "empty"):
                 self._note(operations, slot, "set back")
                 return True
-        self._note(operations, slot, "untrusted")
-        self._report.epochs[max(doubts) if all(doubts) else 0] += 1
+        self._leave(operations, slot, "untrusted", doubts)
         return True
+
+    def _leave(self, operations: Operations, slot: bytes, result: Result, doubts: list[int]) -> None:
+        """Count a key that the revocation will drop."""
+        self._note(operations, slot, result)
+        self._report.epochs[max(doubts) if all(doubts) else 0] += 1
+        if result != "untrusted" and len(names := self._report.endangered.setdefault(result, [])) < NAMED_MAX:
+            names.append(name_of(slot))
 
     async def _has_marked_root(self, operations: Operations, slot: bytes) -> bool:
         """Return whether `slot` has a map or set whose name has a mark of the writer in the exact namespace."""
@@ -371,14 +395,20 @@ class Keeper:
         async with following as follower:
             async for slots in reader.slots():
                 heard.clear()
-                nonces, trusted, doubted = {core.nonce}, [], []
+                nonces, trusted, doubted, rewrites = {core.nonce}, [], [], []
                 async for stored in reader.read(slots):
-                    if doubts := self._doubts(stored.entries):
+                    if not self._theirs(stored.entries):
+                        continue
+                    key, doubts = _key_of(operations, stored), self._doubts(stored.entries)
+                    if doubts and not self._is_shared(key):
                         await self._give_up(operations, stored, doubts)
                         doubted.append(stored)
-                    elif self._theirs(stored.entries):
+                    elif isinstance(wanted := self._trusted_part(key) if doubts else key, Key):
                         trusted.append(stored)
-                results = await asyncio.gather(*(self._rewrite(operations, stored) for stored in trusted))
+                        rewrites.append((key, wanted))
+                    else:
+                        self._leave(operations, stored.slot, wanted, doubts)
+                results = await asyncio.gather(*(self._rewrite(operations, *each) for each in rewrites))
                 if trusted or (doubted and self._trust.backup):
                     await follower.catch_up()
                 own = {(operations.writer or b"") + nonce.to_bytes(8) for nonce in (*nonces, core.nonce)}
@@ -390,11 +420,31 @@ class Keeper:
                         self._report.raced = [*self._report.raced, name_of(stored.slot)][:NAMED_MAX]
                 self._show_counts()
 
-    async def _rewrite(self, operations: Operations, stored: Stored) -> Result:
-        base, *fields = stored.entries
-        key = Key(
-            operations.namespace, stored.slot, stored.entries, Content(base.salted, header_expires_at(base.header))
-        )
+    def _is_shared(self, key: Key) -> bool:
+        """Return whether a key has fields of other writers that the backup would not bring back."""
+        others = {x.header for x in key.entries[1:] if set(writers_of(x.header, x.salted)) - {self._writer}}
+        return bool(others and others.difference(self._trust.backup.headers_in(key.slot) if self._trust.backup else ()))
+
+    def _trusted_part(self, key: Key) -> Key | Result:
+        """Return a key with fields as it would be without its untrusted entries, or the reason to leave it alone."""
+        operations, (base, *fields) = self._source.reader(key.namespace).operations, key.entries
+        if not (untrusted := {entry.header for entry in self._untrusted(key.entries)}):
+            return key
+        saved = self._trust.backup.key_in(key.slot) if self._trust.backup else None
+        if saved is not None and generation_of(saved.entries[0].header) != generation_of(base.header):
+            saved = None  # Nothing tells whether the deletion in between was a thief's.
+        earlier = None if saved is None else saved.entries[1:]
+        if (left := without_untrusted(FIELD_TYPES[operations.type], self._writer, fields, untrusted, earlier)) is None:
+            return "inseparable"
+        if saved is None and not self._trust.drops_rest:
+            return "shared"
+        if saved is not None and base.header in untrusted and operations.left_s(saved.content.expires_at_us):
+            key = key._replace(content=saved.content)
+        return key._replace(entries=[base, *left])
+
+    async def _rewrite(self, operations: Operations, stored: Key, key: Key) -> Result:
+        """Write `key` in the place of `stored`, so that no entry of the writer remains."""
+        base, *fields = key.entries
         if operations.type not in FIELD_TYPES:
             value = rewrite.opened(operations, key, operations.configuration.cluster_id, self._data_keys)
             check_written(await operations.write(key.slot, PUT, value, key.content.expires_at_us))
@@ -406,35 +456,39 @@ class Keeper:
         elif is_crowded(rewrite.value_of_fields(operations, key)):
             return "crowded"
         else:
-            with self._spared(key):
+            with self._spared(stored, self._spare if key is stored else self._untrusted_spare):
                 check_written(await operations.write(key.slot, DELETE, b"", 0))
                 await rewrite.write_fields(operations, key)
-        return "kept"
+        if key is stored or rewrite.value_of_fields(operations, key) == rewrite.value_of_fields(operations, stored):
+            return "kept"
+        return "cleaned"
 
     @contextmanager
-    def _spared(self, key: Key) -> Iterator[None]:
+    def _spared(self, key: Key, file: Path) -> Iterator[None]:
         """Keep `key` in the spare file until the block has succeeded."""
-        with create_backup(self._spare) as spare:
+        with create_backup(file) as spare:
             spare.begin(self._signed, self._source.earlier(), [key.namespace], self._source.client.time_us)
             spare.add(key.entries)
             spare.end()
         yield
-        self._spare.unlink()
+        file.unlink()
 
-    async def _take_spare(self) -> None:
-        with open_backup(self._spare) as spare:
+    async def _take_spare(self, file: Path) -> None:
+        is_trusted = file == self._spare
+        with open_backup(file) as spare:
             if not spare.is_from(list(self._source.verifier.chain.values())):
-                raise InvalidProof(f"{self._spare}: is not a backup of this cluster")
-            names = list(spare.verify().counts)
-            for key in (key for name in names for key in spare.keys(name)):
+                raise InvalidProof(f"{file}: is not a backup of this cluster")
+            for stored in [key for name in spare.verify().counts for key in spare.keys(name)]:
+                key, name = stored if is_trusted else self._trusted_part(stored), name_of(stored.slot)
+                if not isinstance(key, Key):
+                    raise QuorumCacheError(f"an earlier run has stopped at {name}. Repeat it with the same options")
                 if await self._was_written_again(key):
+                    remedy = "Restore that file with --overwrite" if is_trusted else "Delete the key to get that value"
                     raise QuorumCacheError(
-                        f"a program wrote {name_of(key.slot)} after an earlier run had stopped half way. Its earlier "
-                        f"value is in {self._spare}. Restore that file with --overwrite, or delete it. Then repeat "
-                        "the command"
+                        f"a program wrote {name} after an earlier run had stopped half way. Its earlier value is in "
+                        f"{file}. {remedy}, or delete the file. Then repeat the command"
                     )
-            await self._restorer(spare, overwrite=False).run(names)
-        self._spare.unlink()
+                await self._restorer(spare, overwrite=False).restore_one(key)
 
     async def _was_written_again(self, key: Key) -> bool:
         """Return whether a key of the spare file was deleted, and has another value now that no `Keeper` wrote."""
@@ -447,6 +501,13 @@ class Keeper:
             return False
         now = rewrite.value_of_fields(operations, key._replace(entries=entries))
         return now != rewrite.value_of_fields(operations, key)
+
+
+def _key_of(operations: Operations, stored: Stored) -> Key:
+    first = stored.entries[0]
+    return Key(
+        operations.namespace, stored.slot, stored.entries, Content(first.salted, header_expires_at(first.header))
+    )
 
 
 async def _sign_again(operations: Operations, entries: Sequence[Entry]) -> list[bytes]:

@@ -248,7 +248,7 @@ class KeyReader:
         def is_covered(header: bytes) -> bool:
             if (entry := newest.get(header_slot(header))) is not None:
                 return entry.stamp >= header_stamp(header)
-            return header_is_delete(header) or kind.replaced(header, (other.header for other in newest.values()))
+            return kind.replaced(header, (other.header for other in newest.values()))
 
         for node in random.sample(members, len(members)):
             async for entry in self._fields_at(node, base):
@@ -256,8 +256,10 @@ class KeyReader:
                 if counts(entry) and (slot not in newest or newest[slot].stamp < entry.stamp):
                     newest[slot] = entry
             if all(map(is_covered, wanted)):
-                return [newest[slot] for slot in sorted(newest)]
-        return []
+                break
+        # A dead field that no node has sent is void. One node's word is not enough, because `keep-data` needs them all.
+        needed = [raw for raw in wanted if not header_is_delete(raw) or header_slot(raw) in newest]
+        return [newest[slot] for slot in sorted(newest)] if all(map(is_covered, needed)) else []
 
     async def _fields_at(self, node: int, base: Entry) -> AsyncIterator[Entry]:
         """Yield the node's fields of the key, up to the first one that is not valid."""

@@ -1,4 +1,4 @@
-"""Mutants of the rules of checkpoints and expiring members (§6)."""
+"""Mutants of the rules of checkpoints and expiring members (§6), and of `keep-data` for shared keys."""
 
 from __future__ import annotations
 
@@ -7,15 +7,19 @@ from functools import partial
 
 from quorumcache.client.collections.member_times import TimesInFields
 from quorumcache.core.client.fields import full_read
-from quorumcache.core.model import TIME_US_MAX, header_time
+from quorumcache.core.model import TIME_US_MAX, header_expires_at, header_time
 from quorumcache.core.node import checkpoints
 from quorumcache.core.node.store import field_keys
 from quorumcache.core.node.store.field_keys import Key
 from quorumcache.core.node.store.slots import Slots
 from quorumcache.core.types import map as named
-from quorumcache.core.types import siblings
+from quorumcache.core.types import ranges, siblings
 from quorumcache.core.types.base import is_dead
+from quorumcache.core.types.checkpoints import is_checkpoint
+from quorumcache.core.types.counter import share_of
 from quorumcache.core.types.ranges import contents_at
+from quorumcache.ops import shared_keys
+from quorumcache.ops.revocation import Keeper
 from quorumcache.redis_store.keyspace.sets import Members
 from sim.mutants.base import Catalogue, Patches
 
@@ -77,3 +81,22 @@ def _moved_member_eternal(patches: Patches) -> None:
 @add("a watch misses the expiry of members that are older than itself", workload="members")
 def _older_member_unwatched(patches: Patches) -> None:
     patches.set(TimesInFields, "of_key", lambda self, slot: asyncio.sleep(0, {}))
+
+
+@add("keep-data sets a whole key back, with the later fields of other writers", workload="cheat")
+def _shared_key_set_back(patches: Patches) -> None:
+    patches.set(Keeper, "_is_shared", lambda self, key: False)
+
+
+@add("keep-data misses the part of a writer's share that is in a checkpoint", workload="cheat")
+def _compacted_share_kept(patches: Patches) -> None:
+    patches.set(
+        shared_keys, "share_of", lambda writer, fields: share_of(writer, (x for x in fields if not is_checkpoint(x[0])))
+    )
+
+
+@add("readers leave out expired fields, so keep-data does not replace them", workload="cheat")
+def _expired_field_unseen(patches: Patches) -> None:
+    patches.set(
+        ranges, "as_of", lambda fields, time_us: [x for x in fields if not 0 < header_expires_at(x[0]) <= time_us]
+    )

@@ -15,7 +15,7 @@ from quorumcache.core.client.exact.draft import Swap
 from quorumcache.core.client.transaction.marks import Content, Identity, Mark
 from quorumcache.core.config import NamespaceInfo, amend, to_toml
 from quorumcache.core.messages.exact import CommitAll
-from quorumcache.core.model import PUT, SALT_BYTES, slot_of
+from quorumcache.core.model import PUT, SALT_BYTES, header_expires_at, slot_of
 from quorumcache.core.types import FieldType
 from quorumcache.core.types.base import field_slot
 from quorumcache.driver.exact.transaction import Transaction
@@ -342,6 +342,52 @@ async def test_a_transaction_that_the_rotation_interrupts_is_kept_whole(
     await leak.change(amend.revoke_writer, "alice.2")
     async with leak.client("new") as new:
         assert sorted((await new.within("exact").get_many(["a", "b"])).values()) in ([b"1", b"1"], [b"0", b"2"])
+
+
+@pytest.mark.parametrize("has_backup", [False, True])
+async def test_the_data_of_other_writers_survives(leak: Leak, monkeypatch, has_backup: bool) -> None:
+    async def crash(*_: object) -> None:
+        raise Unavailable("the network is gone")
+
+    async with leak.client("alice") as alice, leak.client("bob") as bob:
+        await alice.counter("k").add(100)
+        await alice.map_("m").set_many({"replaced": b"old", "removed": b"old"}, ttl=1000)
+        await alice.siblings("k").write(b"old")
+        await run_beside("backup", leak.place / "backup", "--cluster", leak.place)
+        await alice.counter("k").add(-7)
+        await alice.map_("m").set_many({"replaced": b"evil", "planted": b"evil"})
+        await alice.map_("m").remove("removed")
+        await alice.map_("m").expire(500)
+        await alice.siblings("k").write(b"evil", (await alice.siblings("k").read()).context)
+        await bob.counter("k").add(20)
+        await bob.map_("m").set("own", b"bob")
+        await bob.siblings("k").write(b"bob")
+        assert "map: 1 of 1. Other writers have data in 1" in await leak.admin("revoke-writer", "alice")
+        await leak.change(amend.set_limits, "bob", {"keys_max": 1000})
+        await leak.change(amend.rotate_key, "alice", leak.new.public)
+        words = ("--backup", leak.place / "backup") if has_backup else ("--drop-untrusted",)
+        with monkeypatch.context() as patch:
+            patch.setattr(rewrite, "write_fields", crash)
+            await leak.keep(*words, "-n", "counter", code=EXIT_OTHER)
+        assert "the same options" in await leak.keep(code=EXIT_OTHER)
+        assert "map: 1 kept without the untrusted part" in await leak.keep(*words)
+        await leak.change(amend.revoke_writer, "alice.2")
+        assert await bob.counter("k").value() == 20 + 100 * has_backup
+        assert await bob.siblings("k").values() == [b"old"] * has_backup + [b"bob"]
+        assert await bob.map_("m").items() == {"own": b"bob"} | dict.fromkeys(
+            ["replaced", "removed"] * has_backup, b"old"
+        )
+        assert sum(header_expires_at(raw) > 0 for raw, _ in await bob.map_("m")._fields()) == 2 * has_backup
+        assert (await bob.map_("m").ttl() > 500) == has_backup
+
+
+async def test_keep_data_fails_while_a_revocation_would_drop_the_data_of_others(leak: Leak) -> None:
+    await leak.change(amend.set_limits, "bob", {"keys_max": 1000})
+    async with leak.client("alice") as alice, leak.client("bob") as bob:
+        await bob.set_("k").add("bob")
+        await alice.set_("k").remove("nobody")
+    await leak.change(amend.rotate_key, "alice", leak.new.public)
+    assert "'k' in set. Repeat the command with --drop" in await leak.keep("--until-epoch", 1, code=EXIT_OTHER)
 
 
 async def test_a_revoking_draft_says_what_it_could_not_count(leak: Leak) -> None:

@@ -57,7 +57,8 @@ def _python(code: Path, *arguments: object, stderr: int | None = None) -> Iterat
 @pytest.mark.slow
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize(
-    ("commit", "storage"), [(OLDEST_COMMIT, "sqlite"), (OLDEST_COMMIT, "memory"), ("84f6b815", "sqlite")]
+    ("commit", "storage"),
+    [(OLDEST_COMMIT, "sqlite"), (OLDEST_COMMIT, "memory"), ("84f6b815", "sqlite"), ("7996843f", "sqlite")],
 )
 def test_no_call_fails_and_no_key_is_lost_in_a_rolling_upgrade(
     old: Path, tmp_path: Path, storage: str, commit: str

@@ -19,7 +19,12 @@ def main(cluster: str, step: str) -> None:
                 table.set(str(number), b"")
                 table.remove(str(number - 1))
             elif step == "heal":
-                while any(len(each._run(each._twin._fields())) > 1 for each in (counter, table, cart)):
+                for amount in (1, -1) * 8:  # New nodes then continue an old checkpoint.
+                    with quorumcache.SyncClient(cluster, key=f"{cluster}/keys/writer-default.key") as other:
+                        other.counter("worn").add(amount)
+                # If the old nodes have made checkpoints, too little waste for another one may be left.
+                limits = ((counter, 16), (table, 16), (cart, 1))
+                while any(len(each._run(each._twin._fields())) > most for each, most in limits):
                     time.sleep(1)
             else:
                 counter.add()

@@ -6,6 +6,7 @@ See docs/operate/leaked-key.md.
 from __future__ import annotations
 
 import shlex
+from collections import Counter
 from contextlib import ExitStack
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
@@ -33,8 +34,16 @@ COUNT_S: Final = 20.0
 _REVOCATION_WORDS: Final[dict[Result, str]] = {
     "kept": "kept",
     "set back": "set back to the backup",
+    "cleaned": "kept without the untrusted part",
     "untrusted": "not trusted",
+    "shared": "not trusted, with data of other writers",
+    "inseparable": "with an unknown share",
     "crowded": "left out for too many siblings",
+}
+_REMEDIES: Final[dict[Result, str]] = {
+    "shared": "Repeat the command with --drop-untrusted to keep their data, or trust a backup or a later epoch",
+    "inseparable": "Version 0.2.0 has added up the writers' shares. Trust a later epoch, or delete these counters and "
+    "add the right sums",
 }
 
 
@@ -60,11 +69,19 @@ def keep_data(
     key: KeyOption = None,
     data_keys: DataKeysOption = None,
     timeout: TimeoutOption = 10.0,
+    drop_untrusted: Annotated[
+        bool,
+        typer.Option(
+            "--drop-untrusted",
+            help="Take the key's untrusted part out of shared counters, sets, maps and siblings, so that the data of "
+            "other writers survives. This cannot be undone.",
+        ),
+    ] = False,
 ) -> None:
     """Sign the trusted data of a leaked key with the new key, so that it survives the revocation.
 
-    Run it after rotate-key and before revoke-writer. Without --until-epoch or --backup, it changes nothing, and shows
-    how many keys each choice would keep. If it stops half way, repeat it.
+    Run it after rotate-key or retire-writer, and before revoke-writer. Without --until-epoch, --backup or
+    --drop-untrusted, it only shows how many keys each choice would keep. If it stops half way, repeat it.
 
     Example: [bold]quorumcache admin keep-data bob.1 --backup monday.backup --key bob-2.key[/bold]
     """
@@ -75,7 +92,7 @@ def keep_data(
     from quorumcache.ops.stored_keys import open_source
 
     path = options.cluster_path(cluster)
-    writes = until_epoch is not None or backup is not None
+    writes = until_epoch is not None or backup is not None or drop_untrusted
     secret = options.read_key(options.key_path(path, key) if writes else key)
     secrets, epochs = options.read_data(data_keys), options.follow_epochs(cluster, timeout)
     signed, config = epochs[0], epochs[0].configuration
@@ -95,7 +112,7 @@ def keep_data(
 
         async def run() -> Report:
             async with open_source(signed, secret, timeout_s=timeout, data_keys=secrets) as source:
-                trust = Trust(until_epoch or 0, opened)
+                trust = Trust(until_epoch or 0, opened, drop_untrusted)
                 keeper = Keeper(
                     source, signed, old.key, trust, key=secret, data_keys=secrets, spare=spare, timeout_s=timeout
                 )
@@ -158,18 +175,34 @@ def _show_report(report: Report, name: str, cluster: Path, *, writes: bool) -> N
             say(f"  --until-epoch {epoch} keeps {kept:,}. It trusts all that the key wrote up to that epoch's end")
         if not writes or report.epochs[0]:
             say("  --backup FILE keeps the keys in that backup. It has to be older than the leak")
+        if "shared" in report.endangered:
+            say("  --drop-untrusted keeps the data of other writers in these keys")
         if report.epochs[0]:
             say(f"  {report.epochs[0]:,} keys are in mode primary, where only a backup proves their age")
-    if writes and (crowded := sum(results["crowded"] for results in report.results.values())):
-        raise QuorumCacheError(f"{crowded:,} keys have too many siblings. Merge these siblings, and repeat the command")
-    if report.raced_count:
-        raise QuorumCacheError(
-            f"programs wrote {report.raced_count:,} keys while they were signed, and those writes may be undone. Write "
-            f"these keys again, or delete them: {', '.join(report.raced)}"
-        )
+    if problems := _problems_in(report) if writes else []:
+        raise QuorumCacheError(". Also, ".join(problems))
     if not writes and report.epochs:
         raise Misuse("nothing has changed: say with --until-epoch or --backup which data you trust")
     say(f"\nNext: {shlex.join(['quorumcache', 'admin', 'revoke-writer', name, '--cluster', str(cluster)])}")
+
+
+def _problems_in(report: Report) -> list[str]:
+    totals, problems = sum(report.results.values(), Counter["Result"]()), []
+    if totals["crowded"]:
+        problems.append(
+            f"{totals['crowded']:,} keys have too many siblings. Merge these siblings, and repeat the command"
+        )
+    for result, names in report.endangered.items():
+        problems.append(
+            f"the revocation would drop the data of other writers in {totals[result]:,} keys, such as "
+            f"{', '.join(names)}. {_REMEDIES[result]}"
+        )
+    if report.raced_count:
+        problems.append(
+            f"programs wrote {report.raced_count:,} keys while they were signed, and those writes may be undone. Write "
+            f"these keys again, or delete them: {', '.join(report.raced)}"
+        )
+    return problems
 
 
 def show_losses(file: Path, config: Configuration, after: Configuration, key: Path | None) -> None:
@@ -194,6 +227,8 @@ def show_losses(file: Path, config: Configuration, after: Configuration, key: Pa
         step = f"rotate-key {writer.name} NEW_PUBLIC_KEY" if is_active else f"keep-data {writer.name}"
         undo = "delete this draft, and run" if is_active else "run this before you apply the draft"
         say(f"To keep the data that you trust, {undo}: quorumcache admin {step}")
+        if is_active:
+            say("To keep only the data of other writers, use retire-writer, and then keep-data --drop-untrusted")
 
 
 async def _count(
@@ -218,6 +253,7 @@ async def _count(
                 continue
             losses = await count_losses(source.reader(name), writers, COUNT_S, show)
             rest = "" if losses.is_complete else f" that were read in {COUNT_S:g} s. There are more"
-            lines.append(f"{name}: {losses.lost:,} of {losses.examined:,}{rest}")
+            shared = f". Other writers have data in {losses.shared:,} of them" if losses.shared else ""
+            lines.append(f"{name}: {losses.lost:,} of {losses.examined:,}{rest}{shared}")
             lost = lost or bool(losses.lost or rest)
     return lines, lost

@@ -34,6 +34,8 @@ COUNTER_FIELD_BYTES: Final = 40
 #: The end of its lease follows, except in the fields of protocols 1 to 4.
 LEASED_FIELD_BYTES: Final = 48
 _RETIRED_TAG_BYTES: Final = 8
+#: In the table of a checkpoint, each writer after this item is followed by its share. Nobody can sign with this key.
+_SHARES_FOLLOW: Final = bytes(32)
 TOTAL_MAX: Final = (1 << 63) - 1
 _TOTALS: Final = struct.Struct(">QQ")
 
@@ -66,16 +68,46 @@ def _lease_in(raw: bytes) -> int | None:
 
 
 def _parts_of(checkpoint: Checkpoint) -> tuple[memoryview, memoryview]:
-    """Return the keys of the writers whose totals a checkpoint has, and the tags of its fields without a lease."""
+    """Return a checkpoint's table of writers, and the tags of its fields without a lease."""
     body = checkpoint.body
     end = 4 + 32 * int.from_bytes(body[:4])
     return body[4:end], body[end:]
 
 
+def shares_in(checkpoint: Checkpoint) -> tuple[dict[bytes, int], list[bytes]]:
+    """Return the shares of a checkpoint's sum by writer, and the writers who have added the rest together.
+
+    That rest is the sum of the last checkpoint that nodes of protocol 5 made.
+    """
+    items = items_of(_parts_of(checkpoint)[0], 32)
+    at = items.index(_SHARES_FOLLOW) if _SHARES_FOLLOW in items else len(items)
+    pairs = zip(items[at + 1 :: 2], items[at + 2 :: 2], strict=False)
+    return {writer: int.from_bytes(share, signed=True) for writer, share in pairs}, items[:at]
+
+
+def share_of(writer: bytes, fields: Iterable[FieldEntry]) -> tuple[int, bytes]:
+    """Return the known share of `writer` in a counter, and a name for the rest that hides more of it, if any."""
+    share, rest = 0, b""
+    for raw, salted in fields:
+        added, taken = totals_of(raw)
+        if not is_checkpoint(raw):
+            share += (added - taken) * (header_writer(raw) == writer)
+            continue
+        shares, together = shares_in(Checkpoint(salted))
+        share += shares.get(writer, 0)
+        unassigned = added - taken - sum(shares.values())
+        if together == [writer]:
+            share += unassigned
+        elif writer in together:
+            rest = b"%d" % unassigned if shares else raw  # The rest no longer changes once there are shares.
+    return share, rest
+
+
 def writers_of(raw: bytes, salted: bytes) -> list[bytes]:
     """Return the writers whose data an entry of any type has. Only a counter's checkpoint names others than its own."""
     if is_checkpoint(raw) and len(metadata_of(raw)) > GENERATION_BYTES:
-        return items_of(_parts_of(Checkpoint(salted))[0], 32)
+        shares, together = shares_in(Checkpoint(salted))
+        return sorted({*shares, *together})
     return [header_writer(raw)]
 
 
@@ -130,11 +162,15 @@ class Counter(FieldType):
         total = added - taken + self.value_of(ended)
         if abs(total) >> 64 or any(header_time(raw) > cut_us for raw, _ in ended):
             return None
-        keys, tags = _parts_of(before)
-        writers = {*items_of(keys, 32), *(header_writer(raw) for raw, _ in ended)}
+        shares, together = shares_in(before)
+        for entry in highest(ended).values():
+            writer = header_writer(entry[0])
+            shares[writer] = shares.get(writer, 0) + self.value_of([entry])
+        pairs = [item for writer in sorted(shares) for item in (writer, shares[writer].to_bytes(32, signed=True))]
+        table = [*together, _SHARES_FOLLOW, *pairs]
         retired = {tag_of(raw, _RETIRED_TAG_BYTES) for raw, _ in ended if _lease_in(raw) is None}
-        retired.update(items_of(tags, _RETIRED_TAG_BYTES))
-        body = b"".join([len(writers).to_bytes(4), *sorted(writers), *sorted(retired)])
+        retired.update(items_of(_parts_of(before)[1], _RETIRED_TAG_BYTES))
+        body = b"".join([len(table).to_bytes(4), *table, *sorted(retired)])
         return Checkpoint.of(cut_us, body, _TOTALS.pack(max(total, 0), max(-total, 0)))
 
     def is_void(self, checkpoint: Checkpoint, raw: bytes) -> bool:

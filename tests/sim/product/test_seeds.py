@@ -39,6 +39,7 @@ CHECKERS = {
     "former": {"former-keys"},
     "members": {"members"},
     "takeover": {"no-forgery"},
+    "cheat": {"shared-keys"},
     "wear": {"worn-keys"},
     "disks": {"old-disks"},
     "peaks": {"below-capacity", "successes", "known-outcomes", "recovery", "refusals"},

@@ -1,0 +1,87 @@
+"""Two writers share keys of all types. One cheats, and is thrown out as docs/operate/leaked-key.md describes."""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+from typing import Final
+
+from quorumcache.core.config import NamespaceInfo, amend
+from quorumcache.core.types import FieldType
+from quorumcache.driver.runtime import increments
+from quorumcache.ops.backup import back_up
+from quorumcache.ops.backup_file import create_backup, open_backup
+from quorumcache.ops.revocation import Keeper, Trust
+from quorumcache.ops.stored_keys import open_source
+from sim.product.cluster import Cluster
+from sim.product.environment import FastKey
+from sim.product.programs import until_done
+from sim.product.stage import Stage
+
+_HONEST, _CHEAT = "app", "leaked"
+_SHARED_SPACES: Final = ("counters", "sets", "maps", "siblings")
+
+
+async def _add(cluster: Cluster, writer: str, number: int) -> None:
+    """Add the item `number` to each key, and leave dead fields."""
+    async with cluster.client(writer) as client:
+        if not await client.counter("k").value() >> number & 1:
+            await client.counter("k").add(1 << number)
+        await client.set_("s").add(str(number))
+        await client.set_("s").add(f"expired {number}", ttl=0.01)
+        await client.map_("m").set(str(number), b"")
+        await client.map_("m").remove(f"absent {number}")
+        await client.siblings("k").write(b"%d" % number)
+
+
+async def _items_in(cluster: Cluster) -> list[set[int]]:
+    async with cluster.client(_HONEST) as client:
+        total = await client.counter("k").value()
+        return [
+            {bit for bit in range(64) if total >> bit & 1},
+            set(map(int, await client.set_("s").members())),
+            set(map(int, await client.map_("m").names())),
+            set(map(int, await client.siblings("k").values())),
+        ]
+
+
+async def run(stage: Stage) -> None:
+    """Check that each key ends with exactly the honest writer's items, and those of a trusted backup."""
+    draw = stage.world.random("workload")
+    stage.patches.set(FieldType, "waste_min", draw.choice((1, 3, 16)))
+    stage.patches.set(increments, "_USE_US_MAX", 1)
+    cluster = Cluster(stage, more=[NamespaceInfo("siblings", type="siblings")])
+    file, key = stage.directory() / "backup", FastKey(_HONEST)
+    writers = draw.sample([_HONEST, _CHEAT] * 3, 6)
+    saved_count = draw.choice((0, 0, 1, 3, 5))
+
+    async def save() -> None:
+        with create_backup(file) as backup:
+            await back_up(cluster.signed, key, _SHARED_SPACES, backup, timeout_s=3, directory=file.parent)
+
+    async def keep_data() -> None:
+        with open_backup(file) as backup:
+            backup.verify()
+            trust = Trust(backup=backup) if saved_count else Trust(drops_rest=True)
+            async with open_source(cluster.signed, key, timeout_s=3) as source:
+                old, spare = FastKey(_CHEAT).public, file.with_name("spare")
+                keeper = Keeper(source, cluster.signed, old, trust, key=key, data_keys=None, spare=spare, timeout_s=3)
+                stage.report.event(f"keep-data is complete: {await keeper.run(_SHARED_SPACES, lambda text: None)}")
+
+    for number, writer in enumerate(writers):
+        if number == saved_count:
+            await until_done(stage, "backup", save)
+        await until_done(stage, writer, partial(_add, cluster, writer, number))
+        await asyncio.sleep(draw.choice((0.1, 0.1, 2)))
+    await cluster.change(lambda now: amend.retire_writer(now, _CHEAT))
+    stage.start_faults(0.3)
+    cluster.start_faults()
+    await until_done(stage, "keep-data", keep_data)
+    await stage.healed()
+    await asyncio.sleep(30)  # The manual asks for this time, in which nodes that lag replace the cheat's entries too.
+    await cluster.change(lambda now: amend.revoke_writer(now, _CHEAT))
+    wanted = {number for number, writer in enumerate(writers) if writer == _HONEST or number < saved_count}
+    for space, found in zip(
+        _SHARED_SPACES, await until_done(stage, "reader", partial(_items_in, cluster)), strict=True
+    ):
+        stage.report.verdict("shared-keys", "" if found == wanted else f"{space} has {found}, not {wanted}")
