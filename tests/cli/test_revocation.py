@@ -15,14 +15,14 @@ from quorumcache.core.client.exact.draft import Swap
 from quorumcache.core.client.transaction.marks import Content, Identity, Mark
 from quorumcache.core.config import NamespaceInfo, amend, to_toml
 from quorumcache.core.messages.exact import CommitAll
-from quorumcache.core.model import PUT, SALT_BYTES, header_expires_at, slot_of
+from quorumcache.core.model import PUT, SALT_BYTES, header_expires_at, header_is_delete, slot_of
 from quorumcache.core.types import FieldType
 from quorumcache.core.types.base import field_slot
 from quorumcache.driver.exact.transaction import Transaction
 from quorumcache.errors import Unavailable
 from quorumcache.files.key_files import write_key_file
 from quorumcache.ops import rewrite
-from quorumcache.ops.stored_keys import open_source
+from quorumcache.ops.stored_keys import KeyReader, open_source
 from quorumcache.redis_store.records import PAGE_PREFIX
 from quorumcache.wire.keys import SigningKey
 from tests.support.backups import item, redis_over, run_beside
@@ -381,7 +381,16 @@ async def test_the_data_of_other_writers_survives(leak: Leak, monkeypatch, has_b
         assert (await bob.map_("m").ttl() > 500) == has_backup
 
 
-async def test_keep_data_fails_while_a_revocation_would_drop_the_data_of_others(leak: Leak) -> None:
+async def test_keep_data_fails_while_a_revocation_would_drop_the_data_of_others(leak: Leak, monkeypatch) -> None:
+    fields_at = KeyReader._fields_at
+
+    async def hide_tombstones_once(*arguments: Any) -> AsyncIterator[Any]:
+        monkeypatch.setattr(KeyReader, "_fields_at", fields_at)
+        async for entry in fields_at(*arguments):
+            if not header_is_delete(entry.header):
+                yield entry
+
+    monkeypatch.setattr(KeyReader, "_fields_at", hide_tombstones_once)
     await leak.change(amend.set_limits, "bob", {"keys_max": 1000})
     async with leak.client("alice") as alice, leak.client("bob") as bob:
         await bob.set_("k").add("bob")

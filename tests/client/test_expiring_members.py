@@ -85,6 +85,14 @@ async def test_for_redis_a_key_and_its_copy_end_with_their_last_name(cluster, sp
     assert await key.redis.run("exists", "k", "copy") == 0
 
 
+async def test_a_verifying_reader_sees_no_expired_member(cluster):
+    key = Named(await cluster.client(verify=True), "sets")
+    await key.add("stays", ttl=100)
+    await key.add("leaves", ttl=0.1)
+    await asyncio.sleep(0.2)
+    assert await key.names() == {"stays"}
+
+
 async def test_sadd_removes_an_expiry_time_and_smove_keeps_it(cluster):
     key = Named(await cluster.client(), "sets")
     await key.add("kept", "leaves", ttl=1)

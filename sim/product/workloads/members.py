@@ -22,6 +22,8 @@ from sim.product.whole.model import Life, Span
 from sim.product.workloads.wear import hold_back_commits
 
 _MEMBERS: Final = [f"member-{number:02}" for number in range(12)]
+#: Only the check of watches writes these, because other calls may still be running then.
+_WATCHED: Final = ["older", "renewed", "removed", "younger"]
 _LONGEST_TTL_S: Final = 4.0
 _TTLS_S: Final = (0.05, 0.3, 1.0, _LONGEST_TTL_S, math.inf)
 _FEW_DEAD: Final = 2
@@ -43,7 +45,7 @@ class _Roster:
         self._stage = stage
         self._draw = stage.world.random(name)
         self.space, self.name = space, name
-        self._versions = {each: [_Version(Life(Span(0, 0), math.inf), None)] for each in _MEMBERS}
+        self._versions = {each: [_Version(Life(Span(0, 0), math.inf), None)] for each in _MEMBERS + _WATCHED}
         self.may_have_moved = False
 
     def _handle(self, client: Client) -> SetHandle | MapHandle:
@@ -87,13 +89,13 @@ class _Roster:
     async def count(self, client: Client) -> None:
         start_us = self._stage.world.now_us
         size = await self._handle(client).size()
-        allowed = [self._allowed(name, start_us) for name in _MEMBERS]
+        allowed = [self._allowed(name, start_us) for name in self._versions]
         least, most = sum(None not in each for each in allowed), sum(set(each) != {None} for each in allowed)
         self.expect(least <= size <= most + self.may_have_moved, f"has the size {size}, not {least} to {most}")
 
     async def watch(self, client: Client) -> None:
         """Check that a watch reports an older and a younger member, and no renewed or removed one."""
-        older, renewed, removed, younger = _MEMBERS[:4]
+        older, renewed, removed, younger = _WATCHED
         await self.write([older, renewed, removed], _LONGEST_TTL_S, client)
         life, reported = self._versions[older][-1].life, list[object]()
         async with client.namespace(self.space).watch(key=self.name, expired=True) as watch:
@@ -102,7 +104,7 @@ class _Roster:
             if self._stage.world.now_us > life.earliest_us - 1e6:
                 raise Unavailable("the calls were too slow for this check")
             while change := await watch.next(_LONGEST_TTL_S + 1):
-                if isinstance(change, Change) and change.expired and change.field in _MEMBERS[:4]:
+                if isinstance(change, Change) and change.expired and change.field in _WATCHED:
                     reported.append(change.field)
         self.expect(reported == [older, younger], f"reports {reported} as expired")
 
