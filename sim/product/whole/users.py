@@ -27,6 +27,14 @@ def _reads_of(space: str) -> tuple[Act, Act]:
     return (values.get, values.ttl) if space in VALUES else (collections.read, collections.ttl)
 
 
+def _may_commit_late(key: Key) -> bool:
+    """Return whether an undecided transaction writes `key`, and only reads another key.
+
+    A reader without a key then gets the old value, even after a later write of that other key.
+    """
+    return any(key.name in x.effects and not x.is_certain and x.conditions.keys() - x.effects.keys() for x in key.steps)
+
+
 class Users:
     """The users of `spaces`. Each run has its own favourite actions, and leaves some out (swarm testing)."""
 
@@ -140,7 +148,9 @@ class Users:
             calls = []
             for key in family.keys:
                 if key.writes:
-                    t = Turn(self.records, self._reader, family, "inspection")
+                    t = Turn(
+                        self.records, self._pick() if _may_commit_late(key) else self._reader, family, "inspection"
+                    )
                     t.key = key
                     calls.append(self._stage.spawn(self._run(act, t)))
             if calls:
