@@ -22,7 +22,7 @@ endif
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help demo up lab test test-all test-thorough test-ci test-slow test-lowest test-postgres test-programs test-like-redis test-deploy test-machine attack fuzz check docs reference bench sim model soak coverage notebooks notebooks-save
+.PHONY: help demo up lab test test-all test-thorough test-ci test-slow test-lowest test-postgres test-programs test-like-redis test-deploy test-machine attack fuzz check docs reference bench sim likely-seeds model soak coverage notebooks notebooks-save
 
 help:  ## Show this list.
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  make \1\t\2/' | expand -t 22
@@ -109,6 +109,9 @@ notebooks-save: $(READY)  ## Execute the notebooks and save them with their outp
 sim: $(READY)  ## Run seeds of both simulators; make sim ARGS="--help" for more.
 	$(PY) -m sim $(or $(ARGS),seeds --count 300 --jobs 2)
 	$(if $(ARGS),,$(PY) -m sim.product seeds --count 100 --jobs 2)
+
+likely-seeds: $(READY)  ## Find again the seeds that the tests try first for each mutant.
+	$(PY) -m tests.sim.likely_seeds --jobs 2 $(ARGS)
 
 soak: $(READY)  ## Run fresh seeds of all scenarios, and kill real nodes under load: make soak MINUTES=60, or SEEDS=10000.
 	$(PY) -m tests.soak --page soak.txt $(if $(MINUTES),--minutes $(MINUTES)) $(if $(SEEDS),--seeds $(SEEDS)) $(ARGS)
