@@ -108,7 +108,7 @@ notebooks-save: $(READY)  ## Execute the notebooks and save them with their outp
 
 sim: $(READY)  ## Run seeds of both simulators; make sim ARGS="--help" for more.
 	$(PY) -m sim $(or $(ARGS),seeds --count 300 --jobs 2)
-	$(if $(ARGS),,$(PY) -m sim.product seeds --count 100 --jobs 2)
+	$(if $(ARGS),,$(PY) -m sim.product seeds --count 100)
 
 likely-seeds: $(READY)  ## Find again the seeds that the tests try first for each mutant.
 	$(PY) -m tests.sim.likely_seeds --jobs 2 $(ARGS)
