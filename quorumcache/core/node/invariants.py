@@ -161,6 +161,7 @@ def _check_memory(slots: Slots) -> None:
         used[memory.pool_of(slot)] += cost
     batches = Counter([held.batch for held in entries])
     assert all(batch.held_count == count for batch, count in batches.items()), "a batch counts its entries"
+    assert memory.indexed_batches() <= batches.keys(), "no batch stays in memory without an entry"
     assert memory.bytes_used == used.total() + sum(map(batch_cost, batches)), "the node counts the bytes that it holds"
     for batch, pool in {(x.batch, memory.pool_of(slot)) for slot, x in current.items()} if memory.has_quotas else ():
         used[pool] += batch_cost(batch)
@@ -211,4 +212,5 @@ def _check_instances(slots: Slots) -> None:
         assert instance.lock_ballot <= instance.promised, "a lock refuses lower ballots"
         if (locked := instance.locked) is not None:
             assert header_slot(locked.header) == slot, "a lock stands in its own slot"
+            assert len({vote.node for vote in locked.votes}) == len(locked.votes), "a lock has one vote of each node"
             assert not instance.lapsed_us, "a lock ends a lapsed one"

@@ -254,6 +254,10 @@ class Memory:
         """Return the batch with this certificate if entries may share it, and the node holds one of them."""
         return self._batches.get(certificate) if certificate.count > 1 or certificate.ballot == PACKED else None
 
+    def indexed_batches(self) -> set[Batch]:
+        """Return all batches that these tables keep in memory."""
+        return {*self._batches.values(), *self.with_paths, *(batch for batch, _ in self._shares)}
+
     def unpromised(self, header: bytes, leaves: bytes) -> None:
         """Count one promise less for this header."""
         cost = PROMISE_OVERHEAD_BYTES + 3 * len(header)
