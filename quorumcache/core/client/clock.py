@@ -21,7 +21,7 @@ class ClusterClock:
     a node's offset by more than `late_us` counts only as far as a later request proves it.
     """
 
-    __slots__ = ("_doubts", "_last_us", "_late_us", "_offsets", "_q", "is_known", "offset_us")
+    __slots__ = ("_doubts", "_inherited_us", "_last_us", "_late_us", "_offsets", "_q", "is_known", "offset_us")
 
     def __init__(self, q: int, guess_us: int, late_us: int = 1 << 62) -> None:
         self._q = q
@@ -31,9 +31,15 @@ class ClusterClock:
         #: Whether q nodes have reported their clocks.
         self.is_known = False
         self._offsets: dict[int, int] = {}
+        #: The offset that the nodes of an earlier epoch have reported, if any.
+        self._inherited_us: int | None = None
         self._last_us = 0
         #: Cluster time minus the client's clock, as of the last report.
         self.offset_us = guess_us
+
+    def inherit(self, earlier: ClusterClock) -> None:
+        """Judge the first reports by the clock of the previous epoch. They may have waited too."""
+        self._inherited_us = earlier.offset_us if earlier.is_known else earlier._inherited_us
 
     def report(self, node: int, clock_us: int, now_us: int, request_id: int = 0, last_id: int = 0) -> None:
         """Note the clock of `node`, received at `now_us` on the client's clock.
@@ -44,6 +50,8 @@ class ClusterClock:
         before = self._offsets.get(node)
         if before is not None and -500 < offset - before < 500:
             return  # This runs for each reply, and half a millisecond does not matter.
+        if before is None and self._inherited_us is not None and offset < self._inherited_us - 2 * self._late_us:
+            before = self._inherited_us  # No correct clock is that far behind the median.
         if before is not None and offset < before - self._late_us:
             since_us, since_id = self._doubts.get(node, (now_us, 0))
             is_later = 0 < since_id < request_id <= last_id

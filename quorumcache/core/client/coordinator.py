@@ -383,6 +383,7 @@ class Coordinator(Context):
             known=known,
             moved_us=now_us,
         )
+        new.clock.inherit(self.clock)
         new.done, new.counts, new.evidence = self.done, self.counts, self.evidence
         new.transactions, new.on_full = self.transactions, self.on_full
         new.transactions.host = new

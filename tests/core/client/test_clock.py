@@ -68,6 +68,15 @@ def test_replies_that_waited_during_a_pause_do_not_hold_cluster_time_back() -> N
     assert clock.time_us(120 * S) == 220 * S
 
 
+def test_a_late_first_reply_of_a_new_epoch_does_not_hold_cluster_time_back() -> None:
+    first, second, third = (ClusterClock(1, 0, late_us=S) for _ in range(3))
+    first.report(0, 100 * S, 0, 1, 1)
+    second.inherit(first)
+    third.inherit(second)
+    third.report(0, 100 * S, 60 * S, 2, 2)
+    assert third.time_us(60 * S) == 160 * S
+
+
 def test_the_second_answer_proves_that_a_clock_was_set_back() -> None:
     clock = ClusterClock(1, 0, late_us=S)
     clock.report(0, 100 * S, 0, 1, 1)
