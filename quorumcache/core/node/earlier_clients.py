@@ -7,7 +7,8 @@ from typing import Final
 from msgspec.structs import replace
 
 from quorumcache.core import messages as m
-from quorumcache.core.model import HASH_BYTES, header_slot, header_writer
+from quorumcache.core.model import header_slot, header_writer
+from quorumcache.core.node.read import digests_without
 from quorumcache.core.node.state import NodeState
 
 #: Clients of this protocol and later take a revoked field for a tombstone.
@@ -32,12 +33,7 @@ def for_earlier_client(node: NodeState, request: m.Request, reply: m.Reply | Non
         return reply
     if not isinstance(reply, m.ReadReply):
         return m.Reject(request.id, reply.clock_us, m.NOT_ALLOWED, NEEDS_UPGRADE)
-    # No other node names this node's key as a digest, so that counts towards no quorum.
-    digests = (
-        node.key if is_withheld else reply.digests[at * HASH_BYTES : (at + 1) * HASH_BYTES]
-        for at, is_withheld in enumerate(withheld)
-    )
-    return replace(reply, digests=b"".join(digests))
+    return replace(reply, digests=digests_without(node, reply.digests, withheld))
 
 
 def _is_revoked_field(node: NodeState, raw: bytes) -> bool:

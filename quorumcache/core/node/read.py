@@ -38,12 +38,19 @@ def read(node: NodeState, request: m.Read, now_us: int) -> m.Reply:
         return _read_current(node, request, now_us)
     reply = refusal_while_joining(node, request, unknown, now_us) or _read_current(node, request, now_us)
     if isinstance(reply, m.ReadReply):
-        # The node's key is no entry's digest, and no other node names it. So it counts towards no quorum.
-        reply.digests = b"".join(
-            node.key if slot in unknown else reply.digests[at * HASH_BYTES : (at + 1) * HASH_BYTES]
-            for at, slot in enumerate(request.slots)
-        )
+        reply.digests = digests_without(node, reply.digests, [slot in unknown for slot in request.slots])
     return reply
+
+
+def digests_without(node: NodeState, digests: bytes, withheld: list[bool]) -> bytes:
+    """Return `digests` with the node's key in place of the `withheld` ones.
+
+    That key is no entry's digest, and no other node names it. So it counts towards no quorum.
+    """
+    return b"".join(
+        node.key if is_withheld else digests[at * HASH_BYTES : (at + 1) * HASH_BYTES]
+        for at, is_withheld in enumerate(withheld)
+    )
 
 
 def _read_current(node: NodeState, request: m.Read, now_us: int) -> m.Reply:

@@ -145,10 +145,13 @@ class Key:
         return tombstone_of(raw) if raw[WRITER_AT] in self.revoked else raw
 
     def revoke(self, revoked: frozenset[bytes]) -> None:
-        """Count the fields again, because the revoked writers have changed."""
-        self.revoked, self._buckets = revoked, None
+        """Take the new set of `revoked` writers, and count the fields again if that changes any."""
+        changed, self.revoked = revoked ^ self.revoked, revoked
         if self.wear is not None:
             self.wear.drafts.clear()
+        if changed.isdisjoint([held.header[WRITER_AT] for held in self.fields.values()]):
+            return
+        self._buckets = None
         self.size = self.removed_count = self.removed_size = self.expiring_count = self.revoked_count = 0
         for held in self.fields.values():
             self._count(held, 1)
