@@ -129,6 +129,7 @@ class ReportCollector(ABC, Generic[R, P]):
             if active.extended_count < self._extensions_max and self._is_only_slow(active):
                 active.extended_count += 1
                 active.end_us = now_us + self._round_us
+                self._ask_for_more(active, now_us)
             else:
                 self._end_round(active, now_us)
         for request_id, shard, peer in self._requests.late(now_us):
@@ -156,10 +157,7 @@ class ReportCollector(ABC, Generic[R, P]):
                 report.skip_to(end)
         except Malformed:
             del active.peers[peer]  # No part of a lying peer's report counts.
-        allowed_bytes = self._allowed_bytes(active)
-        for other, each in active.peers.items():
-            if each.has_more and other not in active.requests and each.unconfirmed_bytes <= allowed_bytes:
-                self._ask(other, active, now_us)
+        self._ask_for_more(active, now_us)
         if report.complete or peer not in active.peers:
             active.needed = self._needed(active)
         complete = len(active.complete)
@@ -175,14 +173,28 @@ class ReportCollector(ABC, Generic[R, P]):
             active.end_us = min(active.end_us, now_us + self.node.configuration.grace_us)
             self.deadline_us = min(self.deadline_us, active.end_us)
 
+    @property
+    def _oldest_round(self) -> Round[R]:
+        return next(iter(self._rounds.values()))
+
+    def _ask_for_more(self, active: Round[R], now_us: int) -> None:
+        """Ask for the next page of each report that has room for one."""
+        allowed_bytes = self._allowed_bytes(active)
+        for peer, report in active.peers.items():
+            if report.has_more and peer not in active.requests and report.unconfirmed_bytes <= allowed_bytes:
+                self._ask(peer, active, now_us)
+
     def _allowed_bytes(self, active: Round[R]) -> int:
         """Return the most unconfirmed bytes with which a peer is asked for a further page.
 
         Correct peers may each have values that the others have evicted. One of any f+1 peers is correct, so a report
         may have as many bytes as the least of the f+1 largest. Otherwise these peers would wait for each other.
+        A round may also need a single such peer. So one overdue round at a time gets as much as the node can hold.
         """
+        is_first_overdue = active.extended_count > 0 and active is self._oldest_round
+        room = self.node.slots.memory.bytes_max if is_first_overdue else self._unconfirmed_bytes_max
         sizes = sorted((report.unconfirmed_bytes for report in active.peers.values()), reverse=True)
-        return max([self._unconfirmed_bytes_max, *sizes[self._asked.f :]])
+        return max([room, *sizes[self._asked.f :]])
 
     def _may_still_report(self, active: Round[R], now_us: int) -> bool:
         """Return whether a peer that has not finished its report has lately sent a page of any shard."""
@@ -244,6 +256,8 @@ class ReportCollector(ABC, Generic[R, P]):
             self._extensions_max = max(self._extensions_max, 2 * active.extended_count)  # Reports may be that slow.
         del self._rounds[active.shard.number]
         self._conclude(active, active.complete, now_us)
+        if self._rounds:
+            self._ask_for_more(self._oldest_round, now_us)
 
     def _rely_on_changes(self) -> None:
         """Note that the end of a recovery relies on the entries, locks and floors in the journal."""

@@ -1,5 +1,6 @@
 """Recovery of a node that started without stored state (§7): the wait, good sets, and lying reporters."""
 
+from collections import Counter
 from collections.abc import Callable
 
 import pytest
@@ -419,6 +420,34 @@ def test_a_peer_with_many_unconfirmed_reports_is_cut_off() -> None:
     restart.run()
     assert pages < 10
     assert restart.value() == b"v"
+
+
+def _small_node_beside(hoard: Callable[[Cluster], None], shards: int) -> Restart:
+    """Restart a node with 1 MiB of memory. All its peers hold the key "k"."""
+    restart = Restart(shards=shards, fill=both(put(1, 2, 3), hoard))
+    restart.node = restart.cluster.start(0, limits=NodeLimits(bytes_max=1 << 20))
+    restart.recovery = Recovery(restart.node, restart.cluster.now_us, first_id=0)
+    return restart
+
+
+@pytest.mark.parametrize("shards", [1, 3])
+def test_a_needed_peer_with_values_that_the_others_evicted_does_not_stall_recovery(
+    shards: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(m, "REPORT_ENTRIES_MAX", 2)
+    kept = [put(3, key=f"{number}", value=bytes(25_000)) for number in range(36)]
+    restart = _small_node_beside(both(*kept, raised(1, START_US), raised(2, START_US)), shards)
+    restart.run()
+    assert restart.recovery.finished
+    assert (restart.value(), restart.value("0"), restart.recovery.abandoned_count) == (b"v", None, 0)
+
+
+def test_a_needed_peer_may_exceed_its_share_in_only_one_shard_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(m, "REPORT_ENTRIES_MAX", 1)
+    restart = _small_node_beside(both(*(put(3, key=f"{number}", value=bytes(100_000)) for number in range(60))), 3)
+    restart.run(5 * OP_TIME_US)
+    pages = Counter(request.shard for peer, request in restart.asked if peer == 3)
+    assert sorted(pages.values()) == [2, 2, 11]
 
 
 def test_a_namespace_at_its_quota_does_not_end_the_recovery_of_the_others() -> None:
