@@ -63,7 +63,7 @@ FEATURES: Final = (
     "forgery",  # Byzantine nodes also forge and damage messages of every type, and Byzantine writers store false marks
     "watch",  # a client watches keys
     "audit",  # clients test single nodes, and judge true and false proofs of misbehaviour
-    "leases",  # clients store computed values with fenced writes
+    "leases",  # clients store computed values with fills
     "sessions",  # clients notice which nodes are down, stall within transactions, and get closed
     "rights",  # a client has private namespaces and limits
     "drafts",  # administrators draft changes of every kind, and sign invalid ones

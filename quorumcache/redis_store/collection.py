@@ -182,7 +182,7 @@ class RedisCollection:
 
         return await self._use(read, is_write=False)
 
-    async def fence(self) -> bool:
+    async def rewrite(self) -> bool:
         """Make sure that no unfinished write brings an expired root back. Return False if the key has a value."""
 
         async def write(embedded: _Embedded) -> bool:

@@ -67,8 +67,8 @@ async def _has_ended(space: Operations, value_id: bytes, owner_slot: bytes, list
         pages = [each for each in listed if each != owner_slot]
         return is_certain(space, root) and not await _may_still_replace(space, root, owner, pages)
     database = Database(0, space, None, None, shared=False)
-    await sweeper.fence(database, owner_slot)
-    return id_in(await sweeper.fence(database, slot)) != value_id
+    await sweeper.rewrite(database, owner_slot)
+    return id_in(await sweeper.rewrite(database, slot)) != value_id
 
 
 async def _may_still_replace(space: Operations, current: Outcome, owner: Found, pages: list[bytes]) -> bool:

@@ -19,7 +19,7 @@ from weakref import ref
 from quorumcache.core.client.clock import STAMP_STEP_US
 from quorumcache.core.client.exact.draft import Change, Swap
 from quorumcache.core.client.outcome import Decided, Found, Missed, Outcome, Unchanged, Written
-from quorumcache.core.client.pending_write import Fence
+from quorumcache.core.client.pending_write import StampRange
 from quorumcache.core.config.rights import DELETE_ROLE, WRITE
 from quorumcache.core.model import (
     DELETE,
@@ -32,7 +32,7 @@ from quorumcache.core.model import (
     stamp_time,
 )
 from quorumcache.driver.namespace.lease import Lease, header_of, time_of
-from quorumcache.driver.namespace.operations import FencedWrite, Operations
+from quorumcache.driver.namespace.operations import Fill, Operations
 from quorumcache.driver.namespace.paging import CLIENT_PAGE_PREFIX, Joined, LeaseCheck, is_root
 from quorumcache.driver.runtime.backoff import backoff_s
 from quorumcache.driver.runtime.engine import Engine
@@ -218,7 +218,7 @@ class _Write:
             await asyncio.sleep(attempt * space.configuration.max_skew_us / 1e6)  # A floor may lie ahead.
             time_us = await self._announce_root(header_of(before))
             space.engine.loads.overtake(self._layout.slot)
-            if type(outcome := await self._put_within(Fence(time_us, time_us))) is Written:
+            if type(outcome := await self._put_within(StampRange(time_us, time_us))) is Written:
                 return outcome
             now = await self._read_slot()
             # After an uncertain miss, the entry may be older than this call.
@@ -232,9 +232,9 @@ class _Write:
         await self._read_slot()
         if (leased := await only_if()) is None:
             return _NOT_WRITTEN
-        header, fence = leased
+        header, stamp_range = leased
         await self._announce_root(header)
-        return await self._put_within(fence)
+        return await self._put_within(stamp_range)
 
     async def _read_slot(self) -> Outcome:
         raise_if_failed(found := await self._space.read(self._layout.slot))
@@ -249,18 +249,18 @@ class _Write:
         """
         space, layout = self._space, self._layout
         time_us = max(space.cluster_us(), max(self._written_us, time_of(replaced_header)) + STAMP_STEP_US)
-        record, fence = layout.owner_record(is_exact=False), Fence(time_us, TIME_US_MAX)
+        record, stamp_range = layout.owner_record(is_exact=False), StampRange(time_us, TIME_US_MAX)
         with _before_root():
-            (outcome,) = await space.write_fenced([FencedWrite(layout.owner, record, self._expires_at_us, b"", fence)])
+            (outcome,) = await space.write_fills([Fill(layout.owner, record, self._expires_at_us, b"", stamp_range)])
             raise_if_failed(outcome)
         if type(outcome) is not Written or space.cluster_us() > self._end_us:
             raise _too_slow()
         self._written_us = stamp_time(outcome.stamp)
         return self._written_us
 
-    async def _put_within(self, fence: Fence) -> Outcome:
+    async def _put_within(self, stamp_range: StampRange) -> Outcome:
         slot, root, *_ = self._layout
-        (outcome,) = await self._space.write_fenced([FencedWrite(slot, root, self._expires_at_us, b"", fence)])
+        (outcome,) = await self._space.write_fills([Fill(slot, root, self._expires_at_us, b"", stamp_range)])
         raise_if_failed(outcome)
         return outcome
 

@@ -1,4 +1,4 @@
-"""Mutants that the loads in sim/engine/loads/ catch: watches, proofs, fenced writes, silence, room and rights."""
+"""Mutants that the loads in sim/engine/loads/ catch: watches, proofs, fills, silence, room and rights."""
 
 from __future__ import annotations
 
@@ -83,15 +83,15 @@ def _cross_check_ignores_floors(patches: Patches) -> None:
     patches.set(cross_check, "_lacks", lambda answer, entry: answer.entry is None or answer.entry.stamp < entry.stamp)
 
 
-# --- fenced writes, the silence check, rows ---
+# --- fills, the silence check, rows ---
 
 
-@add("4, write 7a: the stamp of a fenced write is older than its computation", fast=True, features=("leases",))
+@add("4, write 7a: the stamp of a fill is older than its computation", fast=True, features=("leases",))
 def _fenced_write_is_stamped_late(patches: Patches) -> None:
-    def mutant(context: Any, write: Any, fence: Any, now_us: int) -> bytes:
+    def mutant(context: Any, write: Any, stamp_range: Any, now_us: int) -> bytes:
         return stamp_of(context.clock.time_us(now_us), context.writer, context.random_u64())
 
-    patches.set(draft, "_fenced_stamp", mutant)
+    patches.set(draft, "_fill_stamp", mutant)
 
 
 @add(

@@ -75,7 +75,7 @@ def _announced_pages_freed(patches: Patches) -> None:
 
 @add("redis-storage, large values 5: a root is later than its announcement", workload="roots")
 def _root_after_announcement(patches: Patches) -> None:
-    async def mutant(self: large_values._Write, fence: object) -> object:
+    async def mutant(self: large_values._Write, stamp_range: object) -> object:
         await self._read_slot()
         return await self._space.write(self._layout.slot, PUT, self._layout.root, self._expires_at_us)
 

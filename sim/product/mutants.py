@@ -64,7 +64,7 @@ async def _only_read(_sweeper: object, database: Database, slot: bytes, **_optio
 
 
 @_mutant(
-    "redis-storage, pages 3: the pages of an expired key go without a fence",
+    "redis-storage, pages 3: the pages of an expired key go without a rewrite",
     workload="lifetimes",
     stop_chance=0.8,
     node_fault_s=0,
@@ -73,14 +73,14 @@ async def _only_read(_sweeper: object, database: Database, slot: bytes, **_optio
     sweep_s=3,
 )
 def _expired_pages_freed_without_fence(patches: Patches) -> None:
-    def make(fence: Any) -> Any:
-        return lambda *arguments, **options: (_only_read if options else fence)(*arguments, **options)
+    def make(original: Any) -> Any:
+        return lambda *arguments, **options: (_only_read if options else original)(*arguments, **options)
 
-    patches.wrap(sweeper.Sweeper, "_fence", make)
+    patches.wrap(sweeper.Sweeper, "_rewrite", make)
 
 
 @_mutant(
-    "redis-storage, pages 4: a sweep writes no fence",
+    "redis-storage, pages 4: a sweep rewrites nothing",
     workload="lifetimes",
     stop_chance=0.8,
     node_fault_s=0,
@@ -89,10 +89,10 @@ def _expired_pages_freed_without_fence(patches: Patches) -> None:
     edits_max=0,
 )
 def _sweep_without_fence(patches: Patches) -> None:
-    def make(fence: Any) -> Any:
-        return lambda *arguments, **options: (fence if options else _only_read)(*arguments, **options)
+    def make(original: Any) -> Any:
+        return lambda *arguments, **options: (original if options else _only_read)(*arguments, **options)
 
-    patches.wrap(sweeper.Sweeper, "_fence", make)
+    patches.wrap(sweeper.Sweeper, "_rewrite", make)
 
 
 @_mutant(
@@ -215,8 +215,8 @@ def _fields_hide_root(patches: Patches) -> None:
 )
 def _write_during_move_lost(patches: Patches) -> None:
     def make(read_root: Any) -> Any:
-        async def read(self: Any, slot: bytes, *, fences: bool = False, **more: bool) -> Any:
-            if not fences:
+        async def read(self: Any, slot: bytes, *, rewrites: bool = False, **more: bool) -> Any:
+            if not rewrites:
                 vars(self)["root"] = await read_root(self, slot, **more)
             return self.root
 
@@ -380,7 +380,7 @@ def _lasting(kind: int, value: bytes = b"", _expires_at_us: int = 0, salt: bytes
     return Change(kind, value, 0, salt)
 
 
-@_mutant("redis-storage, pages 4: a fence drops the time to live", workload="expiries", stop_chance=0.8)
+@_mutant("redis-storage, pages 4: a rewrite drops the time to live", workload="expiries", stop_chance=0.8)
 def _fence_drops_expiry(patches: Patches) -> None:
     patches.set(sweeper, "Change", _lasting)
 

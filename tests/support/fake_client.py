@@ -14,7 +14,7 @@ from quorumcache.client import Client
 from quorumcache.core.client.outcome import UNAVAILABLE, Failed, Found, Missed, Outcome, Unchanged, Written
 from quorumcache.core.model import PUT, encode_header, slot_of, stamp_of
 from quorumcache.driver.namespace.lease import header_of
-from quorumcache.driver.namespace.operations import FencedWrite
+from quorumcache.driver.namespace.operations import Fill
 from quorumcache.driver.runtime.loader_limit import OUTAGE_LOADERS_MAX, LoaderLimit
 from quorumcache.driver.runtime.outcomes import error_of
 from quorumcache.driver.values.arguments import Key, key_bytes
@@ -62,7 +62,7 @@ class FakeCache:
             self._held[key] = (stamp, value)
 
     def follow(self, key: bytes, value: bytes) -> None:
-        """Write a value with the lowest stamp above the key's entry, as a fenced write does."""
+        """Write a value with the lowest stamp above the key's entry, as a fill does."""
         self._held[key] = (self._held.get(key, (0, None))[0] + 1, value)
 
     def deliver(self) -> None:
@@ -195,7 +195,7 @@ class FakeOperations:
         await self._client._write(dict(writes))
         return [Written(b"")] * len(writes)
 
-    async def write_fenced(self, writes: Sequence[FencedWrite]) -> list[Outcome]:
+    async def write_fills(self, writes: Sequence[Fill]) -> list[Outcome]:
         await self._client._turn()
         cache, outcomes = self._client.cache, []
         for write in writes:

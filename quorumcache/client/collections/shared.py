@@ -209,7 +209,7 @@ class SharedHandle(Handle):
                     raise OutcomeUnknown(_PERHAPS_MOVED)
                 if all(isinstance(outcome, Failed) for outcome in outcomes):
                     return outcomes
-                before, root = root, await self._read_root(root_slot, fences=True)
+                before, root = root, await self._read_root(root_slot, rewrites=True)
                 # A move would have left a tombstone at least, which nodes keep for longer than op_time.
                 is_recent = now_us() < began_us + self._operations.configuration.op_time_us
                 if not self._is_root(root):
@@ -286,8 +286,8 @@ class SharedHandle(Handle):
         (found,) = await super()._read_many([self._probe_slot()])
         return generation_of(found.header) if found else b""
 
-    async def _read_root(self, slot: bytes, *, fences: bool = False, with_base: bool = False) -> Found | Missed:
-        """Read the exact slot. With `fences`, make sure that an expired root does not return."""
+    async def _read_root(self, slot: bytes, *, rewrites: bool = False, with_base: bool = False) -> Found | Missed:
+        """Read the exact slot. With `rewrites`, make sure that an expired root does not return."""
         operations = self._operations
         for _ in range(_ROOT_READS_MAX):
             outcome = await (self._read_with_base(slot) if with_base else operations.read(slot))
@@ -297,7 +297,7 @@ class SharedHandle(Handle):
                 operations.check_miss(outcome)
             elif outcome.vouchers >= operations.configuration.q:
                 is_expired = outcome.header and not header_is_delete(outcome.header)
-                if not (fences and is_expired) or await self._collection().fence():
+                if not (rewrites and is_expired) or await self._collection().rewrite():
                     return outcome
         raise Unavailable("the nodes did not agree in time whether a Redis gateway has moved the key: try again")
 

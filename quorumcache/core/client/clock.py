@@ -7,7 +7,7 @@ from typing import Final
 from quorumcache.core.quorum import median_of
 
 #: The least distance between the times of a write and of the entry that it is known to follow. The microsecond between
-#: them is left for a fenced write, which has to lose against this write (§4, write 7).
+#: them is left for a fill, which has to lose against this write (§4, write 7).
 STAMP_STEP_US: Final = 2
 
 

@@ -7,7 +7,7 @@ import msgspec
 from quorumcache.core import merkle
 from quorumcache.core.client.clock import STAMP_STEP_US
 from quorumcache.core.client.context import Context
-from quorumcache.core.client.pending_write import Fence, FieldWrite, PendingWrite
+from quorumcache.core.client.pending_write import FieldWrite, PendingWrite, StampRange
 from quorumcache.core.config import Group
 from quorumcache.core.model import (
     SALT_BYTES,
@@ -73,8 +73,8 @@ def draft(context: Context, group: Group, writes: list[PendingWrite], now_us: in
                 stamp_time(generation) + (base is None),
                 context.type_of(write.slot).after_us(details, common[STAMP_CLIENT_AT]) + 1,
             )
-        if write.fence is not None:
-            stamp = _fenced_stamp(context, write, write.fence, now_us)
+        if write.stamp_range is not None:
+            stamp = _fill_stamp(context, write, write.stamp_range, now_us)
         elif least_us > time_us:
             if least_us > TIME_US_MAX:
                 # The time does not fit into a stamp, so use the maximum. Nodes will refuse it. A random nonce makes
@@ -112,10 +112,10 @@ def _timed_by(context: Context, write: PendingWrite) -> bytes:
     return base_slot_of(write.slot) if is_sibling else write.slot
 
 
-def _fenced_stamp(context: Context, write: PendingWrite, fence: Fence, now_us: int) -> bytes:
-    """Return the lowest stamp that the next attempt of a fenced write may have (§4, write 7a)."""
+def _fill_stamp(context: Context, write: PendingWrite, stamp_range: StampRange, now_us: int) -> bytes:
+    """Return the lowest stamp that the next attempt of a fill may have (§4, write 7a)."""
     assert context.writer is not None
-    time_us = min(max(fence.earliest_us, write.time_min_us), TIME_US_MAX)
+    time_us = min(max(stamp_range.earliest_us, write.time_min_us), TIME_US_MAX)
     # The client may have used this time before, so its own nonce could repeat a stamp.
     if not write.nonce or time_us == TIME_US_MAX:
         write.nonce = context.random_u64()

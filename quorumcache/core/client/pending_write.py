@@ -11,8 +11,8 @@ from quorumcache.core.client.outcome import Outcome, Written
 from quorumcache.core.model import STAMP_BYTES
 
 
-class Fence(msgspec.Struct):
-    """The times that the stamp of a fenced write may have (§4, write 7).
+class StampRange(msgspec.Struct):
+    """The times that the stamp of a fill may have (§4, write 7).
 
     The first attempt takes `earliest_us`. Floors may raise the time up to `latest_us`. While `is_moving` is set, the
     driver keeps raising `latest_us`.
@@ -31,7 +31,6 @@ class PendingWrite:
         "begins",
         "deadline_us",
         "expires_at_us",
-        "fence",
         "first_bound_us",
         "kind",
         "metadata",
@@ -41,6 +40,7 @@ class PendingWrite:
         "reason",
         "seal",
         "slot",
+        "stamp_range",
         "time_min_us",
         "tokens",
         "value",
@@ -65,7 +65,7 @@ class PendingWrite:
         #: `seal(slot, stamp, value)` encrypts the value for each attempt. None if values are not encrypted.
         self.seal: Callable[[bytes, bytes, bytes], bytes] | None = None
         #: Set if the write gives way to all concurrent writes. Its stamps then have a `nonce` of their own.
-        self.fence: Fence | None = None
+        self.stamp_range: StampRange | None = None
         self.nonce = 0
         self.attempt = 0
         #: op_time after the first send.

@@ -18,7 +18,7 @@ from quorumcache.core.client.failures import commit_refusal_text, rejection, sum
 from quorumcache.core.client.operation import NEVER_US, Operation
 from quorumcache.core.client.outcome import MISMATCH, NO_PERMISSION, UNAVAILABLE, UNKNOWN, Failed
 from quorumcache.core.client.overtaken import Overtaken
-from quorumcache.core.client.pending_write import Fence, PendingWrite
+from quorumcache.core.client.pending_write import PendingWrite, StampRange
 from quorumcache.core.client.refusal import (
     BACKOFF_US,
     NOT_NOW,
@@ -249,9 +249,9 @@ class WriteBatch(Operation):
             return True
         if self._awaits_sealed(hoped, judgement.floors, now_us):
             return True
-        if write.fence is not None:
-            self._fenced_refused(i, write.fence, judgement, now_us)
-        return write.fence is not None
+        if write.stamp_range is not None:
+            self._fill_refused(i, write.stamp_range, judgement, now_us)
+        return write.stamp_range is not None
 
     def _restamp(self, i: int, now_us: int) -> None:
         """Retry a write whose stamp is far ahead. Only a wrong first guess of cluster time can cause that."""
@@ -287,15 +287,15 @@ class WriteBatch(Operation):
             return False
         return max(floors, default=0) > self._context.clock.time_us(now_us)
 
-    def _fenced_refused(self, i: int, fence: Fence, judgement: Judgement, now_us: int) -> None:
-        """Retry the fenced write at position `i` above the floors, wait, or give way (§4, write 7b and 7c)."""
+    def _fill_refused(self, i: int, stamp_range: StampRange, judgement: Judgement, now_us: int) -> None:
+        """Retry the fill at position `i` above the floors, wait, or give way (§4, write 7b and 7c)."""
         context, write = self._context, self._writes[i]
         cluster_us = context.clock.time_us(now_us)
         wait_us = raise_time(write, self._draft.stamps[i], [], judgement.floors, context.configuration, cluster_us)
-        if not judgement.proved and write.time_min_us <= fence.latest_us:
+        if not judgement.proved and write.time_min_us <= stamp_range.latest_us:
             self._leave(i)
             context.retry(write, now_us + wait_us, now_us)
-        elif not judgement.proved and fence.is_moving:
+        elif not judgement.proved and stamp_range.is_moving:
             self._again_us = self._again_us or now_us + BACKOFF_US
         else:
             self._leave(i)

@@ -13,7 +13,7 @@ from quorumcache.core.client.failures import (
 )
 from quorumcache.core.client.fields.range_read import RangeToken
 from quorumcache.core.client.outcome import NO_PERMISSION, UNAVAILABLE, Failed, Outcome, Unchanged
-from quorumcache.core.client.pending_write import Fence, FieldWrite, PendingWrite
+from quorumcache.core.client.pending_write import FieldWrite, PendingWrite, StampRange
 from quorumcache.core.config import Configuration
 from quorumcache.core.config.rights import DELETE_ROLE, WRITE
 from quorumcache.core.model import DELETE, METADATA_BYTES_MAX, TIME_US_MAX, VALUE_BYTES_MAX, Sign, slot_parts
@@ -21,7 +21,7 @@ from quorumcache.core.types import FieldType, types_by_prefix
 from quorumcache.core.types.base import GENERATION_BYTES, is_base_slot
 
 Token = Any
-#: The outcome of a fenced write that was not stored, because another write may be newer.
+#: The outcome of a fill that was not stored, because another write may be newer.
 GAVE_WAY: Final = Unchanged(b"", b"")
 
 
@@ -61,13 +61,13 @@ class WriteQueue:
         metadata: bytes | Callable[[bytes], bytes] = b"",
         base_expires_at_us: int = 0,
         seal: Callable[[bytes, bytes, bytes], bytes] | None = None,
-        fence: Fence | None = None,
+        stamp_range: StampRange | None = None,
     ) -> None:
         """Queue a write. It replaces a waiting write of the same slot, and both end together.
 
         If given, `seal(slot, stamp, value)` encrypts the value of a put. It is called for each attempt.
 
-        With a `fence`, the write of a plain key gives way to concurrent writes. Its outcome is then `GAVE_WAY`.
+        With a `stamp_range`, the write of a plain key gives way to concurrent writes. Its outcome is then `GAVE_WAY`.
 
         For keys with fields:
 
@@ -96,7 +96,7 @@ class WriteQueue:
         else:
             assert not callable(metadata), "only fields have a generation"
             write = PendingWrite(slot, kind, value, expires_at_us, metadata, [token])
-            write.fence = fence
+            write.stamp_range = stamp_range
         write.seal = seal if kind != DELETE else None
         self.enqueue(write)
 
@@ -162,7 +162,7 @@ class WriteQueue:
             if self._ends_as_forbidden(before):
                 before = None
         if before is not None:
-            if write.fence is not None:
+            if write.stamp_range is not None:
                 self.finish(write.tokens, GAVE_WAY)
                 return
             before.tokens += write.tokens

@@ -2,7 +2,7 @@
 
 This serves the purpose of the leases in "Scaling Memcache at Facebook" (Nishtala et al., NSDI 2013), but nodes keep no
 state for it. The client reads the keys again, and then makes a write that loses against every write that the read could
-not see: a compare-and-set in exact namespaces, and otherwise a fenced write (§4, write 7).
+not see: a compare-and-set in exact namespaces, and otherwise a fill (§4, write 7).
 """
 
 from __future__ import annotations
@@ -14,9 +14,9 @@ from types import TracebackType
 from typing import Final, Self
 
 from quorumcache.core.client.outcome import Failed, Found, Missed, Outcome, Written
-from quorumcache.core.client.pending_write import Fence
+from quorumcache.core.client.pending_write import StampRange
 from quorumcache.core.model import header_time
-from quorumcache.driver.namespace.operations import FencedWrite, Operations
+from quorumcache.driver.namespace.operations import Fill, Operations
 from quorumcache.driver.runtime.outcomes import error_of
 from quorumcache.driver.values.arguments import Duration, Key
 from quorumcache.driver.values.envelope import parse, touched
@@ -56,10 +56,10 @@ class Lease:
         self._checked_us = operations.cluster_us() if since_us is None else since_us
         # Without a connection, cluster time is only a guess.
         self._seen = dict(seen) if operations.engine.is_open else {}
-        self._fences: dict[bytes, Fence] = {}
+        self._stamp_ranges: dict[bytes, StampRange] = {}
         for slot, header in self._seen.items():
             earliest_us = max(self._checked_us - self._skew_us, time_of(header) + 1)
-            self._fences[slot] = Fence(earliest_us, earliest_us, is_moving=True)
+            self._stamp_ranges[slot] = StampRange(earliest_us, earliest_us, is_moving=True)
         #: A further condition. The lease of a slot ends if this returns False for the outcome of its last read.
         self.holds: Callable[[Outcome], bool] = lambda outcome: True
         self._timer: asyncio.TimerHandle | None = None
@@ -72,9 +72,9 @@ class Lease:
     async def __aexit__(
         self, kind: type[BaseException] | None, value: BaseException | None, trace: TracebackType | None
     ) -> None:
-        for fence in self._fences.values():
-            fence.is_moving = False
-        self._fences = {}
+        for stamp_range in self._stamp_ranges.values():
+            stamp_range.is_moving = False
+        self._stamp_ranges = {}
         for waiting in (self._timer, self._renewal):
             if waiting is not None:
                 waiting.cancel()
@@ -90,10 +90,10 @@ class Lease:
         Raises as `Client.set` does.
         """
         operations = self._operations
-        large = [slot for slot, (data, _) in values.items() if operations.is_large(data) and slot in self._fences]
-        found = await self._check([slot for slot in values if slot in self._fences and slot not in large])
-        writes = [FencedWrite(slot, *values[slot], header, self._fences[slot]) for slot, header in found.items()]
-        outcomes = await operations.write_fenced(writes)
+        large = [slot for slot, (data, _) in values.items() if operations.is_large(data) and slot in self._stamp_ranges]
+        found = await self._check([slot for slot in values if slot in self._stamp_ranges and slot not in large])
+        writes = [Fill(slot, *values[slot], header, self._stamp_ranges[slot]) for slot, header in found.items()]
+        outcomes = await operations.write_fills(writes)
         await operations.release(slot for slot, each in zip(found, outcomes, strict=True) if type(each) is Written)
         outcomes += [await operations.write_large(slot, *values[slot], partial(self._terms, slot)) for slot in large]
         for outcome in outcomes:
@@ -101,9 +101,9 @@ class Lease:
                 raise error_of(outcome)
         return sum(type(outcome) is Written for outcome in outcomes)
 
-    async def _terms(self, slot: bytes) -> tuple[bytes, Fence] | None:
+    async def _terms(self, slot: bytes) -> tuple[bytes, StampRange] | None:
         found = await self._check([slot])
-        return (found[slot], self._fences[slot]) if found else None
+        return (found[slot], self._stamp_ranges[slot]) if found else None
 
     async def _check(self, slots: Collection[bytes]) -> dict[bytes, bytes]:
         """Read `slots`, and end the lease of those that were written. Return the present headers of the others."""
@@ -118,34 +118,34 @@ class Lease:
         is_gapless = operations.cluster_us() - self._checked_us < self._memory_us
         found, failed, is_certain = {}, None, True
         for slot, outcome in zip(asked, outcomes, strict=True):
-            header, fence = header_of(outcome), self._fences.get(slot)
+            header, stamp_range = header_of(outcome), self._stamp_ranges.get(slot)
             if type(outcome) is Failed:
                 failed = outcome
-            elif fence is None:
+            elif stamp_range is None:
                 continue
             elif (
                 (header and header != self._seen[slot])
                 or (operations.is_exact and not header and not is_gapless)
                 or not self.holds(outcome)
             ):
-                self._fences.pop(slot).is_moving = False
+                self._stamp_ranges.pop(slot).is_moving = False
             else:
                 found[slot] = header
                 # A liar can hide a tombstone in a miss that fewer than q nodes vouch for.
                 is_vouched = type(outcome) is Missed and outcome.vouchers >= operations.configuration.q
-                fence.is_moving = bool(header) or (is_gapless and is_vouched)
+                stamp_range.is_moving = bool(header) or (is_gapless and is_vouched)
                 is_certain &= bool(header) or is_vouched
-                if fence.is_moving:
-                    fence.latest_us = max(fence.latest_us, began_us - self._skew_us)
+                if stamp_range.is_moving:
+                    stamp_range.latest_us = max(stamp_range.latest_us, began_us - self._skew_us)
         if failed is not None:
             raise error_of(failed)
-        if is_gapless and is_certain and len(found) == len(self._fences):
+        if is_gapless and is_certain and len(found) == len(self._stamp_ranges):
             self._checked_us = max(self._checked_us, began_us)
         return found
 
     def _renew_later(self) -> None:
         # A timer, because most loaders end before it, and then need no task.
-        if self._fences:
+        if self._stamp_ranges:
             loop = asyncio.get_running_loop()
             self._timer = loop.call_later(max(self._memory_us / 3e6, RENEW_S_MIN), self._begin_renewal, loop)
 
@@ -154,11 +154,11 @@ class Lease:
 
     async def _renew(self) -> None:
         try:
-            await self._check(self._fences)
+            await self._check(self._stamp_ranges)
         except QuorumCacheError:
-            for fence in self._fences.values():
-                fence.is_moving = False  # `store` reads once more, and reports the error if it lasts.
-        if any(fence.is_moving for fence in self._fences.values()):
+            for stamp_range in self._stamp_ranges.values():
+                stamp_range.is_moving = False  # `store` reads once more, and reports the error if it lasts.
+        if any(stamp_range.is_moving for stamp_range in self._stamp_ranges.values()):
             self._renew_later()
 
 

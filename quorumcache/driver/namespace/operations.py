@@ -17,7 +17,7 @@ from quorumcache.core.client.exact.combined import Joining
 from quorumcache.core.client.exact.draft import Change, Changer, Creating, Swap
 from quorumcache.core.client.failures import CLOSED
 from quorumcache.core.client.outcome import Decided, Found, Missed, Outcome, Written
-from quorumcache.core.client.pending_write import Fence
+from quorumcache.core.client.pending_write import StampRange
 from quorumcache.core.config import Configuration, NamespaceInfo
 from quorumcache.core.config.model import EXACT
 from quorumcache.core.model import DELETE, KEY_BYTES_MAX, PUT, SALT_BYTES, TIME_US_MAX, VALUE_BYTES_MAX, header_stamp
@@ -59,14 +59,14 @@ class Settings(NamedTuple):
     trace: Trace | None = None
 
 
-class FencedWrite(NamedTuple):
+class Fill(NamedTuple):
     """A value that may replace only the entry with `header`, which is empty for an absent slot. See lease.py."""
 
     slot: bytes
     value: bytes
     expires_at_us: int
     header: bytes
-    fence: Fence
+    stamp_range: StampRange
 
 
 class Operations:
@@ -302,11 +302,11 @@ class Operations:
         writing = self.runner.one(partial(self.queue_write, slot, kind, value, expires_at_us), is_write=True)
         return _deleting(writing) if kind == DELETE else writing
 
-    async def write_fenced(self, writes: Sequence[FencedWrite]) -> list[Outcome]:
+    async def write_fills(self, writes: Sequence[Fill]) -> list[Outcome]:
         """Store values unless their slots have newer entries, and return the outcomes: Written, Unchanged or Failed."""
 
         def begin(token: Token, i: int) -> None:
-            slot, value, expires_at_us, header, fence = writes[i]
+            slot, value, expires_at_us, header, stamp_range = writes[i]
             engine = self.connection.engine
             if self.is_exact:
                 token = _AsWritten(token)
@@ -314,7 +314,13 @@ class Operations:
                 engine.core.exact(slot, Swap(header, Change(PUT, value, expires_at_us)), token)
             else:
                 engine.core.write(
-                    slot, PUT, value, expires_at_us, token, seal=self._seal and self._seal_for(value), fence=fence
+                    slot,
+                    PUT,
+                    value,
+                    expires_at_us,
+                    token,
+                    seal=self._seal and self._seal_for(value),
+                    stamp_range=stamp_range,
                 )
                 engine.window.weigh(token, len(value))
 

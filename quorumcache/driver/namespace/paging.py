@@ -6,15 +6,15 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Final, Protocol, TypeVar
 
 from quorumcache.core.client.outcome import Found, Outcome
-from quorumcache.core.client.pending_write import Fence
+from quorumcache.core.client.pending_write import StampRange
 from quorumcache.core.model import SALT_BYTES
 from quorumcache.core.types import pages
 from quorumcache.driver.values.envelope import ROOT_MARK, is_long_string
 
 Space_contra = TypeVar("Space_contra", contravariant=True)
 
-#: Returns the header that a leased write may replace, and its fence. Returns None if the lease has ended.
-LeaseCheck = Callable[[], Awaitable[tuple[bytes, Fence] | None]]
+#: Returns the header that a leased write may replace, and its stamp range. Returns None if the lease has ended.
+LeaseCheck = Callable[[], Awaitable[tuple[bytes, StampRange] | None]]
 
 PAGE_PREFIX: Final = pages.PAGE_PREFIX
 CLIENT_ID_MARK: Final = pages.CLIENT_ID_MARK

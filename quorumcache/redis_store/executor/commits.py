@@ -186,7 +186,7 @@ def _is_root_of(record: Record, kind: str) -> bool:
 def _owners_of_new_keys(view: View) -> list[bytes]:
     """Return the slots of the owner records whose roots go into empty slots.
 
-    An empty slot looks the same after a fence. So the commit expects the version of the owner record too.
+    An empty slot looks the same after a rewrite. So the commit expects the version of the owner record too.
     """
     return [
         view.names[slot].database.owner_slot(value_id)

@@ -1,7 +1,7 @@
 """Deletes the pages that no root will name again (docs/internals/redis-storage.md).
 
-A page may go only after a write has made sure of that: the commit that replaced its root, or a *fence*. The times here
-only spare slow commands a second attempt.
+A page may go only after a write has made sure of that: the commit that replaced its root, or a *rewrite*. The times
+here only spare slow commands a second attempt.
 
 A gateway frees the pages of its own commands within seconds. A regular *sweep* finds all others: those that a crashed
 gateway left, and those of keys that a Python client deleted.
@@ -135,12 +135,12 @@ class Sweeper:
             ):
                 continue
             self._ending.pop(value_id, None)
-            if not at_us or id_in(await self._fence(database, slot, only_if_absent=True)) != value_id:
+            if not at_us or id_in(await self._rewrite(database, slot, only_if_absent=True)) != value_id:
                 ended.setdefault(database, []).append(value_id)
         return ended
 
-    async def _fence(self, database: Database, slot: bytes, *, only_if_absent: bool = False) -> Record:
-        record = await fence(database, slot, only_if_absent=only_if_absent)
+    async def _rewrite(self, database: Database, slot: bytes, *, only_if_absent: bool = False) -> Record:
+        record = await rewrite(database, slot, only_if_absent=only_if_absent)
         self._committed([], {slot: record.version})  # Subscribers get no event for a write that a gateway has named.
         return record
 
@@ -175,8 +175,8 @@ class Sweeper:
         if not await _unnamed(database, value_id, await read_record(database, slot), old):
             return set()
         # The commit that creates a key expects the version of the owner record, and any other that of the root.
-        await self._fence(database, owner_slot)
-        root = await self._fence(database, slot)
+        await self._rewrite(database, owner_slot)
+        root = await self._rewrite(database, slot)
         return await _unnamed(database, value_id, root, old) if id_in(root) == value_id else listed
 
     async def _mend(self, database: Database, ownerless: set[bytes]) -> None:
@@ -211,7 +211,7 @@ class Sweeper:
                 await loader.load_roots({slot: name})
 
 
-async def fence(database: Database, slot: bytes, *, only_if_absent: bool = False) -> Record:
+async def rewrite(database: Database, slot: bytes, *, only_if_absent: bool = False) -> Record:
     """Write `slot` without changing its value, and return its record.
 
     A commit that expects an earlier version of the slot has then taken effect, or never will.

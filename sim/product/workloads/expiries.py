@@ -1,6 +1,6 @@
 """Keys that get a distant expiry time once, and that the product then writes again for its own reasons.
 
-These are the fences of sweeps, the marks of transactions, the moves of maps and sets, `keep-data`, and a restore.
+These are the rewrites of sweeps, the marks of transactions, the moves of maps and sets, `keep-data`, and a restore.
 """
 
 from __future__ import annotations

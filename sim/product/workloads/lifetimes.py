@@ -48,7 +48,7 @@ async def run(stage: Stage) -> None:
             await live(groups[-1])
 
     async def grow() -> None:
-        """Write new pages of one key until a call has no reply. Only a fence then stops that call's root."""
+        """Write new pages of one key until a call has no reply. Only a rewrite then stops that call's root."""
         group = None
         while stage.is_faulty:
             if group is None:

@@ -11,11 +11,11 @@ import aiohttp
 import pytest
 
 from quorumcache.client import Client, DataKeys
-from quorumcache.core.client.pending_write import Fence
+from quorumcache.core.client.pending_write import StampRange
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.core.model import DELETE, PUT, SALT_BYTES, TIME_US_MAX, slot_of
 from quorumcache.driver.listing import stored_keys
-from quorumcache.driver.namespace.operations import FencedWrite, Operations
+from quorumcache.driver.namespace.operations import Fill, Operations
 from quorumcache.driver.namespace.paging import PAGE_PREFIX
 from quorumcache.errors import InvalidValue, OutcomeUnknown, Unavailable
 from quorumcache.gateway.http import HttpGateway
@@ -117,7 +117,7 @@ async def test_a_sweep_keeps_the_pages_of_a_root_that_may_still_replace_a_value(
     monkeypatch.setattr(sweeper, "STAGING_S_MAX", 1)
     client, late = await client_of(cluster, "default"), []
     await client.set("k", b"old")
-    space, write = client._operations, Operations.write_fenced
+    space, write = client._operations, Operations.write_fills
 
     async def hiding_the_root(self: Operations, writes: Any) -> Any:
         if writes[0].slot == space.slot("k"):
@@ -126,12 +126,12 @@ async def test_a_sweep_keeps_the_pages_of_a_root_that_may_still_replace_a_value(
         return await write(self, writes)
 
     with monkeypatch.context() as patch:
-        patch.setattr(Operations, "write_fenced", hiding_the_root)
+        patch.setattr(Operations, "write_fills", hiding_the_root)
         with pytest.raises(OutcomeUnknown):
             await client.set_many({"k": FIRST})
     await asyncio.sleep(15)
     assert await client.sweep() == 0
-    await (space.write_fenced(late) if arrives else client.set("k", b"new"))
+    await (space.write_fills(late) if arrives else client.set("k", b"new"))
     await client.sweep()
     assert (await client.get("k"), bool(await pages_of(client))) == (FIRST if arrives else b"new", arrives)
 
@@ -144,12 +144,12 @@ async def test_a_refused_root_is_overtaken_by_a_rival_or_gets_another_time(
     await client.set("k", b"old")
     put_within, times_us = large_values._Write._put_within, []
 
-    async def refused_at_first(self: Any, fence: Fence) -> Any:
-        times_us.append(fence.latest_us)
+    async def refused_at_first(self: Any, stamp_range: StampRange) -> Any:
+        times_us.append(stamp_range.latest_us)
         if has_rival:
             await asyncio.sleep(0.1)
             await rival.set("k", b"rival")
-        return await put_within(self, fence if has_rival or len(times_us) > 1 else Fence(1, 1))
+        return await put_within(self, stamp_range if has_rival or len(times_us) > 1 else StampRange(1, 1))
 
     monkeypatch.setattr(large_values._Write, "_put_within", refused_at_first)
     await client.set_many({"k": FIRST})
@@ -162,7 +162,7 @@ async def test_a_large_value_replaces_one_whose_time_is_ahead(cluster: LocalClus
     await client.set("k", b"old")
     space = client._operations
     ahead_us = space.cluster_us() + space.configuration.max_skew_us * 9 // 10
-    await space.write_fenced([FencedWrite(space.slot("k"), b"ahead", 0, b"", Fence(ahead_us, TIME_US_MAX))])
+    await space.write_fills([Fill(space.slot("k"), b"ahead", 0, b"", StampRange(ahead_us, TIME_US_MAX))])
     await (await client_of(cluster, "default")).set_many({"k": FIRST})
     assert await client.get("k") == FIRST
 

@@ -42,9 +42,9 @@ async def new_party(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[NewParty]:
         yield new
 
 
-def without_fences(monkeypatch: pytest.MonkeyPatch) -> None:
+def without_rewrites(monkeypatch: pytest.MonkeyPatch) -> None:
     """The mutant: the sweeper only reads where it has to write."""
-    monkeypatch.setattr(Sweeper, "_fence", lambda self, database, slot, **_: store.read_record(database, slot))
+    monkeypatch.setattr(Sweeper, "_rewrite", lambda self, database, slot, **_: store.read_record(database, slot))
 
 
 async def stored_pages(party: Party) -> list[Any]:
@@ -61,7 +61,7 @@ async def test_an_unfinished_persist_does_not_revive_a_root_without_its_pages(
     new_party: NewParty, monkeypatch: pytest.MonkeyPatch, how: str, is_mutant: bool
 ) -> None:
     if is_mutant:
-        without_fences(monkeypatch)
+        without_rewrites(monkeypatch)
     first, dying, reader = await new_party(), await new_party(), await new_party()
     await first.run("rpush", "k", *ITEMS)
     old_id = await value_id(first, b"k")
@@ -108,7 +108,7 @@ async def test_a_gateway_that_sleeps_between_pages_and_root_writes_its_pages_aga
     if is_mutant and case in ("new key", "rename"):
         monkeypatch.setattr(commits, "_owners_of_new_keys", lambda view: [])
     elif is_mutant:
-        without_fences(monkeypatch)
+        without_rewrites(monkeypatch)
     (earlier, late, result), stage = LATE_ROOTS[case], commits._stage
     sleeper, other = await new_party(), await new_party()
     for words in earlier:

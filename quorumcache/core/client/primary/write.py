@@ -135,7 +135,7 @@ class PutBatch(InOrder):
                 self._oks[i] |= 1 << node
                 if self._oks[i].bit_count() >= self._tally.needed:
                     self._done(i, Written(self._stamps[i]))
-            elif code == m.STALE and time_us <= latest_us and write.fence is not None:
+            elif code == m.STALE and time_us <= latest_us and write.stamp_range is not None:
                 self._done(i, GAVE_WAY)
             elif code == m.STALE and time_us <= latest_us and node in self._doubted(write):
                 write.reason = "newer writes of the same key came in between"

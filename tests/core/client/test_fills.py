@@ -1,4 +1,4 @@
-"""§4, write 7: a fenced write never replaces a write that began after the read that it follows."""
+"""§4, write 7: a fill never replaces a write that began after the read that it follows."""
 
 from __future__ import annotations
 
@@ -10,105 +10,105 @@ import pytest
 from quorumcache.core import messages as m
 from quorumcache.core.client import draft, refusal, write
 from quorumcache.core.client.outcome import Failed, Found, Missed, Written
-from quorumcache.core.client.pending_write import Fence
+from quorumcache.core.client.pending_write import StampRange
 from quorumcache.core.client.write_queue import GAVE_WAY
 from quorumcache.core.model import PUT, header_time, stamp_of, stamp_time
 from tests.support.cluster import START_US, Client, Cluster, slot
 from tests.support.steps import S, finish, floor_liar, is_quiet, raise_floor, value_of
 
 
-def fence_after_read(client: Client) -> Fence:
-    """Read the key "a", and return the fence for a loader that begins now."""
+def stamp_range_after_read(client: Client) -> StampRange:
+    """Read the key "a", and return the stamp range for a loader that begins now."""
     found = finish(client, client.read("a"))
     assert isinstance(found, Found | Missed)
     after_us = header_time(found.header) + 1 if found.header else 0
     earliest_us = max(after_us, client.core.clock.time_us(client.cluster.now_us) - S)
-    return Fence(earliest_us, earliest_us)
+    return StampRange(earliest_us, earliest_us)
 
 
-def fenced(client: Client, fence: Fence, value: bytes = b"old") -> object:
+def fill(client: Client, stamp_range: StampRange, value: bytes = b"old") -> object:
     token = object()
-    client.core.write(slot("a"), PUT, value, 0, token, fence=fence)
+    client.core.write(slot("a"), PUT, value, 0, token, stamp_range=stamp_range)
     return token
 
 
-def test_a_fenced_write_follows_the_entry_that_was_read_at_once() -> None:
+def test_a_fill_follows_the_entry_that_was_read_at_once() -> None:
     client = Cluster().client()
     before = client.set("a", b"before")
-    outcome = finish(client, fenced(client, fence_after_read(client)))
+    outcome = finish(client, fill(client, stamp_range_after_read(client)))
     assert isinstance(before, Written)
     assert isinstance(outcome, Written)
     assert stamp_time(outcome.stamp) == stamp_time(before.stamp) + 1
     assert value_of(client, "a") == b"old"
 
 
-def test_floors_raise_a_fenced_write_only_up_to_its_latest_time() -> None:
+def test_floors_raise_a_fill_only_up_to_its_latest_time() -> None:
     cluster = Cluster()
     client = cluster.client()
     for node in range(4):
         raise_floor(cluster, node, "a", START_US - S)
-    assert finish(client, fenced(client, Fence(START_US - 2 * S, START_US - S))) == GAVE_WAY
-    outcome = finish(client, fenced(client, Fence(START_US - 2 * S, START_US - S + 1)))
+    assert finish(client, fill(client, StampRange(START_US - 2 * S, START_US - S))) == GAVE_WAY
+    outcome = finish(client, fill(client, StampRange(START_US - 2 * S, START_US - S + 1)))
     assert isinstance(outcome, Written)
     assert stamp_time(outcome.stamp) == START_US - S + 1
 
 
 @pytest.mark.parametrize("passes", [False, True])
-def test_a_fenced_write_waits_for_a_moving_fence_without_further_promises(passes: bool) -> None:
+def test_a_fill_waits_for_a_moving_stamp_range_without_further_promises(passes: bool) -> None:
     cluster = Cluster()
     client = cluster.client()
     for node in (2, 3):
         raise_floor(cluster, node, "a", START_US + S)
-    fence = Fence(START_US - S, START_US - S, is_moving=True)
-    token = fenced(client, fence)
+    stamp_range = StampRange(START_US - S, START_US - S, is_moving=True)
+    token = fill(client, stamp_range)
     cluster.advance(2 * S)
     assert token not in client.outcomes
     assert client.core.counts["write_attempts"] == 1
-    fence.latest_us, fence.is_moving = START_US + S + passes, False
+    stamp_range.latest_us, stamp_range.is_moving = START_US + S + passes, False
     assert isinstance(finish(client, token), Written) == passes
     assert is_quiet(client)
 
 
-def test_one_liar_cannot_keep_a_fenced_write_out() -> None:
+def test_one_liar_cannot_keep_a_fill_out() -> None:
     cluster = Cluster()
     cluster.lies[0] = floor_liar(START_US + S)
     client = cluster.client()
-    assert isinstance(finish(client, fenced(client, fence_after_read(client))), Written)
+    assert isinstance(finish(client, fill(client, stamp_range_after_read(client))), Written)
 
 
-def test_a_fenced_write_does_not_take_the_place_of_a_waiting_write() -> None:
+def test_a_fill_does_not_take_the_place_of_a_waiting_write() -> None:
     client = Cluster().client()
-    fence = fence_after_read(client)
-    plain, loaded = client.write("a", b"new"), fenced(client, fence)
+    stamp_range = stamp_range_after_read(client)
+    plain, loaded = client.write("a", b"new"), fill(client, stamp_range)
     assert finish(client, loaded) == GAVE_WAY
     assert isinstance(finish(client, plain), Written)
     assert value_of(client, "a") == b"new"
 
 
-def test_a_fenced_write_does_not_take_the_place_of_another_one() -> None:
+def test_a_fill_does_not_take_the_place_of_another_one() -> None:
     """The first may be the root of a large value, which has to win against a value that was loaded earlier."""
     client = Cluster().client()
-    fence = fence_after_read(client)
-    first, second = fenced(client, fence, b"first"), fenced(client, fence, b"second")
+    stamp_range = stamp_range_after_read(client)
+    first, second = fill(client, stamp_range, b"first"), fill(client, stamp_range, b"second")
     assert finish(client, second) == GAVE_WAY
     assert isinstance(finish(client, first), Written)
     assert value_of(client, "a") == b"first"
 
 
-def test_two_fenced_writes_with_one_time_have_different_stamps() -> None:
+def test_two_fills_with_one_time_have_different_stamps() -> None:
     """A client that signs one stamp twice convicts itself."""
     cluster = Cluster()
     client, stamps = cluster.client(), set()
     cluster.down = {0, 1}
     for value in (b"1", b"2"):
-        token = fenced(client, Fence(START_US - S, START_US - S), value)
+        token = fill(client, StampRange(START_US - S, START_US - S), value)
         assert isinstance(finish(client, token), Failed)
         stamps |= {promise.header.stamp for promise in cluster.nodes[2].slots.open[slot("a")]}
     assert len(stamps) == 2
 
 
 def _race(seed: int) -> bool:
-    """Let a fenced write race a later write, with skewed clocks, floors, a liar, and late and lost messages.
+    """Let a fill race a later write, with skewed clocks, floors, a liar, and late and lost messages.
 
     Return whether the later write was confirmed and then replaced.
     """
@@ -121,7 +121,7 @@ def _race(seed: int) -> bool:
     if draw.random() < 0.8:
         finish(first, first.delete("a") if draw.random() < 0.5 else first.write("a", b"before"))
     cluster.advance(draw.choice([10, 1000, 3 * S]))
-    fence = fence_after_read(loader)
+    stamp_range = stamp_range_after_read(loader)
     cluster.advance(draw.choice([0, 1000, 2 * S]))
     if draw.random() < 0.3:
         cluster.lies[3] = floor_liar(cluster.now_us + draw.randint(-S, S))
@@ -132,7 +132,7 @@ def _race(seed: int) -> bool:
         for node in cluster.nodes.values():
             if slot("a") in node.slots.current:
                 node.slots.drop(slot("a"), evicted=True)
-    fenced(loader, fence)
+    fill(loader, stamp_range)
     flying: list[tuple[Client, int, m.Request]] = []
     for _ in range(draw.randrange(60)):
         flying += [(client, *sent) for client in (loader, writer) for sent in client.take()]
@@ -153,12 +153,12 @@ def _race(seed: int) -> bool:
 SEEDS = range(150)
 
 
-def test_a_fenced_write_never_replaces_a_later_write() -> None:
+def test_a_fill_never_replaces_a_later_write() -> None:
     assert [seed for seed in SEEDS if _race(seed)] == []
 
 
 def _stamp_of_the_present(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(draft, "_fenced_stamp", lambda context, _, __, now_us: stamp_of(now_us + 9, context.writer, 77))
+    patch.setattr(draft, "_fill_stamp", lambda context, _, __, now_us: stamp_of(now_us + 9, context.writer, 77))
 
 
 def _no_room_between_stamps(patch: pytest.MonkeyPatch) -> None:
@@ -166,9 +166,9 @@ def _no_room_between_stamps(patch: pytest.MonkeyPatch) -> None:
 
 
 def _any_floor_is_passed(patch: pytest.MonkeyPatch) -> None:
-    refused = write.WriteBatch._fenced_refused
+    refused = write.WriteBatch._fill_refused
     patch.setattr(
-        write.WriteBatch, "_fenced_refused", lambda self, i, _, *rest: refused(self, i, Fence(0, 1 << 62), *rest)
+        write.WriteBatch, "_fill_refused", lambda self, i, _, *rest: refused(self, i, StampRange(0, 1 << 62), *rest)
     )
 
 
