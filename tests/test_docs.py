@@ -72,6 +72,16 @@ def test_the_reference_has_each_public_class_and_function() -> None:
     assert public - described - set(reference.BLOCKING.values()) == {quorumcache.__version__, client.ABSENT}
 
 
+def test_each_term_has_one_sentence_and_a_usual_word() -> None:
+    text = text_of("docs/concepts/terms.md") + text_of("docs/internals/glossary.md").split("## Words of the code")[0]
+    rows = [[cell.strip() for cell in row.split("|")] for row in re.findall(r"(?m)^\| (?!term )(.*)\|$", text)]
+    terms = [term for row in rows for term in row[0].split(", ")]
+    assert not {term for term in terms if terms.count(term) > 1}
+    for term, meaning, usual_word in rows:
+        assert usual_word, term
+        assert not re.search(r"[.;] |^(see )?\[", meaning), term
+
+
 def test_both_readmes_have_the_same_tables() -> None:
     """Both pages have the same figures and links, row by row."""
 

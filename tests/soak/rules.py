@@ -60,7 +60,7 @@ MUTANTS_BY_WORDS: Final = {
     "*Readers judge last* (R)": ("revoked-field-shown", "revoked-field-lives-at-nodes"),
     "*Counters* (R)": ("revoked-share-counted",),
     "*Own result*": ("checkpoint-unchecked",),
-    "*Bound* (R)": ("grant-does-not-bind",),
+    "*Pledge* (R)": ("grant-does-not-bind",),
     "*Void entries*": ("void-entry-stored", "void-entry-kept"),
     "*Contested*": ("contested-field-confirmed",),
     "*Start*": ("restart-floor-one-skew",),
