@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -21,7 +22,7 @@ from tests.support.monitoring import DEPLOY, alert_rules, get, grafana_queries, 
 
 NODES = ("n0", "n1", "n2", "n3")
 #: These have series only while something is wrong.
-ONLY_IN_TROUBLE = re.compile("problem|complaints|convicted|forward_lag|differing")
+ONLY_IN_TROUBLE = re.compile("problem|complaints|convicted|forward_lag|differing|empty_nodes")
 
 
 class Services:
@@ -122,6 +123,8 @@ async def test_each_query_has_data_and_dead_nodes_raise_alerts(services: Service
         assert not services.is_healthy(url)
 
     services.start("n2")
+    shutil.rmtree(services.root / "n3/data")
     services.start("n3")
+    await until(lambda: services.query("cluster:quorumcache_empty_nodes:count == 1"))
     await until(lambda: not services.alerts())
     await until(lambda: all({"peer_lost", "peer_returned"} <= services.events(x) for x in ("n0", "gateway", "admin")))
