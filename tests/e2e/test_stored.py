@@ -70,6 +70,8 @@ async def test_a_cluster_goes_on_with_what_an_earlier_version_stored(sample: Pat
         if expected.get("has_checkpoints"):
             assert sum(key.checkpoint is not None for key in nodes[0].node.slots.keys.values()) == 2
             assert (await client.counter("worn").value(), await client.set_("worn").members()) == (20, {"19"})
+        if expected.get("has_expiring_members"):
+            assert await client.set_("online").members() == {"stays"}
         if expected.get("has_redis_states"):
             await redis_states.check(place)
         store = FakeStore()

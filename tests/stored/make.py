@@ -26,6 +26,7 @@ from tests.stored import redis_states
 #: gets its own: `PORTS_EACH` more than the previous one.
 BASE_PORT = 11_411
 PORTS_EACH = 10
+CENTURY_S = 100 * 365 * 86_400
 
 
 class Away(Store):
@@ -70,6 +71,8 @@ def fill(cluster: Path) -> dict[str, Any]:
         client.counter("hits").add(7)
         client.set_("tags").add("red", "green")
         client.set_("tags").remove("red")
+        client.set_("online").add("stays", ttl=CENTURY_S)
+        client.set_("online").add("leaves", ttl=1)
         client.map_("user").set_many({"name": b"Ada", "mail": b"ada@example.org"})
         client.map_("user").remove("mail")
         client.siblings("cart").write(b"tea")
@@ -86,6 +89,7 @@ def fill(cluster: Path) -> dict[str, Any]:
     return {
         "has_checkpoints": True,
         "has_redis_states": True,
+        "has_expiring_members": True,
         "registers": {f"key {i}": str(i) * i for i in range(20)} | {"ключ": "значение"},
         "exact": {"visits": "5", "swapped": "second"} | {f"together {i}": str(i) for i in range(5)},
         "counter": 7,
