@@ -21,6 +21,8 @@ from quorumcache.wire.handshake import Channel
 from tests.support.raw_session import opening_for, websocket_to
 
 KEYS = [f"k{i}" for i in range(50)]
+#: The junk frames before memory is first measured.
+WARM = 1000
 
 
 def _peak_bytes(process: int) -> int:
@@ -133,14 +135,14 @@ class _Attacker:
 
 @pytest.mark.attack
 @pytest.mark.parametrize(
-    ("warm", "count", "encrypted"),
+    ("writes", "count", "encrypted"),
     [
-        (1000, 2500, True),
-        (1000, 1000, False),
-        pytest.param(1000, 100_000, True, marks=[pytest.mark.slow, pytest.mark.timeout(1200)]),
+        (0, 2500, True),
+        (0, 1000, False),
+        pytest.param(3000, 100_000, True, marks=[pytest.mark.slow, pytest.mark.timeout(1200)]),
     ],
 )
-async def test_junk_at_a_live_node_harms_nobody_else(warm: int, count: int, encrypted: bool) -> None:
+async def test_junk_at_a_live_node_harms_nobody_else(writes: int, count: int, encrypted: bool) -> None:
     async with (
         LocalCluster(processes=True, tls=encrypted) as cluster,
         await cluster.client() as client,
@@ -149,6 +151,8 @@ async def test_junk_at_a_live_node_harms_nobody_else(warm: int, count: int, encr
         await client.set_many({key: key.encode() for key in KEYS})
         # Another node is down, so each quorum needs the answers of this node.
         await cluster.kill(3)
+        for _ in range(writes):  # In a long attack, honest writes would fill the node's 4 MiB of checked signatures.
+            await client.set("live0", b"")
         attackers = [_Attacker(cluster.configuration, http, seed) for seed in range(4)]
         served = 0
         attacking = True
@@ -163,7 +167,7 @@ async def test_junk_at_a_live_node_harms_nobody_else(warm: int, count: int, encr
                 await asyncio.sleep(0.01)
 
         serving = asyncio.create_task(serve())
-        await asyncio.gather(*(attacker.attack(warm // 4) for attacker in attackers))
+        await asyncio.gather(*(attacker.attack(WARM // 4) for attacker in attackers))
         before = _peak_bytes(cluster.pid(0))
         await asyncio.gather(*(attacker.attack(count // 4) for attacker in attackers))
         attacking = False
@@ -176,7 +180,7 @@ async def test_junk_at_a_live_node_harms_nobody_else(warm: int, count: int, encr
             f"{sent} junk frames: {answered} answered, {sum(a.ended for a in attackers)} ended their session; ", end=""
         )
         print(f"served {served} pairs meanwhile; resident {before >> 10} -> {after >> 10} KiB")
-        assert sent >= warm + count
+        assert sent >= WARM + count
         # The number of operations that end during the attack depends on the machine.
         assert served, "nobody was served while the junk came"
         assert after < before + (8 << 20)
