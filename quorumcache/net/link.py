@@ -358,15 +358,20 @@ class Link:
 
     async def _open(self) -> _Session:
         pin = NodePin(self.node) if self._configuration.tls else None
-        websocket = await self._http.ws_connect(
-            f"{'https' if pin is not None else 'http'}://{self.node.address}/v1/session",
-            ssl=pin if pin is not None else True,
-            max_msg_size=FRAME_BYTES_MAX,
-            timeout=aiohttp.ClientWSTimeout(ws_close=CLOSE_S_MAX),
-            compress=0,
-            autoping=False,
-            headers={PROTOCOLS_HEADER: OWN_PROTOCOLS},
-        )
+        try:
+            websocket = await self._http.ws_connect(
+                f"{'https' if pin is not None else 'http'}://{self.node.address}/v1/session",
+                ssl=pin if pin is not None else True,
+                max_msg_size=FRAME_BYTES_MAX,
+                timeout=aiohttp.ClientWSTimeout(ws_close=CLOSE_S_MAX),
+                compress=0,
+                autoping=False,
+                headers={PROTOCOLS_HEADER: OWN_PROTOCOLS},
+            )
+        except BaseException:
+            if pin is not None:
+                pin.cut()
+            raise
         try:
             # `NodePin` has checked the key already. Check again, so that the session's safety does not depend on a hook
             # of a library alone.

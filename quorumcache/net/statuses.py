@@ -64,12 +64,12 @@ async def ask_node(http: Http, configuration: Configuration, node: NodeInfo, tim
     """Return the report of one node."""
     if not node.address:
         return NodeReport(node, None, "the cluster file has no address for it")
+    pin = NodePin(node) if configuration.tls else None
     sent_ns = time.monotonic_ns()
     try:
         async with asyncio.timeout(timeout_s):
             url = f"{'https' if configuration.tls else 'http'}://{node.address}/v1/status"
-            check = NodePin(node) if configuration.tls else True
-            async with http.get(url, ssl=check, allow_redirects=False) as response:
+            async with http.get(url, ssl=pin or True, allow_redirects=False) as response:
                 code = response.status
                 body = await response.content.read(STATUS_BYTES_MAX)
                 while len(body) < STATUS_BYTES_MAX and (more := await response.content.read(STATUS_BYTES_MAX)):
@@ -80,6 +80,9 @@ async def ask_node(http: Http, configuration: Configuration, node: NodeInfo, tim
         other = problem.shown if isinstance(problem, WrongNodeKey) else b""
         words = words_of(problem, tls=configuration.tls) or type(problem).__name__
         return NodeReport(node, None, words, other=other)
+    finally:
+        if pin is not None:
+            pin.cut()
     round_trip_us = (time.monotonic_ns() - sent_ns) // 1000
     try:
         status = json.loads(body) if code == 200 else None

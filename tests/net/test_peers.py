@@ -1,6 +1,7 @@
 """The connections to nodes harm nothing else in their process."""
 
 import asyncio
+import contextlib
 import gc
 import os
 import socket
@@ -12,7 +13,12 @@ import aiohttp
 import pytest
 import uvloop
 
-from quorumcache.net.peers import open_http
+from quorumcache.core.config import Configuration
+from quorumcache.files.founding import found_cluster
+from quorumcache.net.http_server import free_ports
+from quorumcache.net.peers import Peers, open_http
+from quorumcache.net.statuses import ask_node
+from quorumcache.net.tls import certificate_of, server_context
 
 
 @pytest.mark.parametrize("new_loop", [asyncio.new_event_loop, uvloop.new_event_loop], ids=["asyncio", "uvloop"])
@@ -45,3 +51,42 @@ def test_a_connection_that_is_reset_at_once_closes_no_other_file(
 
     with socket.create_server(("127.0.0.1", 0)) as server, asyncio.Runner(loop_factory=new_loop) as runner:
         runner.run(connect_and_open_a_file(server))
+
+
+async def _open_session(configuration: Configuration) -> None:
+    async with Peers(configuration, [0], None) as peers:
+        await peers.up(1, wait_s_max=60)
+
+
+async def _ask_for_status(configuration: Configuration) -> None:
+    async with open_http() as http:
+        await ask_node(http, configuration, configuration.nodes[0], 60)
+
+
+@pytest.mark.parametrize("new_loop", [asyncio.new_event_loop, uvloop.new_event_loop], ids=["asyncio", "uvloop"])
+@pytest.mark.parametrize("ask", [_open_session, _ask_for_status])
+def test_an_abandoned_request_to_a_silent_node_leaves_no_connection(
+    new_loop: Callable[[], asyncio.AbstractEventLoop], ask: Callable[[Configuration], Any]
+) -> None:
+    """An orderly end of TLS waits for the node. The connection would outlive the loop of a command."""
+
+    def take_request() -> socket.socket:
+        with context.wrap_socket(server.accept()[0], server_side=True) as connection:
+            assert connection.recv(3) == b"GET"
+            return socket.socket(fileno=connection.detach())
+
+    async def abandon() -> socket.socket:
+        asking = asyncio.create_task(ask(founded.configuration))
+        connection = await asyncio.to_thread(take_request)
+        asking.cancel()
+        await asyncio.wait([asking])
+        return connection
+
+    with socket.create_server(("127.0.0.1", 0)) as server, asyncio.Runner(loop_factory=new_loop) as runner:
+        ports = server.getsockname()[1], *free_ports(3)
+        founded = found_cluster(addresses=[f"127.0.0.1:{port}" for port in ports], shards=1)
+        context = server_context(founded.nodes[0], certificate_of(founded.nodes[0]))
+        with runner.run(abandon()) as connection, contextlib.suppress(ConnectionResetError):
+            connection.settimeout(5)
+            while connection.recv(4096):  # This raises TimeoutError if the connection is still open.
+                pass
