@@ -6,9 +6,11 @@ from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager, nullcontext
 from unittest.mock import patch
 
+from quorumcache.core.node import membership
 from quorumcache.core.node.reports import time_at
 from quorumcache.core.node.store.instances import Instances
 from quorumcache.core.node.store.slots import Slots
+from quorumcache.core.node.upkeep import epoch_state
 from sim.world.clock import World
 from sim.world.nodes import NodeProcess
 
@@ -48,6 +50,7 @@ class Room:
     def watched(self) -> Iterator[None]:
         """Watch the core until the block ends. No message shows these events."""
         give_up, has_caught_up = Slots.give_up, Instances.has_caught_up
+        carry, make_fit = vars(membership)["carry"], epoch_state._make_fit
 
         def watching(make_room: _MakeRoom) -> _MakeRoom:
             def making_room(slots: Slots, slot: bytes, cost: int, now_us: int) -> bool:
@@ -61,6 +64,16 @@ class Room:
                 return has_room
 
             return making_room
+
+        def making_fit(slots: Slots, now_us: int) -> None:
+            is_overfull = slots.memory.bytes_used > slots.memory.bytes_max
+            with self.noting_drops(slots) if is_overfull else nullcontext():
+                make_fit(slots, now_us)
+
+        def carrying(old: Slots, new: Slots, key: bytes, *rest: object) -> object:
+            is_liar = any(node.is_byzantine and node.key.public == key for node in self._nodes)
+            with nullcontext() if is_liar else patch.object(epoch_state, "_make_fit", making_fit):
+                return carry(old, new, key, *rest)
 
         def giving_up(slots: Slots, slot: bytes) -> None:
             time_us = time_at(slots, slot)
@@ -78,6 +91,7 @@ class Room:
             patch.multiple(
                 Slots, make_room=watching(Slots.make_room), make_stored_room=watching(Slots.make_stored_room)
             ),
+            patch.object(membership, "carry", carrying),
             patch.object(Slots, "give_up", giving_up),
             patch.object(Instances, "has_caught_up", catching_up),
         ):

@@ -444,6 +444,11 @@ class Slots(Promises):
         """Return how many peers have to show a key before the node takes it against its own floor or base."""
         return self.configuration.f + 1 if slot in self.accepted_keys else self.configuration.q
 
+    def note_eviction(self, pool: Pool, now_us: int) -> None:
+        """Count a key that `pool` has lost for lack of room."""
+        self.evicted_count += 1
+        pool.evicted_us = now_us
+
     def has_evicted_since(self, slot: bytes, time_us: int) -> bool:
         """Return whether the node has evicted any key of the pool of `slot` after `time_us`."""
         return self.memory.pool_of(slot).evicted_us > time_us
@@ -759,8 +764,7 @@ class Slots(Promises):
         for looks, victim in enumerate(pool.policy.victims(), 1):
             if victim != keep and self._may_evict(victim, now_us):
                 self.drop(victim, evicted=True)
-                self.evicted_count += 1
-                pool.evicted_us = now_us
+                self.note_eviction(pool, now_us)
                 return True
             if looks == _EVICT_LOOKS_MAX:
                 break

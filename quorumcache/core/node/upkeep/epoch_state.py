@@ -226,7 +226,7 @@ def carry(old: Slots, new: Slots, key: bytes, now_us: int, counting: Container[b
     left.put_back(stays)
     if after.revoked != before.revoked:
         _revoke_fields(new)
-    _make_fit(new)
+    _make_fit(new, now_us)
     kept = sum(len(shard.slots) for shard in new.shards)
     return Carried(kept, count - kept, len(new.promises), tuple(joined))
 
@@ -365,7 +365,7 @@ def _renew_promises(old: Slots, after: Configuration, stays: Collection[int]) ->
     old.promises = OrderedDict.fromkeys(sorted(old.promises, key=lambda promise: promise.recorded_us))
 
 
-def _make_fit(new: Slots) -> None:
+def _make_fit(new: Slots, now_us: int) -> None:
     """Evict until the node keeps within the next epoch's bounds of memory.
 
     Young entries may go here too. Recovering shards and exact namespaces keep everything, since an exact entry may be a
@@ -385,6 +385,7 @@ def _make_fit(new: Slots) -> None:
             stuck.add(pool.number)
         else:
             _drop(new, victim, evicted=True)
+            new.note_eviction(pool, now_us)
 
 
 def _overfull_pool(memory: Memory, stuck: Container[int]) -> Pool | None:
