@@ -11,6 +11,32 @@ from tests.support.fields import configuration, put
 from tests.support.steps import S, finish
 
 
+def keep_up(cluster: Cluster, seconds: int) -> None:
+    """Let the running nodes of any cluster do their upkeep for `seconds`."""
+    machines = [AntiEntropy(node, first_id=0, now_us=cluster.now_us) for _, node in sorted(cluster.nodes.items())]
+    _live(cluster, machines, seconds, set())
+
+
+def _live(cluster: Cluster, machines: list[AntiEntropy], seconds: int, lonely: set[int]) -> None:
+    for _ in range(2 * seconds):
+        cluster.advance(S // 2)
+        for index in cluster.nodes.keys() - cluster.down:
+            cluster.nodes[index].tick(cluster.now_us)
+            if index not in lonely:
+                _drive(cluster, machines[index])
+                cluster.ask_questions(index)
+
+
+def _drive(cluster: Cluster, machine: Any) -> None:
+    """Wake a job of a node, and deliver its requests until it has none."""
+    machine.wake(cluster.now_us)
+    while machine.outbox:
+        peers, request = machine.outbox.pop(0)
+        for peer in peers:
+            if (reply := cluster.answer(peer, request)) is not None:
+                machine.receive(peer, reply, cluster.now_us)
+
+
 class Group(Cluster):
     """Four nodes with one shard, which do their upkeep in `live`. Nodes in `lonely` do not reach their peers."""
 
@@ -22,22 +48,10 @@ class Group(Cluster):
         self.machines = [AntiEntropy(node, first_id=0, now_us=self.now_us) for node in nodes]
 
     def live(self, seconds: int) -> None:
-        for _ in range(2 * seconds):
-            self.advance(S // 2)
-            for index in self.nodes.keys() - self.down:
-                self.nodes[index].tick(self.now_us)
-                if index not in self.lonely:
-                    self.drive(self.machines[index])
-                    self.ask_questions(index)
+        _live(self, self.machines, seconds, self.lonely)
 
     def drive(self, machine: Any) -> None:
-        """Wake a job of a node, and deliver its requests until it has none."""
-        machine.wake(self.now_us)
-        while machine.outbox:
-            peers, request = machine.outbox.pop(0)
-            for peer in peers:
-                if (reply := self.answer(peer, request)) is not None:
-                    machine.receive(peer, reply, self.now_us)
+        _drive(self, machine)
 
     def miss_a_set(self, members: int = 1) -> None:
         """Write a set while node 3 is down. Then give that node the tombstone of another key."""

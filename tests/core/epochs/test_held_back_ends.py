@@ -3,11 +3,13 @@
 import pytest
 
 from quorumcache.core import messages as m
+from quorumcache.core.client.outcome import UNAVAILABLE
 from quorumcache.core.config import amend
 from quorumcache.core.proofs import certificate
-from tests.support.cluster import key_of
+from tests.support.cluster import Client, Cluster, key_of
 from tests.support.epoch_change import Move, with_nodes
-from tests.support.fields import base_slot, configuration, delete_key, put, value_of
+from tests.support.fields import base_slot, configuration, delete_key, put, read, value_of
+from tests.support.group import keep_up
 from tests.support.steps import finish
 
 LIAR = 3
@@ -61,6 +63,36 @@ def test_a_deletion_that_f_plus_one_nodes_hold_still_spreads() -> None:
     move.new.answer(2, commit)
     move.new.ask_questions(2)
     assert move.new.nodes[2].slots.keys[base_slot("set")].is_deleted
+
+
+def beside_a_lone_deletion() -> tuple[Cluster, Client]:
+    """Let only the correct node 0 get the deletion, and stop node 3. A write then fails."""
+    cluster = after_retirement({0})[0].new
+    cluster.down = {3}
+    keep_up(cluster, 60)
+    client = cluster.client()
+    failure = finish(client, put(client, "set", b"refused"))
+    assert failure.kind == UNAVAILABLE
+    assert "Bring back the nodes that are down, or delete the key" in failure.detail
+    return cluster, client
+
+
+def test_a_key_with_a_lone_deletion_is_whole_once_all_nodes_answer() -> None:
+    cluster, client = beside_a_lone_deletion()
+    assert read(client, base_slot("set")).vouchers <= cluster.configuration.f
+    cluster.down = set()
+    keep_up(cluster, 60)
+    cluster.down = {1}
+    finish(client, put(client, "set", b"late"))
+    assert value_of(client, "set") == {b"early", b"late"}
+
+
+def test_a_present_writer_can_delete_a_key_with_a_lone_deletion() -> None:
+    cluster, client = beside_a_lone_deletion()
+    keep_up(cluster, 15)
+    finish(client, delete_key(client, "set"))
+    finish(client, put(client, "set", b"new"))
+    assert value_of(client, "set") == {b"new"}
 
 
 def test_mutant_that_believes_the_certificate_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:

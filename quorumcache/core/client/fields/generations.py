@@ -449,6 +449,8 @@ class Generations:
             elif generation_of(shown.header) != write.tried:
                 is_news = True
                 self.remember(shown)
+            else:
+                write.reason = _DISAGREEMENT  # Nodes have refused both this generation and a new one.
             write.time_min_us = max(write.time_min_us, stamp_time(shown.stamp) + 1)
         elif conflict is not None and conflict.absent >= configuration.q and _may_create(write):
             is_news = True
