@@ -6,6 +6,7 @@ once more.
 
 from __future__ import annotations
 
+from quorumcache.core.node.node import Node
 from quorumcache.core.node.upkeep.exact_recovery import ExactRecovery
 from quorumcache.core.types.siblings import SIBLINGS_OF_WRITER_MAX
 from sim.checkers.blocked import excuse_if_blocked
@@ -96,7 +97,7 @@ def with_fewer_nodes(cluster: Cluster) -> None:
 
 
 def _reform_liars(cluster: Cluster) -> None:
-    """Restart the Byzantine nodes as honest ones, and wait until no exact key needs repair."""
+    """Restart the Byzantine nodes as honest ones, and wait until no key needs repair."""
     plan, world = cluster.plan, cluster.world
     liars = [node for node in cluster.nodes if node.is_byzantine]
     if not liars:
@@ -108,11 +109,17 @@ def _reform_liars(cluster: Cluster) -> None:
     for _ in range(_REPAIR_SPAN):
         world.run_until(world.now_us + kept_us)
         is_recovering = any(node.recovers() or node.recovers(ExactRecovery) for node in cluster.nodes)
+        is_recovering |= any(_lacks_keys(cluster.nodes[liar.number].node) for liar in liars)
         if world.stopped or (not is_recovering and all(excuse for _, excuse in leftovers(cluster))):
             break
     for checker in cluster.checkers:
         if not world.stopped:
             checker.reformed()
+
+
+def _lacks_keys(node: Node) -> bool:
+    """Return whether a former liar still fetches keys that it threw away. Until then it counts among the f."""
+    return bool(node.missed) or any(shard.stranded for shard in node.slots.shards)
 
 
 def _writers(cluster: Cluster) -> list[ClientProcess]:
