@@ -1,7 +1,7 @@
 """Checks that all correct nodes of a group end with the same data in mode `primary` (§10).
 
 Forwarding and anti-entropy bring each node the highest entry, by stamp and digest. So some rounds after the faults,
-each correct node must have every entry that any correct node had when `quieted` was called, or a higher one.
+each correct node must have every entry that any correct peer had when `quieted` was called, or a higher one.
 
 The checker skips keys that were deleted or may expire, because each node drops them by its own clock. It also skips
 keys of revoked writers, entries of retired ones, and keys that a node had no room for.
@@ -40,8 +40,9 @@ class PrimaryConvergence(Checker):
         """Record the highest entry of each slot."""
         if not self.applies:
             return
-        for node in self.view.nodes:
-            if not (node.is_byzantine or node.down):  # A node that was replaced may never start again.
+        # A node that was replaced may still run in its last epoch, but it is nobody's peer.
+        for node in (self.view.node_at(info.index) for info in self.view.configuration.nodes):
+            if not (node.is_byzantine or node.down):
                 for slot, held in node.node.slots.current.items():
                     if self.view.configuration.is_primary(slot) and node.serves(slot):
                         self._highest[slot] = max(held, self._highest.get(slot, held), key=_order)
