@@ -12,7 +12,7 @@ from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Mapping
 from pathlib import Path
 from types import TracebackType
-from typing import Any, Generic, Literal, ParamSpec, Self, TypeVar, Unpack, overload
+from typing import Any, Generic, Literal, ParamSpec, Self, TypeVar, Unpack, cast, overload
 
 from quorumcache.client.collections.counter import CounterHandle, read_counters
 from quorumcache.client.collections.listing import Pages, delete_listed, scan
@@ -38,7 +38,8 @@ from quorumcache.core.model import (
 )
 from quorumcache.driver.exact import compare_and_set
 from quorumcache.driver.exact.locks import Lock
-from quorumcache.driver.exact.transaction import WAIT_S, Transaction, transact
+from quorumcache.driver.exact.transaction import Transaction, transact
+from quorumcache.driver.exact.update import Update
 from quorumcache.driver.listing import LIMIT, Page
 from quorumcache.driver.namespace.lease import touch
 from quorumcache.driver.namespace.operations import Operations, Settings
@@ -487,7 +488,7 @@ class Client(Generic[V]):
         """Set the key's value, and return the outcome: Written (with its stamp) or Failed. For audits."""
         operations = self._operations
         return await operations.write_value(
-            operations.slot(key), PUT, operations.encode_whole(value), await operations.expiry(ttl)
+            operations.slot(key), PUT, operations.encode_whole(value), operations.expiry(ttl)
         )
 
     async def set(self, key: Key, value: V, *, ttl: Duration | None = None) -> None:
@@ -503,7 +504,7 @@ class Client(Generic[V]):
         """
         operations = self._operations
         data = operations.encode_whole(value)
-        check_written(await operations.write_value(operations.slot(key), PUT, data, await operations.expiry(ttl)))
+        check_written(await operations.write_value(operations.slot(key), PUT, data, operations.expiry(ttl)))
 
     async def delete(self, key: Key) -> None:
         """Delete the key. It need not exist. Raises as `set` does.
@@ -521,7 +522,7 @@ class Client(Generic[V]):
         if not items:
             return
         operations = self._operations
-        expires_at_us = await operations.expiry(ttl)
+        expires_at_us = operations.expiry(ttl)
         writes = [(operations.slot(key), operations.encode_whole(value)) for key, value in items.items()]
         check_all_written(list(items), await operations.write_values(writes, PUT, expires_at_us))
 
@@ -787,10 +788,13 @@ class Client(Generic[V]):
         Without a `ttl` here or in the client, an existing key keeps its time to live.
 
         `function` gets None if the key has no value. It is called again whenever another client changed the key first.
-        If `function` blocks, the whole client waits. An async `function` is called at most 64 times. If other clients
-        change the key during each of these calls, `update` raises Unavailable.
+        If `function` blocks, the event loop waits. A slow or async `function` is called at most 64 times. If other
+        clients change the key during each of these calls, `update` raises Unavailable.
         """
-        return await compare_and_set.update(self._operations, key, function, ttl)
+        update = Update(self._operations, key, function, ttl)
+        if not await update.quickly():
+            await update.in_turn()
+        return cast("T", update.new)
 
     def transaction(self) -> Transaction:
         """Return a transaction: its reads and writes count as one step, at the end of the `with` statement.
@@ -805,16 +809,16 @@ class Client(Generic[V]):
         return Transaction(self._operations)
 
     @overload
-    async def transact(self, function: Callable[[Transaction], Awaitable[T]], *, wait: Duration = ...) -> T: ...
+    async def transact(self, function: Callable[[Transaction], Awaitable[T]], *, wait: Duration | None = ...) -> T: ...
 
     @overload
-    async def transact(self, function: Callable[[Transaction], T], *, wait: Duration = ...) -> T: ...
+    async def transact(self, function: Callable[[Transaction], T], *, wait: Duration | None = ...) -> T: ...
 
-    async def transact(self, function: Callable[[Transaction], Awaitable[T] | T], *, wait: Duration = WAIT_S) -> T:
+    async def transact(self, function: Callable[[Transaction], Awaitable[T] | T], *, wait: Duration | None = None) -> T:
         """Call `function(t)` in a transaction `t`, commit, and return the function's result.
 
         After a conflict, `function` is called again, so it should have no other effects. Raises TransactionConflict if
-        conflicts go on for longer than `wait`.
+        conflicts go on for longer than `wait`. The default is 30 s, not counting the wait for a turn.
         """
         return await transact(self._operations, function, wait)
 

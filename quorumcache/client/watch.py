@@ -1,7 +1,7 @@
 """A watch is a stream of changes and gaps, with a token to resume from.
 
-A watch has no background task: it asks the nodes only while a caller waits for the next change. A caller that returns
-too late gets a gap. core/client/watch.py decides which changes happened.
+A watch asks the nodes only while a caller waits for the next change, and for op_time after a timeout. A caller that
+returns too late gets a gap. core/client/watch.py decides which changes happened.
 """
 
 from __future__ import annotations
@@ -118,6 +118,9 @@ class Watch:
         #: The stream on which nodes report changes, and its engine.
         self._listening: WatchStream | None = None
         self._engine: Engine | None = None
+        #: The search for the next change that `next` has begun, and the timer that ends it if no caller returns.
+        self._search: asyncio.Task[None] | None = None
+        self._search_end: asyncio.TimerHandle | None = None
         self._closed = False
         self._next_s = 0.0
         self._standings: dict[int, Standing] = {}
@@ -167,21 +170,26 @@ class Watch:
         Raises PermissionDenied; Unavailable if too few nodes answer within op_time; InvalidValue or CannotOpen if a
         value cannot be read. After an error, you can ask again.
         """
-        if self._watching is None and not self._closed:
-            await self._begin()
-        while not self._ready:
-            if self._closed:
-                raise StopAsyncIteration
-            await self._poll()
-        return self._pop()
+        if (taken := await self.next()) is None:
+            raise StopAsyncIteration
+        return taken
 
     async def next(self, timeout: Duration | None = None) -> Change | Gap | None:
-        """Return the next change or gap. None if none comes within `timeout`, or if the watch is closed."""
-        try:
-            async with asyncio.timeout(None if timeout is None else seconds_of(timeout, "timeout", or_zero=True)):
-                return await anext(self)
-        except (TimeoutError, StopAsyncIteration):
-            return None
+        """Return the next change or gap. None if none comes within `timeout`, or if the watch is closed.
+
+        A loop can poll with `next(0)`: the watch goes on asking the nodes between the calls.
+        """
+        timeout_s = None if timeout is None else seconds_of(timeout, "timeout", or_zero=True)
+        loop = asyncio.get_running_loop()
+        if self._search is not None and self._search.get_loop() is not loop:
+            self._search = self._search_end = None
+        end_s = math.inf if timeout_s is None else loop.time() + timeout_s
+        while not self._ready and not self._closed:
+            if self._search is None and timeout_s is None:
+                await self._find()
+            elif not await self._has_search_ended(end_s - loop.time()):
+                break
+        return self._pop() if self._ready else None
 
     @property
     def token(self) -> str:
@@ -196,6 +204,35 @@ class Watch:
         return base64.urlsafe_b64encode(msgspec.msgpack.encode(token)).decode().rstrip("=")
 
     # --- internals ---
+
+    async def _find(self) -> None:
+        """Return when a change is ready, or the watch is closed."""
+        if self._watching is None and not self._closed:
+            await self._begin()
+        while not self._ready and not self._closed:
+            await self._poll()
+
+    async def _has_search_ended(self, wait_s: float) -> bool:
+        """Wait for `_find` in a task, so that a wait shorter than its round trips loses no progress."""
+        if self._search_end is not None:
+            self._search_end.cancel()
+        if (search := self._search) is None:
+            search = self._search = asyncio.create_task(self._find(), name="watching")
+            # The caller gets the error below, unless it never asks again.
+            search.add_done_callback(lambda task: task.cancelled() or task.exception())
+        try:
+            await asyncio.wait([search], timeout=None if wait_s == math.inf else wait_s)
+        except asyncio.CancelledError:
+            search.cancel()
+            raise
+        if not search.done():
+            op_time_s = self._operations.configuration.op_time_us / 1e6
+            self._search_end = search.get_loop().call_later(op_time_s, search.cancel)
+            return False
+        self._search = None
+        if not search.cancelled():
+            search.result()
+        return True
 
     def _pop(self) -> Change | Gap:
         taken = self._ready.popleft()
@@ -252,7 +289,7 @@ class Watch:
     async def _listen(self, watching: Watching) -> None:
         """Wait for a change, a slot to read, an expiry or the next epoch. Raises if the nodes refuse the watch."""
         engine = await self._operations.open()
-        if engine.configuration is not watching.configuration:
+        if self._closed or engine.configuration is not watching.configuration:
             return
         listening = self._listening
         if listening is None or engine is not self._engine:

@@ -26,8 +26,12 @@ from quorumcache.core.messages.turns import (
 )
 from quorumcache.core.model import STAMP_CLIENT_AT, TIME_US_MAX
 
-#: A turn lasts at most op_time / `TURN_PART`, whatever its client asks for.
+#: A turn for one change lasts at most op_time / `TURN_PART`, whatever its client asks for.
 TURN_PART: Final = 2
+#: A turn for work lasts at most op_time, and with all its renewals so many times as long.
+WORK_OP_TIMES_MAX: Final = 3
+#: Work counts as slow after op_time / `_SLOW_PART`.
+_SLOW_PART: Final = 8
 #: The most places of a node, in all and for one writer's key.
 PLACES_MAX: Final = 16_384
 PLACES_BY_WRITER_MAX: Final = 4_096
@@ -44,6 +48,7 @@ class _Place(msgspec.Struct, gc=False):
     turn_us: int
     arrived_us: int
     asked_us: int
+    called_us: int = 0
     has_waited: bool = False
     #: Whether a request waits for news about this place.
     is_watched: bool = False
@@ -96,6 +101,8 @@ class Turns:
             self._places.move_to_end(name)
         elif request.wish != LOOK:
             self._add(request, now_us)
+        else:
+            self._renew(name, now_us)
         self._advance(slot, now_us, vacant_us)
         if (place := self._places.get(name)) is None:
             return NO_PLACE, False
@@ -112,6 +119,13 @@ class Turns:
         self._advance(slot, now_us)
         line = self._lines.get(slot)
         return line is None or line.first(now_us) is None or (slot, ticket_in(stamp)) in self._places
+
+    def has_slow_work(self, slot: bytes, now_us: int) -> bool:
+        """Return whether a turn for work has lasted for long in `slot`, which has a line."""
+        called = [self._places[slot, ticket] for ticket in self._lines[slot].called]
+        return any(
+            each.wish == FOR_WORK and now_us - each.called_us > self._op_time_us // _SLOW_PART for each in called
+        )
 
     def ahead_count(self, slot: bytes, ticket: bytes) -> int:
         """Return how many places that are always ready come before that of `ticket`."""
@@ -153,10 +167,22 @@ class Turns:
             return
         line = self._lines.setdefault(slot, _Line(0))
         rank = self._believed_us(slot, line, request.since_us, now_us), ticket
-        turn_us = min(request.turn_us, self._op_time_us // TURN_PART)
+        turn_us = min(request.turn_us, turn_us_max(request.wish, self._op_time_us))
         self._places[slot, ticket] = _Place(rank, request.wish, turn_us, now_us, now_us)
         self._counts[writer] += 1
         insort(line.ranks_for(request.wish), rank)
+
+    def _renew(self, name: PlaceName, now_us: int) -> None:
+        """Let a running turn for work begin again."""
+        place, (slot, ticket) = self._places.get(name), name
+        if place is None or place.wish != FOR_WORK:
+            return
+        if not place.called_us:
+            return
+        place.asked_us = now_us
+        self._places.move_to_end(name)
+        if ticket in (called := self._lines[slot].called):
+            called[ticket] = min(now_us + place.turn_us, place.called_us + WORK_OP_TIMES_MAX * self._op_time_us)
 
     def _believed_us(self, slot: bytes, line: _Line, since_us: int, now_us: int) -> int:
         """Return the time that ranks a new place.
@@ -195,12 +221,12 @@ class Turns:
         line.due_us = TIME_US_MAX
         if line.for_vacancy and line.vacant_us > now_us:
             line.due_us = line.vacant_us
-            for each in [each for each in line.called if self._places[slot, each].wish == FOR_VACANCY]:
-                del line.called[each]  # Another client was quicker. This one keeps its place.
+            self._call_off(slot, line, FOR_VACANCY)  # Another client was quicker.
         while (ticket := line.first(now_us)) is not None:
             if ticket not in line.called:
+                self._call_off(slot, line, FOR_WORK)  # An earlier ticket has arrived late.
                 place = self._places[slot, ticket]
-                line.called[ticket] = now_us + place.turn_us
+                line.called[ticket], place.called_us = now_us + place.turn_us, now_us
                 self._tell((slot, ticket), place)
             if now_us < line.called[ticket]:
                 line.due_us = min(line.due_us, line.called[ticket])
@@ -209,10 +235,20 @@ class Turns:
         if not line.for_vacancy:
             del self._lines[slot]
 
+    def _call_off(self, slot: bytes, line: _Line, wish: int) -> None:
+        """Let the called tickets with `wish` wait again, in their places."""
+        for each in [each for each in line.called if self._places[slot, each].wish == wish]:
+            del line.called[each]
+
     def _tell(self, name: PlaceName, place: _Place) -> None:
         if place.is_watched:
             place.is_watched = False
             self.news.append(name)
+
+
+def turn_us_max(wish: int, op_time_us: int) -> int:
+    """Return the longest turn that a client gets without a renewal."""
+    return op_time_us if wish == FOR_WORK else op_time_us // TURN_PART
 
 
 def ticket_in(stamp: bytes) -> bytes:

@@ -20,7 +20,7 @@ from weakref import WeakValueDictionary
 from quorumcache.core.client.exact.draft import Change, Creating
 from quorumcache.core.client.outcome import Decided, Failed, Found, Outcome
 from quorumcache.core.config.rights import DELETE_ROLE, WRITE
-from quorumcache.core.model import DELETE, PUT, SALT_BYTES, header_stamp, stamp_of
+from quorumcache.core.model import DELETE, PUT, SALT_BYTES, header_expires_at, header_stamp, stamp_of
 from quorumcache.driver.namespace.lease import header_of
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.runtime.engine import Token
@@ -78,11 +78,12 @@ class Claim:
         # An empty slot gets a stamp below the holder's write, but above any value that nodes have forgotten.
         empty_us = space.cluster_us() - space.configuration.max_skew_us - 1
         stamp = header_stamp(header) if header else stamp_of(empty_us, bytes(32), 0)
-        change = Change(PUT, self.holder + stamp, space.expires_at(claim_s(space)))
+        life_us = space.lifetime_us(claim_s(space))
 
         def if_free(header: bytes, salted: bytes, cluster_us: int) -> Change | None:
             held = salted[SALT_BYTES:]
-            return change if not header or held.startswith(self._own) or _is_outdated(held, seen) else None
+            is_free = not header or held.startswith(self._own) or _is_outdated(held, seen)
+            return Change(PUT, self.holder + stamp, cluster_us + life_us) if is_free else None
 
         was_tried, self.was_tried = self.was_tried, True
         outcome = await space.compare_and_set(self.slot, Creating(if_free))
@@ -94,7 +95,7 @@ class Claim:
         if not isinstance(outcome, Decided):
             self.was_tried = was_tried
             return False
-        self._seen, self._end_us = seen, change.expires_at_us - 2 * space.configuration.max_skew_us
+        self._seen, self._end_us = seen, header_expires_at(outcome.header) - 2 * space.configuration.max_skew_us
         return True
 
     @property

@@ -36,7 +36,8 @@ class HeldAnswers:
         """Answer these requests as if they had just arrived."""
         self._requests += requests
         if self._task is None:
-            self._task = asyncio.get_running_loop().create_task(self._run(), name="late answers")
+            task = asyncio.get_running_loop().create_task(self._run(), name="late answers")
+            self._task = None if task.done() else task  # An eager task may have ended already.
 
     async def told(self, wait_s_max: float) -> None:
         """Wait until all answers have been sent, for `wait_s_max` seconds at most."""

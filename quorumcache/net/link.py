@@ -205,6 +205,7 @@ class Link:
     async def _run(self) -> None:
         loop = asyncio.get_running_loop()
         redial = liveness.Redial(loop.time())
+        self._task = asyncio.current_task()  # An eager task gets here before `start` has stored it.
         try:
             while self._task is not None:
                 is_replacement = bool(self._spares)

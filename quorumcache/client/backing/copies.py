@@ -66,7 +66,7 @@ class Copies:
             (operations.slot(key), envelope.DELETED if data is None else envelope.escape(data))
             for key, data in writes.items()
         ]
-        check_all_written(list(writes), await operations.write_values(stored, PUT, await operations.expiry(self._ttl)))
+        check_all_written(list(writes), await operations.write_values(stored, PUT, operations.expiry(self._ttl)))
 
     def _copy_of(self, slot: bytes, outcome: Outcome) -> Copy:
         operations = self._operations

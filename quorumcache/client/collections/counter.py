@@ -31,7 +31,7 @@ class CounterHandle(Handle):
         """
         amount = integer_of(amount, "amount", -AMOUNT_MAX, AMOUNT_MAX)
         await self._operations.open()
-        expires_at_us = self._operations.expires_at(self._ttl)
+        expires_at_us = self._operations.expiry(self._ttl)
         if not amount:
             return
         connection = self._operations.connection

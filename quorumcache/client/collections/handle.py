@@ -10,6 +10,7 @@ from typing import Any, ClassVar, Final, NamedTuple
 from msgspec.structs import replace
 
 from quorumcache.client.collections.strictness import always_strict
+from quorumcache.core.client.expiry import Expiry
 from quorumcache.core.client.fields.generations import only_if_present
 from quorumcache.core.client.outcome import NO_PERMISSION, Failed, Found, Missed, Outcome, Written
 from quorumcache.core.model import DELETE, KIND_AT, PUT, header_expires_at
@@ -109,7 +110,7 @@ class Handle:
 
     async def expire(self, ttl: Duration | None) -> bool:
         """Let the key live for `ttl` from now, or for ever with None. Return False if the key does not exist."""
-        (outcome,) = await self._write([(self._base, PUT, b"", b"")], await self._operations.expiry(ttl), 0)
+        (outcome,) = await self._write([(self._base, PUT, b"", b"")], self._operations.expiry(ttl), 0)
         if isinstance(outcome, Missed):
             self._operations.check_miss(outcome, strict=True)
             return False
@@ -186,12 +187,12 @@ class Handle:
     async def _change(self, changes: Sequence[FieldChange], names: Sequence[Name], ttl: Duration | None = None) -> None:
         """Write fields that live for `ttl`. Raises as `Client.set_many` does, with `names` as the keys of `failed`."""
         # The client's default time to live is for keys, so it does not apply.
-        expires_at_us = 0 if ttl is None or ttl == math.inf else await self._operations.expiry(ttl)
+        expires_at_us = 0 if ttl is None or ttl == math.inf else self._operations.expiry(ttl)
         if not changes:
             return
         if len(changes) > FIELDS_IN_CALL_MAX:
             raise Misuse(f"{len(changes)} fields in one call; at most {FIELDS_IN_CALL_MAX} are allowed: split it")
-        outcomes = await self._write(changes, expires_at_us, await self._expiry_for(changes))
+        outcomes = await self._write(changes, expires_at_us, self._expiry_for(changes))
         if any(type(outcome) is not Written for outcome in outcomes):
             outcomes = await self._after_refusals(changes, list(outcomes), expires_at_us)
         if len(outcomes) == 1:
@@ -199,16 +200,16 @@ class Handle:
         else:
             check_all_written(list(names), outcomes)
 
-    async def _expiry_for(self, changes: Sequence[FieldChange]) -> int:
+    def _expiry_for(self, changes: Sequence[FieldChange]) -> Expiry:
         """Return the key's expiry time if `changes` create it. A removal creates no key, so it needs no `ttl`."""
-        return await self._operations.expiry(self._ttl) if any(kind == PUT for _, kind, _, _ in changes) else 0
+        return self._operations.expiry(self._ttl) if any(kind == PUT for _, kind, _, _ in changes) else 0
 
     async def _remove(self, names: Sequence[Name]) -> None:
         slots = [field_slot(self._base, name_field(self._name(name))) for name in names]
         await self._change([(slot, DELETE, b"", only_if_present) for slot in slots], names)
 
     async def _after_refusals(
-        self, changes: Sequence[FieldChange], outcomes: list[Outcome], expires_at_us: int
+        self, changes: Sequence[FieldChange], outcomes: list[Outcome], expires_at_us: Expiry
     ) -> list[Outcome]:
         """Return the final outcomes. Repeat the writes for which a checkpoint will make room, for a bounded time."""
         operations, configuration = self._operations, self._operations.configuration
@@ -223,7 +224,7 @@ class Handle:
                 outcomes[i] = Missed(0) if field is None else outcomes[i]
         while (refused := _denied(outcomes, ROOM_COMES)) and now_us() + 1e6 * _ROOM_PAUSE_S < end_us:
             await asyncio.sleep(_ROOM_PAUSE_S)
-            again = await self._write([changes[i] for i in refused], expires_at_us, await self._expiry_for(changes))
+            again = await self._write([changes[i] for i in refused], expires_at_us, self._expiry_for(changes))
             for i, outcome in zip(refused, again, strict=True):
                 outcomes[i] = outcome
         for i, outcome in enumerate(outcomes):
@@ -232,7 +233,7 @@ class Handle:
         return [Written(b"") if type(outcome) is Missed else outcome for outcome in outcomes]
 
     async def _write(
-        self, changes: Sequence[FieldChange], expires_at_us: int, base_expires_at_us: int
+        self, changes: Sequence[FieldChange], expires_at_us: Expiry, base_expires_at_us: Expiry
     ) -> list[Outcome]:
         def begin(token: Token, i: int) -> None:
             slot, kind, value, details = changes[i]

@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 
 from quorumcache.client.collections.handle import FieldChange, Handle, live_field
 from quorumcache.client.collections.homes import REDIS_KINDS, is_root, root_slot_of
+from quorumcache.core.client.expiry import Expiry, expiry_at
 from quorumcache.core.client.outcome import Failed, Found, Missed, Outcome, Written
 from quorumcache.core.model import (
     DELETE,
@@ -59,7 +60,7 @@ class _Write(NamedTuple):
     #: None for a write of the whole key.
     changes: Sequence[FieldChange] | None
     deletes: bool = False
-    expires_at_us: int = 0
+    expiry_us: Callable[[], int] = int
 
     @property
     def names(self) -> list[bytes]:
@@ -69,7 +70,7 @@ class _Write(NamedTuple):
     def items(self) -> _Items:
         changes = self.changes or ()
         return {
-            field_name(field_of(slot)): None if kind == DELETE else Member(value, self.expires_at_us // 1000)
+            field_name(field_of(slot)): None if kind == DELETE else Member(value, self.expiry_us() // 1000)
             for slot, kind, value, _ in changes
         }
 
@@ -164,14 +165,22 @@ class SharedHandle(Handle):
         await self._follow(_Write(in_fields, lambda items: self._collection().delete(), None, deletes=True))
 
     async def _write(
-        self, changes: Sequence[FieldChange], expires_at_us: int, base_expires_at_us: int
+        self, changes: Sequence[FieldChange], expires_at_us: Expiry, base_expires_at_us: Expiry
     ) -> list[Outcome]:
+        if expires_at_us and self._root_slot() is None:
+            return await super()._write(changes, expires_at_us, base_expires_at_us)
+
+        def expiry_us() -> int:
+            """Fix the time at the first write. It has to be the same in both homes, because `_missed_by` compares."""
+            nonlocal expires_at_us
+            return (expires_at_us := expiry_at(expires_at_us, self._operations.cluster_us()))
+
         def in_fields() -> Awaitable[list[Outcome]]:
-            return super(SharedHandle, self)._write(changes, expires_at_us, base_expires_at_us)
+            return super(SharedHandle, self)._write(changes, expiry_us(), base_expires_at_us)
 
         if changes[0][0] == self._base:
-            return await self._follow(_Write(in_fields, lambda items: self._collection().expire(expires_at_us), None))
-        write = _Write(in_fields, lambda items: self._collection().change(items), changes, expires_at_us=expires_at_us)
+            return await self._follow(_Write(in_fields, lambda items: self._collection().expire(expiry_us()), None))
+        write = _Write(in_fields, lambda items: self._collection().change(items), changes, expiry_us=expiry_us)
         return await self._follow(write)
 
     async def _follow(self, write: _Write) -> list[Outcome]:

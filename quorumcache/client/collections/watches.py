@@ -86,6 +86,8 @@ class _BothHomes(Watch):
         self._homes = [FieldsWatch(operations, prefix, **options | {"resume": first}), self._roots]
         #: A home -> the request for its next change, and its earlier token.
         self._asked: dict[Watch, tuple[asyncio.Task[Change | Gap | None], str]] = {}
+        #: The token that repeats the change in `_ready`.
+        self._token_before = ""
 
     async def _begin(self) -> None:
         for home in self._homes:
@@ -98,26 +100,28 @@ class _BothHomes(Watch):
 
     @property
     def token(self) -> str:
+        if self._ready:
+            return self._token_before
         tokens = []
         for home in self._homes:
             asked = self._asked.get(home)
             tokens.append(asked[1] if asked is not None and asked[0].done() else home.token)
         return _BETWEEN_TOKENS.join(tokens)
 
-    async def __anext__(self) -> Change | Gap:
-        while not self._closed:
+    async def _find(self) -> None:
+        while not self._ready and not self._closed:
             await self._begin()
             for home in self._homes:
                 if home not in self._asked:
-                    task = asyncio.create_task(home.next())
+                    token, task = home.token, asyncio.create_task(home.next())
                     # The caller gets the error below, unless it closes the watch first.
                     task.add_done_callback(lambda task: task.cancelled() or task.exception())
-                    self._asked[home] = task, home.token
+                    self._asked[home] = task, token
             await asyncio.wait([task for task, _ in self._asked.values()], return_when=asyncio.FIRST_COMPLETED)
             home = next(home for home, (task, _) in self._asked.items() if task.done())
+            self._token_before = self.token
             if (change := await self._take(home)) is not None:
-                return change
-        raise StopAsyncIteration
+                self._ready.append(change)
 
     async def _take(self, home: Watch) -> Change | Gap | None:
         """Return the change that `home` has ready. It stays ready if the call is cancelled, or the nodes are away."""

@@ -16,12 +16,12 @@ from typing import Any
 
 from quorumcache.errors import Unavailable
 
-Ask = Callable[[Callable[[], Awaitable[Any]]], Coroutine[Any, Any, Any]]
-_Job = tuple["asyncio.Future[Any]", Context]
+Ask = Callable[[Callable[..., Awaitable[Any]]], Coroutine[Any, Any, Any]]
+_Job = tuple["asyncio.Future[Any]", Context, tuple[Any, ...]]
 Submit = Callable[[Coroutine[Any, Any, Any]], "Future[Any]"]
 
 
-def run_with_blocking_loader(ask: Ask, loader: Callable[[], Any], submit: Submit) -> Any:
+def run_with_blocking_loader(ask: Ask, loader: Callable[..., Any], submit: Submit) -> Any:
     """Run `ask(load)` in the client's loop, and return its result. Awaiting `load()` runs `loader` in this thread.
 
     The loader cannot be interrupted. If no caller waits for it any longer, its result is dropped.
@@ -30,14 +30,14 @@ def run_with_blocking_loader(ask: Ask, loader: Callable[[], Any], submit: Submit
     requested: list[asyncio.Future[Any]] = []
     is_gone = threading.Event()
 
-    async def load() -> Any:
+    async def load(*arguments: Any) -> Any:
         job: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
         requested.append(job)
         if is_gone.is_set():  # Check after appending: the thread first sets the flag, then reads the list.
             job.cancel()
             raise _interrupted()
         # The context tells `SingleFlight` which shared calls have led to this loader.
-        jobs.put((job, copy_context()))
+        jobs.put((job, copy_context(), arguments))
         return await job
 
     asked = None
@@ -61,10 +61,10 @@ def _interrupted() -> Unavailable:
     return Unavailable("the loader's thread was interrupted: try again")
 
 
-def _work(requested: _Job, loader: Callable[[], Any]) -> None:
-    job, context = requested
+def _work(requested: _Job, loader: Callable[..., Any]) -> None:
+    job, context, arguments = requested
     try:
-        value = context.run(loader)
+        value = context.run(loader, *arguments)
     except Exception as fault:  # noqa: BLE001 - all callers get the error, including this thread
         _report(job, None, fault)
     except BaseException:

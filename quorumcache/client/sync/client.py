@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import copy
 import os
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Generic, Literal, ParamSpec, Self, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, Generic, Literal, ParamSpec, Self, TypeVar, Unpack, cast, overload
 
 from quorumcache.client.client import Client, K
 from quorumcache.client.collections.listing import Pages
@@ -22,6 +22,7 @@ from quorumcache.client.loaders.loader_lock import LOCK_TTL_S
 from quorumcache.client.near_cache import NEAR_BYTES_MAX, NEAR_ENTRIES_MAX
 from quorumcache.client.options import ClusterSource, ConnectionOptions, KeySource, NamespaceOptions, V
 from quorumcache.client.patterns import Selection
+from quorumcache.client.sync.caller_thread import run_with_blocking_loader
 from quorumcache.client.sync.dispatcher import Dispatcher
 from quorumcache.client.sync.handles import (
     SyncCounter,
@@ -39,7 +40,7 @@ from quorumcache.client.sync.loop_thread import LoopThread
 from quorumcache.client.sync.wrappers import blocking, documented_as, short
 from quorumcache.client.watch import INTERVAL_S
 from quorumcache.core.config import Configuration, SignedConfiguration
-from quorumcache.driver.exact.transaction import WAIT_S
+from quorumcache.driver.exact.update import Update
 from quorumcache.driver.namespace.tracing import Trace
 from quorumcache.driver.runtime.loader_limit import OUTAGE_LOADERS_MAX
 from quorumcache.driver.values.arguments import Duration, Key
@@ -203,7 +204,6 @@ class SyncClient(Generic[V]):
     sweep = blocking(Client.sweep)
     incr = short(Client.incr)
     append = short(Client.append)
-    update = blocking(Client.update, "`function` runs in the client's own thread, so it must not call the client.")
     read = short(Client.read)
     write = short(Client.write)
 
@@ -349,7 +349,17 @@ class SyncClient(Generic[V]):
     def transaction(self) -> SyncTransaction:
         return SyncTransaction(self._twin.transaction(), self._run)
 
-    def transact(self, function: Callable[[SyncTransaction], T], *, wait: Duration = WAIT_S) -> T:
+    def update(self, key: Key, function: Callable[[Any], T | Awaitable[T]], *, ttl: Duration | None = None) -> T:
+        """`function` runs in the client's own thread, so it must not call the client.
+
+        If its last call took more than 20 ms, it runs in the caller's thread, so that other threads do not wait.
+        """
+        update = Update(self._twin._operations, key, function, ttl)
+        if not self._run(update.quickly()):
+            run_with_blocking_loader(update.in_turn, function, self._dispatcher.thread.submit)
+        return cast("T", update.new)
+
+    def transact(self, function: Callable[[SyncTransaction], T], *, wait: Duration | None = None) -> T:
         return blocking_transact(self.transaction(), function, wait)
 
     def lock(self, key: Key, ttl: Duration, *, wait: Duration | None = None, renew: bool = False) -> SyncLock:

@@ -122,6 +122,9 @@ class SyncLock:
     def release(self) -> bool:
         return self._or_give_up(self._twin._release, self._hold(is_told=True))
 
+    def wait_lost(self, timeout: Duration | None = None) -> bool:
+        return self._run(self._twin._wait_lost(self._hold(), timeout))
+
     def __enter__(self) -> Self:
         self.acquire()
         return self
@@ -145,8 +148,11 @@ class SyncLock:
         except BaseException:
             hold.end()
             with contextlib.suppress(Misuse):  # The client is closed, so nothing renews the lock.
-                self._run(self._twin._give_up(hold))
+                self._run(self._give_up(hold))
             raise
+
+    async def _give_up(self, hold: Hold) -> None:
+        self._twin._give_up(hold)
 
 
 @documented_as(NearCache)
@@ -230,7 +236,9 @@ class SyncTransaction:
         self._run(self._twin.__aexit__(kind, error, trace))
 
 
-def blocking_transact(transaction: SyncTransaction, function: Callable[[SyncTransaction], T], wait: Duration) -> T:
+def blocking_transact(
+    transaction: SyncTransaction, function: Callable[[SyncTransaction], T], wait: Duration | None
+) -> T:
     """See `Client.transact`. `function` runs in the caller's thread."""
     retries = transaction._twin._retries = Retries(transaction._twin._operations, wait)
     try:

@@ -236,6 +236,11 @@ class Coordinator(Context):
         """
         return len(self._reads) + len(self._full_reads) + len(self._claims), len(self._ready), self._exact.ready_count
 
+    @property
+    def idle_count(self) -> int:
+        """The number of compare-and-sets that wait for others of their slot, or share a write with them."""
+        return self._exact.idle_count
+
     def ready_read(self, index: int) -> tuple[bytes, list[Token]]:
         """Return the slot and the tokens of one queued read. `index` is below the number in `ready_counts`."""
         if index < len(self._reads):
@@ -389,6 +394,7 @@ class Coordinator(Context):
         new.done, new.counts, new.evidence = self.done, self.counts, self.evidence
         new.transactions, new.on_full = self.transactions, self.on_full
         new.transactions.host, new.tickets.has_left = new, self.tickets.has_left
+        new.tickets.note_queued = self.tickets.note_queued
         return new
 
     def operations(self) -> list[Operation]:

@@ -7,6 +7,7 @@ import msgspec
 from quorumcache.core import merkle
 from quorumcache.core.client.clock import STAMP_STEP_US
 from quorumcache.core.client.context import Context
+from quorumcache.core.client.expiry import expiry_at
 from quorumcache.core.client.pending_write import FieldWrite, PendingWrite, StampRange
 from quorumcache.core.config import Group
 from quorumcache.core.model import (
@@ -53,6 +54,7 @@ def draft(context: Context, group: Group, writes: list[PendingWrite], now_us: in
     digests: list[bytes] = []
     # Use one nonce for the whole batch. Otherwise a field's stamp could sort below that of its new base.
     nonce = context.nonce
+    cluster_us = context.clock.time_us(now_us)
     common = stamp_of(time_us, writer, nonce)
     # Read all times first. `note_ahead` may forget another slot of this batch, whose stamp could then repeat.
     ahead_us = [context.ahead_of(_timed_by(context, x) if isinstance(x, FieldWrite) else x.slot) for x in writes]
@@ -91,7 +93,7 @@ def draft(context: Context, group: Group, writes: list[PendingWrite], now_us: in
             write.kind,
             value_hash_of(salted),
             len(value),
-            write.expires_at_us,
+            expiry_at(write.expires_at_us, cluster_us),
             write.metadata,
         )
         if isinstance(write, FieldWrite):

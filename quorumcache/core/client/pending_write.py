@@ -7,6 +7,7 @@ from typing import Any
 
 import msgspec
 
+from quorumcache.core.client.expiry import Expiry
 from quorumcache.core.client.outcome import Outcome, Written
 from quorumcache.core.model import STAMP_BYTES
 
@@ -52,7 +53,7 @@ class PendingWrite:
         slot: bytes,
         kind: int,
         value: bytes,
-        expires_at_us: int,
+        expires_at_us: Expiry,
         metadata: bytes,
         tokens: list[Any],
     ) -> None:
@@ -136,10 +137,10 @@ class FieldWrite(PendingWrite):
         slot: bytes,
         kind: int,
         value: bytes,
-        expires_at_us: int,
+        expires_at_us: Expiry,
         details: bytes | Callable[[bytes], bytes],
         tokens: list[Any],
-        base_expires_at_us: int,
+        base_expires_at_us: Expiry,
     ) -> None:
         super().__init__(slot, kind, value, expires_at_us, b"", tokens)
         self.details = details

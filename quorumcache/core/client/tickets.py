@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Callable
 from typing import Any, Final
 
@@ -33,6 +32,10 @@ def _never(_token: Any) -> bool:
     return False
 
 
+def _ignore(_token: Any, _is_queued: bool) -> None:
+    pass
+
+
 class Tickets:
     """The open tickets of one client in one epoch."""
 
@@ -41,17 +44,19 @@ class Tickets:
         self.nodes: set[int] = set()
         #: Returns whether the caller of a token has stopped waiting. The driver may set it.
         self.has_left: Callable[[Any], bool] = _never
-        #: Slot -> a function that ends the wait of the client's queued changes. It takes the time.
-        self.queues: dict[bytes, Callable[[int], None]] = {}
+        #: Tells a token whether its change is queued. If its caller leaves then, the change is never sent.
+        self.note_queued: Callable[[Any, bool], None] = _ignore
         self._crowded_for_us = op_time_us // _CROWDED_PART
         self._crowded_us: dict[bytes, int] = {}
-        self._open: set[Ticket] = set()
-        self._counts: Counter[bytes] = Counter()
-        self._called: dict[bytes, Ticket] = {}
+        #: Slot -> its tickets: usually one for each wish at most.
+        self._open: dict[bytes, list[Ticket]] = {}
+
+    def __contains__(self, ticket: Ticket) -> bool:
+        return ticket in self._open.get(ticket.slot, ())
 
     def is_crowded(self, slot: bytes, now_us: int) -> bool:
         """Return whether a call should wait for a turn before its first attempt."""
-        return slot in self._counts or self._crowded_us.get(slot, 0) > now_us
+        return slot in self._open or self._crowded_us.get(slot, 0) > now_us
 
     def note_crowd(self, slot: bytes, now_us: int, *, is_crowded: bool = True) -> None:
         """Note whether others wait for `slot`."""
@@ -62,31 +67,27 @@ class Tickets:
             self._crowded_us[slot] = now_us + self._crowded_for_us
 
     def turn_in(self, slot: bytes, now_us: int) -> Ticket | None:
-        """Return the ticket with which the client has the turn in `slot`, or None. All its changes use that turn."""
-        ticket = self._called.get(slot)
-        return ticket if ticket is not None and now_us < ticket.until_us else None
+        """Return the ticket with which the client has the turn in `slot`, or None."""
+        for ticket in self._open.get(slot, ()):
+            if now_us < ticket.until_us:
+                return ticket
+        return None
+
+    def called_in(self, slot: bytes) -> list[Ticket]:
+        """Return the tickets of `slot` whose turn has begun. It may be over."""
+        return [ticket for ticket in self._open.get(slot, ()) if ticket.until_us]
 
     def note_waiting(self, ticket: Ticket) -> None:
         """Note that `ticket` waits, for the first time or again."""
         ticket.until_us = 0
-        if ticket not in self._open:
-            self._open.add(ticket)
-            self._counts[ticket.slot] += 1
-
-    def note_call(self, ticket: Ticket, now_us: int) -> None:
-        """Note that the turn of `ticket` begins."""
-        ticket.until_us = now_us + ticket.turn_us
-        self._called[ticket.slot] = ticket
+        if ticket not in self:
+            self._open.setdefault(ticket.slot, []).append(ticket)
 
     def close(self, ticket: Ticket) -> bool:
         """Forget `ticket`, and return whether it was open."""
-        if ticket not in self._open:
+        if ticket not in self:
             return False
-        slot = ticket.slot
-        self._open.remove(ticket)
-        self._counts[slot] -= 1
-        if not self._counts[slot]:
-            del self._counts[slot]
-        if self._called.get(slot) is ticket:
-            del self._called[slot]
+        self._open[ticket.slot].remove(ticket)
+        if not self._open[ticket.slot]:
+            del self._open[ticket.slot]
         return True

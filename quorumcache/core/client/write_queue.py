@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import repeat
 from typing import Any, Final
 
+from quorumcache.core.client.expiry import Expiry, expiry_at
 from quorumcache.core.client.failures import (
     of_write,
     with_advice,
@@ -56,10 +57,10 @@ class WriteQueue:
         slot: bytes,
         kind: int,
         value: bytes,
-        expires_at_us: int,
+        expires_at_us: Expiry,
         token: Token,
         metadata: bytes | Callable[[bytes], bytes] = b"",
-        base_expires_at_us: int = 0,
+        base_expires_at_us: Expiry = 0,
         seal: Callable[[bytes, bytes, bytes], bytes] | None = None,
         stamp_range: StampRange | None = None,
     ) -> None:
@@ -85,7 +86,7 @@ class WriteQueue:
         metadata_bytes_max = METADATA_BYTES_MAX - (GENERATION_BYTES if keyed else 0)
         if not callable(metadata) and len(metadata) > metadata_bytes_max:
             raise ValueError(f"metadata has at most {metadata_bytes_max} bytes here, not {len(metadata)}")
-        if not 0 <= expires_at_us <= TIME_US_MAX:
+        if not 0 <= expiry_at(expires_at_us, 0) <= TIME_US_MAX:
             raise ValueError(f"an expiry time must be 0 to {TIME_US_MAX} microseconds, not {expires_at_us}")
         if self.sign is None:
             self.deny(token, "this client has no writer's key")

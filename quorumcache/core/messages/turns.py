@@ -18,7 +18,7 @@ CALL_VALUE_BYTES_MAX: Final = 4096
 #: A node holds an `AskTurn` for at most op_time / `HELD_PART`.
 HELD_PART: Final = 3
 
-# The wishes of a client. The first two take no place.
+# The wishes of a client. The first two take no place. `LOOK` renews a running turn for work.
 LEAVE: Final = 0
 LOOK: Final = 1
 #: A turn for one change. It ends when the node stores an entry with the ticket.
@@ -50,7 +50,7 @@ class AskTurn(Request, tag=62):
 class TurnReply(Reply, tag=63):
     """The state of the ticket. With CALLED, `is_crowded` says that the client has waited, or that others wait.
 
-    A call also has the slot's current entry, if that is small and recent.
+    A call also has the slot's current entry, if that is small and recent. WAITING has a recent entry's header.
     """
 
     state: Annotated[int, Meta(ge=NO_PLACE, le=CALLED)]

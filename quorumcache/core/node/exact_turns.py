@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from quorumcache.core import messages as m
 from quorumcache.core.config.rights import WRITE
-from quorumcache.core.messages.turns import CALL_VALUE_BYTES_MAX, CALLED
+from quorumcache.core.messages.turns import CALL_VALUE_BYTES_MAX, CALLED, WAITING
 from quorumcache.core.model import DELETE, Header, header_is_mark, slot_parts
 from quorumcache.core.node.exact import check_slot, instances_of, vacant_us
 from quorumcache.core.node.state import NodeState
@@ -25,8 +25,11 @@ def ask_turn(node: NodeState, request: m.AskTurn, now_us: int, client: bytes | N
     state, is_crowded = instances.turns.ask(request, vacant_us(node, slot), now_us)
     reply = m.TurnReply(request.id, now_us, state, is_crowded)
     # An older entry may be a tombstone that reads no longer show.
-    is_recent = held is not None and held.time_us > now_us - instances.life_us
-    if state == CALLED and held is not None and is_recent and 0 < len(held.salted) <= CALL_VALUE_BYTES_MAX:
+    if held is None or held.time_us <= now_us - instances.life_us:
+        return reply
+    if state == WAITING:
+        reply.header = held.header
+    elif state == CALLED and 0 < len(held.salted) <= CALL_VALUE_BYTES_MAX:
         reply.header, reply.salted = held.header, held.salted
     return reply
 
@@ -34,11 +37,13 @@ def ask_turn(node: NodeState, request: m.AskTurn, now_us: int, client: bytes | N
 def is_out_of_turn(node: NodeState, instances: Instances, header: Header, now_us: int) -> bool:
     """Return whether `header` would pass a client that waits.
 
-    Deletes need no turn, because the client that has the turn may be waiting for one. Neither do marks, whose nonce
-    has no room for a ticket, nor their releases.
+    Deletes need no turn, because the client that has the turn may be waiting for one. Neither does the release of a
+    mark. A mark's nonce has no room for a ticket, so it is refused only during slow work, which it would always beat.
     """
     if instances.turns.admits(header.slot, header.stamp, now_us):
         return False
     held = node.slots.current.get(header.slot)
-    is_of_transaction = header_is_mark(header.raw) or (held is not None and header_is_mark(held.header))
-    return header.kind != DELETE and not is_of_transaction
+    is_release = held is not None and header_is_mark(held.header)
+    if header.kind == DELETE or is_release:
+        return False
+    return not header_is_mark(header.raw) or instances.turns.has_slow_work(header.slot, now_us)

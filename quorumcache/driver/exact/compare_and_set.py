@@ -5,12 +5,12 @@ Each operation gives the core a `Changer`: a function from the slot's current en
 
 from __future__ import annotations
 
-import inspect
-from collections.abc import Awaitable, Callable
-from typing import Any, Final, NamedTuple, TypeVar, cast
+from collections.abc import Callable
+from typing import Any, Final, NamedTuple
 
 from quorumcache.core.client.exact.combined import DIGITS_MAX, Addition, Joining, number_of
 from quorumcache.core.client.exact.draft import Change, Changer, Creating
+from quorumcache.core.client.expiry import expiry_at
 from quorumcache.core.client.outcome import Decided, Found, Outcome, Unchanged, Written
 from quorumcache.core.model import PUT, SALT_BYTES, encode_header, header_expires_at, header_stamp, stamp_time
 from quorumcache.driver.exact.turn import Turn
@@ -21,36 +21,32 @@ from quorumcache.driver.values.arguments import Duration, Key, integer_of
 from quorumcache.driver.values.envelope import MAGIC, ROOT_MARK, escape, parse
 from quorumcache.errors import InvalidValue, Unavailable
 
-T = TypeVar("T")
-
 #: The `expected` value of `cas` for a key that must not exist.
 ABSENT: Final[Any] = type("Absent", (), {"__repr__": lambda self: "ABSENT", "__slots__": ()})()
-#: How often `update` calls an async function before it gives up.
-UPDATE_TRIES: Final = 64
 #: How often the change of a large value begins again because others wrote the key.
 LARGE_CHANGE_TRIES: Final = 16
 
 
-class _Present(NamedTuple):
+class Present(NamedTuple):
     """A value as `get` shows it, without its envelope. `data` is None for a loader's None."""
 
     data: bytes | None
     expires_at_us: int
 
 
-def _present(header: bytes, salted: bytes, cluster_us: int) -> _Present | None:
+def present(header: bytes, salted: bytes, cluster_us: int) -> Present | None:
     """Return the value of an entry. A value that is kept only in case its loader fails counts as none."""
     stored = parse(salted[SALT_BYTES:])
     if not header or 0 < stored.fresh_until_us <= cluster_us:
         return None
-    return _Present(stored.data, stored.fresh_until_us or header_expires_at(header))
+    return Present(stored.data, stored.fresh_until_us or header_expires_at(header))
 
 
 async def add(operations: Operations, key: Key, value: Any, ttl: Duration | None) -> int | None:
-    slot, data, expires_at_us = operations.exact_slot(key), operations.encode_whole(value), await operations.expiry(ttl)
+    slot, data, expiry = operations.exact_slot(key), operations.encode_whole(value), operations.expiry(ttl)
 
     def change(header: bytes, salted: bytes, cluster_us: int) -> Change | None:
-        return None if _present(header, salted, cluster_us) else Change(PUT, data, expires_at_us)
+        return None if present(header, salted, cluster_us) else Change(PUT, data, expiry_at(expiry, cluster_us))
 
     if operations.is_large(data):
         return _token(await change_value(operations, slot, change))
@@ -58,28 +54,28 @@ async def add(operations: Operations, key: Key, value: Any, ttl: Duration | None
 
 
 async def cas(operations: Operations, key: Key, expected: Any, new: Any, ttl: Duration | None) -> int | None:
-    slot, data, expires_at_us = operations.exact_slot(key), operations.encode_whole(new), await operations.expiry(ttl)
+    slot, data, expiry = operations.exact_slot(key), operations.encode_whole(new), operations.expiry(ttl)
     wanted = None if expected is ABSENT else operations.serialize_any_size(expected)
 
     def change(header: bytes, salted: bytes, cluster_us: int) -> Change | None:
-        if old := _present(header, salted, cluster_us):
+        if old := present(header, salted, cluster_us):
             is_expected = expected is None if old.data is None else old.data == wanted
         else:
             is_expected = expected is ABSENT
-        return Change(PUT, data, expires_at_us) if is_expected else None
+        return Change(PUT, data, expiry_at(expiry, cluster_us)) if is_expected else None
 
     return _token(await change_value(operations, slot, change))
 
 
 async def incr(operations: Operations, key: Key, by: int, ttl: Duration | None) -> int:
-    slot, expires_at_us = operations.exact_slot(key), await operations.expiry(ttl)
+    slot, expiry = operations.exact_slot(key), operations.expiry(ttl)
     by = integer_of(by, "by", 1 - 10**DIGITS_MAX, 10**DIGITS_MAX - 1)
-    addition = Addition(by, expires_at_us)
+    addition = Addition(by, expiry)
 
     def change(header: bytes, salted: bytes, cluster_us: int) -> Change | None:
         if not salted.startswith(MAGIC, SALT_BYTES):
             return addition(header, salted, cluster_us)
-        old = _present(header, salted, cluster_us) or _Present(b"0", expires_at_us)
+        old = present(header, salted, cluster_us) or Present(b"0", expiry_at(expiry, cluster_us))
         number = number_of(old.data or b"")
         return None if number is None else Change(PUT, b"%d" % (number + by), old.expires_at_us)
 
@@ -95,14 +91,14 @@ async def append(operations: Operations, key: Key, data: bytes) -> int:
     slot = operations.exact_slot(key)
     if type(data) is not bytes:
         raise InvalidValue(f"the data to append has to be bytes, not a {type(data).__name__}: encode it")
-    empty = _Present(b"", 0 if operations.settings.ttl is None else await operations.expiry(None))
+    expiry = 0 if operations.settings.ttl is None else operations.expiry(None)
     wrong: list[str] = []
 
     def change(header: bytes, salted: bytes, cluster_us: int) -> Change | None:
         if header and salted.startswith(ROOT_MARK, SALT_BYTES):
             wrong.append("the key has a Redis collection: change it through a Redis gateway")
             return None
-        old = _present(header, salted, cluster_us) or empty
+        old = present(header, salted, cluster_us) or Present(b"", expiry_at(expiry, cluster_us))
         joined = (old.data or b"") + data
         if len(joined) > operations.value_bytes_max and len(joined) > (most := operations.whole_bytes_max):
             wrong.append(f"the value would have {len(joined)} bytes; the namespace takes at most {most}")
@@ -115,41 +111,6 @@ async def append(operations: Operations, key: Key, data: bytes) -> int:
     if isinstance(outcome, Unchanged):
         raise InvalidValue(wrong[-1])
     raise error_of(outcome)
-
-
-async def update(
-    operations: Operations, key: Key, function: Callable[[Any], T | Awaitable[T]], ttl: Duration | None
-) -> T:
-    slot, expires_at_us = operations.exact_slot(key), await operations.expiry(ttl)
-
-    def expiry_after(old: _Present | None) -> int:
-        return old.expires_at_us if old and ttl is None and not expires_at_us else expires_at_us
-
-    if not inspect.iscoroutinefunction(function):
-        update = _Update(operations, function, expiry_after)
-        outcome = await change_value(operations, slot, update, Joining)
-        if not update.is_async:
-            return cast("T", update.result(outcome))
-    with Turn(operations) as turn:
-        for attempt in range(UPDATE_TRIES):
-            if attempt or turn.is_expected(slot):
-                await turn.wait(slot)
-            found = await operations.whole(slot, await operations.read(slot, full=True))
-            header, salted = (found.header, found.salted) if isinstance(found, Found) else (b"", b"")
-            if not isinstance(found, Found):
-                operations.check_miss(found)
-            old = _present(header, salted, operations.cluster_us())
-            new = await cast("Awaitable[T]", function(_value_of(operations, old)))
-            change = _in_place_of(header, Change(PUT, operations.encode_whole(new), expiry_after(old)))
-            outcome = await change_value(operations, slot, change)
-            if isinstance(outcome, Decided):
-                return new
-            if not isinstance(outcome, Unchanged):
-                raise error_of(outcome)
-    raise Unavailable(
-        f"others changed the key {UPDATE_TRIES} times while its new value was computed, and nothing was written: "
-        "try again, or compute the value faster"
-    )
 
 
 async def change_value(
@@ -202,51 +163,6 @@ def _token(outcome: Outcome) -> int | None:
     if isinstance(outcome, Unchanged):
         return None
     raise error_of(outcome)
-
-
-class _Update:
-    """A `Changer` that stores the result of the caller's function. If the function fails, `result` raises its error.
-
-    `is_async` is set if the function returned an awaitable.
-    """
-
-    def __init__(
-        self, operations: Operations, function: Callable[[Any], Any], expiry_after: Callable[[_Present | None], int]
-    ) -> None:
-        self._operations = operations
-        self._function = function
-        self._expiry_after = expiry_after
-        self._new: Any = None
-        self._error: BaseException | None = None
-        self.is_async = False
-
-    def __call__(self, header: bytes, salted: bytes, cluster_us: int) -> Change | None:
-        self._error, old = None, _present(header, salted, cluster_us)
-        try:
-            new = self._function(_value_of(self._operations, old))
-            if inspect.isawaitable(new):
-                self.is_async = True
-                if inspect.iscoroutine(new):
-                    new.close()
-                return None
-            data = self._operations.encode_whole(new)
-        except BaseException as error:  # noqa: BLE001 - the caller gets it, and the core must go on
-            self._error = error
-            return None
-        self._new = new
-        return Change(PUT, data, self._expiry_after(old))
-
-    def result(self, outcome: Outcome) -> Any:
-        """Return the stored value, or raise the error of the function or the operation."""
-        if isinstance(outcome, Decided):
-            return self._new
-        if isinstance(outcome, Unchanged) and self._error is not None:
-            raise self._error
-        raise error_of(outcome)
-
-
-def _value_of(operations: Operations, old: _Present | None) -> Any:
-    return None if old is None or old.data is None else operations.serializer.loads(old.data)
 
 
 def _in_place_of(before: bytes, change: Change) -> Changer:

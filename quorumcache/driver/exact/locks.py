@@ -3,26 +3,38 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 import math
 import os
-from collections.abc import Coroutine
+import time
+from collections.abc import Callable, Coroutine, Generator
+from functools import partial
 from types import TracebackType
 from typing import Any, Final, Self
 from weakref import WeakSet
 
 from quorumcache.core.client.exact.draft import Change, Changer, Creating
-from quorumcache.core.client.outcome import UNKNOWN, Decided, Failed, Unchanged
+from quorumcache.core.client.outcome import UNKNOWN, Decided, Failed, Found, Unchanged
 from quorumcache.core.messages.turns import FOR_VACANCY
-from quorumcache.core.model import DELETE, PUT, SALT_BYTES, header_stamp, stamp_time
+from quorumcache.core.model import DELETE, PUT, SALT_BYTES, header_expires_at, header_stamp, stamp_time
 from quorumcache.driver.exact.turn import Turn
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.runtime.bulk import REFUSED
 from quorumcache.driver.runtime.line import unrefused
 from quorumcache.driver.runtime.outcomes import error_of
 from quorumcache.driver.runtime.process import this_process
+from quorumcache.driver.runtime.window import EXACT_BYTES
 from quorumcache.driver.values.arguments import Duration, Key, seconds_of
 from quorumcache.driver.values.envelope import escape
-from quorumcache.errors import InvalidValue, LockLost, Misuse, OutcomeUnknown, QuorumCacheError, Unavailable
+from quorumcache.errors import (
+    DeadlineExceeded,
+    InvalidValue,
+    LockLost,
+    Misuse,
+    OutcomeUnknown,
+    QuorumCacheError,
+    Unavailable,
+)
 
 #: A lock is renewed after a third of its remaining time, but not sooner than `_RENEW_S_MIN`.
 _RENEW_PART: Final = 3
@@ -30,6 +42,8 @@ _RENEW_S_MIN: Final = 0.05
 _HOLDER_BYTES: Final = 16
 #: `acquire` gives up after so many unknown outcomes in a row.
 _UNKNOWN_MAX: Final = 3
+#: How often `wait_lost` looks at the acquisition, which any thread may end. It asks no node.
+_LOOK_S: Final = 0.05
 
 
 class LockBusy(Unavailable):
@@ -50,6 +64,8 @@ class Hold:
         self.expires_at_us = 0
         #: The event loop in which `acquire` runs, until it ends.
         self.acquiring_in: asyncio.AbstractEventLoop | None = None
+        #: Whether `acquire` has got as far as an attempt.
+        self.was_tried = False
         #: Whether an attempt may have taken the lock without a confirmation.
         self.is_unknown = False
         #: Whether `data` is that of an earlier acquisition, which may have taken the lock.
@@ -67,9 +83,38 @@ class Hold:
         """Whether `acquire` still runs."""
         return self.acquiring_in is not None and not self.acquiring_in.is_closed()
 
+    def confirm(self, header: bytes) -> None:
+        """Note that the nodes have stored the lock with `header`."""
+        self.expires_at_us, self.token = header_expires_at(header), stamp_time(header_stamp(header))
+
     def end(self) -> None:
         """Give the lock up as far as this process is concerned, so that it is not renewed. Any thread may call this."""
         self.token, self.is_taken = 0, False
+
+
+class _Release(Coroutine[Any, Any, bool]):
+    """A coroutine that calls `give_up` if it is cancelled before its first step, when none of its own code runs."""
+
+    def __init__(self, coroutine: Coroutine[Any, Any, bool], give_up: Callable[[], None]) -> None:
+        self._coroutine = coroutine
+        self._give_up = give_up
+
+    def send(self, value: Any) -> Any:
+        return self._coroutine.send(value)
+
+    def throw(self, *error: Any) -> Any:
+        if inspect.getcoroutinestate(self._coroutine) == inspect.CORO_CREATED:
+            self._give_up()
+        return self._coroutine.throw(*error)
+
+    def close(self) -> None:
+        self._coroutine.close()
+
+    def __await__(self) -> Generator[Any, None, bool]:
+        return self._coroutine.__await__()
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._coroutine, name)  # anyio and debuggers look at a task's coroutine.
 
 
 class Lock:
@@ -107,8 +152,8 @@ class Lock:
         """Wait for the lock, take it, and return the fencing token. If the call is cancelled, the lock is released.
 
         - Raises Unavailable if `wait` ends first.
-        - Raises OutcomeUnknown after three unconfirmed attempts, or if `wait` ends after one. This object may then hold
-          the lock until its `ttl` ends. Another `acquire` takes it over.
+        - Raises OutcomeUnknown after three unconfirmed attempts, or if `wait` ends after one. The client then tries to
+          release the lock. If that fails too, the lock stays until its `ttl` ends, or another `acquire` takes it over.
         - Raises Misuse if this object or this task already holds the lock.
         """
         return self._acquire(Hold(_task()))
@@ -121,8 +166,16 @@ class Lock:
         return self._extend(self._hold_of(_task(), is_told=True), ttl)
 
     def release(self) -> Coroutine[Any, Any, bool]:
-        """Give the lock up. Returns False if it was lost before."""
-        return self._release(self._hold_of(_task(), is_told=True))
+        """Give the lock up. Returns False if it was lost before. If the call is cancelled, the release goes on."""
+        hold = self._hold_of(_task(), is_told=True)
+        return _Release(self._release(hold), partial(self._give_up, hold))
+
+    def wait_lost(self, timeout: Duration | None = None) -> Coroutine[Any, Any, bool]:
+        """Return True as soon as the lock may be lost or is released, or False after `timeout`.
+
+        That is before the lock can expire. If somebody deletes its key, only the next renewal notices.
+        """
+        return self._wait_lost(self._hold_of(_task()), timeout)
 
     @property
     def token(self) -> int:
@@ -137,6 +190,12 @@ class Lock:
     def is_held_by(self, owner: object) -> bool:
         """Return whether this task or thread holds the lock."""
         return self._hold.taker is owner and self._left_s(self._hold_of(owner)) > 0
+
+    async def _is_stored(self) -> bool:
+        found = await self._operations.read(self._operations.exact_slot(self._key))
+        if type(found) is not Found:
+            self._operations.check_miss(found)
+        return type(found) is Found and found.salted[SALT_BYTES:] == self._hold.data
 
     async def __aenter__(self) -> Self:
         await self.acquire()
@@ -171,13 +230,25 @@ class Lock:
         skew_us = 2 * self._operations.configuration.max_skew_us
         return max(0.0, (hold.expires_at_us - skew_us - self._operations.cluster_us()) / 1e6)
 
+    async def _wait_lost(self, hold: Hold, timeout: Duration | None) -> bool:
+        end_s = math.inf if timeout is None else time.monotonic() + seconds_of(timeout, "timeout", or_zero=True)
+        while (left_s := self._left_s(hold)) and not self._operations.engine.closed:
+            if (wait_s := end_s - time.monotonic()) <= 0:
+                return False
+            await asyncio.sleep(max(min(left_s, wait_s, _LOOK_S), 1e-4))
+        return True
+
     async def _acquire(self, hold: Hold) -> int:
         self._begin(hold)
         hold.acquiring_in = asyncio.get_running_loop()
         try:
             return await self._take(hold)
         except asyncio.CancelledError:
-            await self._give_up(hold)
+            self._give_up(hold)
+            raise
+        except QuorumCacheError:
+            if hold.is_unknown:
+                self._queue_release(hold)
             raise
         finally:
             hold.acquiring_in = None
@@ -207,13 +278,13 @@ class Lock:
         await operations.open()
         if hold.owner is None or isinstance(hold.owner, asyncio.Task):
             hold.taker = asyncio.current_task()
-        held = operations.connection.locks.get(slot)
-        if held is not None and held.is_held_by(hold.taker) and self._wait != 0:
+        held = None if self._wait == 0 else operations.connection.locks.get(slot)
+        if held is not None and held.is_held_by(hold.taker) and await held._is_stored():
             who = "task" if isinstance(hold.taker, asyncio.Task) else "thread"
             raise Misuse(f"this {who} holds the lock already, and would wait for itself: release it first")
         with Turn(operations, math.inf if self._wait is None else self._wait, FOR_VACANCY) as turn:
-            if turn.is_expected(slot) and not hold.is_resumed:
-                await turn.wait(slot)
+            if not hold.is_resumed:
+                await (turn.wait(slot) if turn.is_expected(slot) else turn.enter(slot))
             return await self._take_in_turn(hold, slot, turn)
 
     async def _take_in_turn(self, hold: Hold, slot: bytes, turn: Turn) -> int:
@@ -221,11 +292,11 @@ class Lock:
         unknown: Failed | None = None  # Set while an unconfirmed attempt may have taken the lock.
         tries, has_waited = 0, turn.has_waited
         while True:
-            expires_at_us = await operations.expiry(self._ttl)
-            outcome = await operations.compare_and_set(slot, Creating(_taken(hold.data, expires_at_us)))
+            life_us, hold.was_tried = operations.lifetime_us(self._ttl), True
+            outcome = await operations.compare_and_set(slot, Creating(_taken(hold.data, life_us)))
             if isinstance(outcome, Decided):
                 turn.leave(outcome)
-                hold.expires_at_us, hold.token = expires_at_us, stamp_time(header_stamp(outcome.header))
+                hold.confirm(outcome.header)
                 if self._left_s(hold):
                     hold.is_taken, hold.is_unknown = True, False
                     operations.connection.locks[slot] = self
@@ -249,16 +320,24 @@ class Lock:
             await (turn.wait(slot) if isinstance(outcome, Unchanged) else turn.pause())
             has_waited = True
 
-    async def _give_up(self, hold: Hold) -> None:
+    def _give_up(self, hold: Hold) -> None:
         """Queue a release behind an interrupted call, which may have taken the lock or may still do so. Never waits."""
         self._stop(hold)
         hold.is_unknown = False  # The next acquisition needs another value, or this release could hit it.
+        self._queue_release(hold)
+
+    def _queue_release(self, hold: Hold) -> None:
         engine = self._operations.engine
-        if self._hold is hold and engine.is_ready:
+        is_taken_over = self._hold is not hold and self._hold.data == hold.data
+        may_be_stored = hold.was_tried or hold.is_resumed
+        if may_be_stored and not is_taken_over and engine.is_ready:
             engine.window.enter(1)
-            slot = self._operations.exact_slot(self._key)
-            engine.core.exact(slot, _if_held(hold.data, Change(DELETE)), engine.loop.create_future())
-            engine.kick()
+            release = engine.start(
+                partial(engine.core.exact, self._operations.exact_slot(self._key), _freed(hold.data))
+            )
+            engine.window.weigh(release, EXACT_BYTES)
+            engine.releases.add(release)
+            release.add_done_callback(engine.releases.discard)
 
     def _stop(self, hold: Hold) -> None:
         hold.end()
@@ -287,16 +366,17 @@ class Lock:
     async def _prolong(self, hold: Hold, ttl_s: float) -> int:
         operations = self._operations
         if hold.token or hold.is_unknown:
-            expires_at_us = await operations.expiry(ttl_s)
+            life_us = operations.lifetime_us(ttl_s)
+            await operations.open()
             # Until the outcome is known, assume that the lock ends at the old or the new expiry, whichever comes first.
-            hold.expires_at_us = min(hold.expires_at_us, expires_at_us)
-            change = _if_held(hold.data, Change(PUT, hold.data, expires_at_us))
+            hold.expires_at_us = min(hold.expires_at_us, operations.cluster_us() + life_us)
+            change = _extended(hold.data, life_us)
             with unrefused():
                 outcome = await operations.compare_and_set(operations.exact_slot(self._key), change)
             if isinstance(outcome, Failed):
                 raise error_of(outcome)
             if isinstance(outcome, Decided) and (hold.token or hold.is_unknown):
-                hold.expires_at_us, hold.token = expires_at_us, stamp_time(header_stamp(outcome.header))
+                hold.confirm(outcome.header)
                 return hold.token
         hold.token = 0
         raise LockLost("the lock is not held any more: its time was over, or it was released")
@@ -304,10 +384,12 @@ class Lock:
     async def _release(self, hold: Hold) -> bool:
         operations = self._operations
         self._stop(hold)
-        with unrefused():
-            outcome = await operations.compare_and_set(
-                operations.exact_slot(self._key), _if_held(hold.data, Change(DELETE))
-            )
+        try:
+            with unrefused():
+                outcome = await operations.compare_and_set(operations.exact_slot(self._key), _freed(hold.data))
+        except (asyncio.CancelledError, DeadlineExceeded):
+            self._give_up(hold)
+            raise
         if isinstance(outcome, Decided | Unchanged):
             hold.is_unknown = False
             return isinstance(outcome, Decided)
@@ -342,15 +424,21 @@ def _lock_s(ttl: Duration) -> float:
     return ttl_s
 
 
-def _taken(data: bytes, expires_at_us: int) -> Changer:
+def _taken(data: bytes, life_us: int) -> Changer:
     """Return a `Changer` that takes the lock if it is free, or if an earlier attempt stored the same `data`."""
 
     def change(header: bytes, salted: bytes, cluster_us: int) -> Change | None:
-        return None if header and salted[SALT_BYTES:] != data else Change(PUT, data, expires_at_us)
+        return None if header and salted[SALT_BYTES:] != data else Change(PUT, data, cluster_us + life_us)
 
     return change
 
 
-def _if_held(data: bytes, change: Change) -> Changer:
-    """Return a `Changer` that makes `change` only while the key has the value `data`."""
-    return lambda header, salted, cluster_us: change if header and salted[SALT_BYTES:] == data else None
+def _extended(data: bytes, life_us: int) -> Changer:
+    """Return a `Changer` that extends the lock only while the key has the value `data`."""
+    taken = _taken(data, life_us)
+    return lambda header, salted, cluster_us: taken(header, salted, cluster_us) if header else None
+
+
+def _freed(data: bytes) -> Changer:
+    """Return a `Changer` that deletes the key only while it has the value `data`."""
+    return lambda header, salted, cluster_us: Change(DELETE) if header and salted[SALT_BYTES:] == data else None

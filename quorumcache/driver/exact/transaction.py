@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import functools
 import inspect
+import math
+import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable, Mapping
 from contextlib import AbstractContextManager, nullcontext
@@ -14,6 +17,7 @@ from msgspec.structs import replace
 
 from quorumcache.core.client.exact.combined import DIGITS_MAX, number_of
 from quorumcache.core.client.exact.draft import Change
+from quorumcache.core.client.expiry import Expiry, Lifetime, expiry_at
 from quorumcache.core.client.outcome import Committed, Conflict, Found, Versioned, Versions
 from quorumcache.core.model import DELETE, PUT, slot_parts
 from quorumcache.driver.exact.turn import Turn
@@ -29,7 +33,7 @@ from quorumcache.errors import InvalidValue, Misuse, QuorumCacheError, Transacti
 T = TypeVar("T")
 Method = TypeVar("Method", bound=Callable[..., Coroutine[Any, Any, Any]])
 
-#: The default for how long `transact` tries again after conflicts.
+#: The default for how long `transact` tries again after conflicts. The wait for a turn does not count.
 WAIT_S: Final = 30.0
 
 
@@ -50,12 +54,17 @@ async def read_versions(operations: Operations, slots: Iterable[bytes]) -> dict[
 
 
 async def commit(
-    operations: Operations, expected: Mapping[bytes, bytes], writes: Mapping[bytes, Change]
+    operations: Operations,
+    expected: Mapping[bytes, bytes],
+    writes: Mapping[bytes, Change],
+    lifetimes_us: Mapping[bytes, int] | None = None,
+    *,
+    gives_way: bool = False,
 ) -> Committed | Conflict:
     """Apply all `writes` in one step if all slots in `expected` have these versions. Otherwise apply none.
 
     Raises OutcomeUnknown if the writes may have taken effect. After Unavailable, PermissionDenied or InvalidValue,
-    nothing was written.
+    nothing was written. `Transactions.commit` explains the other arguments.
     """
 
     def begin(token: Token) -> None:
@@ -63,7 +72,7 @@ async def commit(
         for slot in writes:
             engine.loads.overtake(slot)
         engine.window.weigh(token, sum(EXACT_BYTES + len(change.value) for change in writes.values()))
-        engine.core.transactions.commit(dict(expected), writes, token)
+        engine.core.transactions.commit(dict(expected), writes, token, lifetimes_us, gives_way)
         if writes:
             engine.statistics.begins("commit", next(iter(writes)), token)
 
@@ -141,9 +150,8 @@ class Transaction:
         slot = self._slot(key)
         if slot not in self._writes or self._writes[slot].keeps_ttl:
             await self._load([slot])
-        cluster_us = self._operations.cluster_us()
-        end_us = self._new_end_us(slot, cluster_us) if slot in self._writes else self._old_end_us(slot)
-        return None if end_us is None else self._operations.left_s(end_us)
+        end = self._new_expiry(slot) if slot in self._writes else self._old_end_us(slot)
+        return None if end is None else self._operations.left_s(expiry_at(end, self._operations.cluster_us()))
 
     @_must_be_awaited
     async def incr(self, key: Key, by: int = 1, *, ttl: Duration | None = None) -> int:
@@ -200,15 +208,14 @@ class Transaction:
         fresh_until_us = parse(read.value).fresh_until_us
         return None if self._operations.left_s(fresh_until_us) is None else fresh_until_us or read.expires_at_us
 
-    def _new_end_us(self, slot: bytes, cluster_us: int) -> int | None:
-        """Do `_old_end_us` for the written value, if the commit begins at `cluster_us`."""
+    def _new_expiry(self, slot: bytes) -> Expiry | None:
+        """Do `_old_end_us` for the written value."""
         write = self._writes[slot]
         if write.data is None:
             return None
         if write.keeps_ttl and (kept_us := self._old_end_us(slot)) is not None:
             return kept_us
-        life_us = self._operations.lifetime_us(write.ttl)
-        return life_us and cluster_us + life_us
+        return self._operations.expiry(write.ttl)
 
     async def _whole(self, slot: bytes, root: Versioned) -> Versioned:
         """Read the slot of a large value again, and return the whole value."""
@@ -256,10 +263,27 @@ class Transaction:
     async def _commit(self) -> None:
         """Commit. Raises TransactionConflict if a key that the transaction read has changed, or is about to."""
         await self._load(slot for slot, write in self._writes.items() if write.keeps_ttl)
+        connection, retries = self._operations.connection, self._retries
+        for slot in self._read:
+            connection.rewritten.note(slot, slot in self._writes)
+        if retries is not None and retries.would_line_up:
+            # These commits would only learn that an earlier one has won, or spoil the turn of another task.
+            self._check_unchanged([slot for slot in self._read if slot in connection.committing])
+            self._check_unchanged([slot for slot in self._writes if retries.turn.is_behind_own(slot)])
+        if not (busy := [slot for slot in self._writes if slot in connection.committing]):
+            await self._commit_in_order()
+            return
+        # Wait here, because a commit that waits in the core keeps its places in the window.
+        first = connection.next_commits.setdefault(min(busy), asyncio.Lock())
+        async with self._operations.deadline("nothing was sent, because the call still waited behind others"):
+            await first.acquire()
+        try:
+            await self._commit_in_order()
+        finally:
+            first.release()
+
+    async def _commit_in_order(self) -> None:
         committing, slots = self._operations.connection.committing, list(self._writes)
-        if self._retries is not None and self._retries.would_line_up:
-            # These commits would run one after the other, only to learn that the first has won.
-            self._check_unchanged([slot for slot in self._read if slot in committing])
         committing.update(slots)
         try:
             await self._commit_until_decided()
@@ -273,27 +297,31 @@ class Transaction:
         """Commit. After a conflict, try again unless a key that the transaction read has changed."""
         operations = self._operations
         expected = {slot: each.version for slot, each in self._read.items()}
-        retries = Retries(operations, operations.configuration.op_time_us / 1e6)
+        retries, outer = Retries(operations, operations.configuration.op_time_us / 1e6), self._retries
+        gives_way = outer is not None and outer.would_line_up
         while True:
-            cluster_us = operations.cluster_us()
-            writes = {
-                slot: Change(DELETE) if data is None else Change(PUT, data, self._new_end_us(slot, cluster_us) or 0)
-                for slot, (data, _, _) in self._writes.items()
-            }
+            writes, lifetimes_us = {}, {}
+            for slot, (data, _, _) in self._writes.items():
+                if isinstance(expiry := self._new_expiry(slot) or 0, Lifetime):
+                    lifetimes_us[slot], expiry = expiry.length_us, 0
+                writes[slot] = Change(DELETE) if data is None else Change(PUT, data, expiry)
             with self._going_on():
-                outcome = await commit(operations, expected, writes)
+                outcome = await commit(operations, expected, writes, lifetimes_us, gives_way=gives_way)
             if isinstance(outcome, Committed):
                 await operations.release(writes)
                 return
             self._check_unchanged(outcome.current)
+            if outer is not None:
+                self._check_unchanged([slot for slot in writes if outer.turn.is_expected(slot)])
             await retries.after_conflict()
 
     def _check_unchanged(self, changed: Collection[bytes]) -> None:
         """Raise TransactionConflict if there are `changed` slots."""
         if changed:
-            slot = min(changed)  # Rivals should choose the same line.
+            # Rivals should choose the same line.
+            slot = min([each for each in changed if each in self._writes] or changed)
             if self._retries is not None:
-                self._retries.slot = slot
+                self._retries.note_conflict(slot, is_written=slot in self._writes)
             key = slot_parts(slot)[1].decode(errors="replace")
             raise TransactionConflict(
                 f"nothing was written: the key {key[:80]!r} changed after the transaction had read it. "
@@ -302,17 +330,16 @@ class Transaction:
 
 
 class Retries:
-    """The waits between the attempts of a transaction. `wait` limits the time of all attempts together.
+    """The waits between the attempts of a transaction. `wait` is that of `Client.transact`."""
 
-    A transaction waits in one line at a time, so two transactions never wait for each other.
-    """
-
-    def __init__(self, operations: Operations, wait: Duration) -> None:
-        self._wait_s = seconds_of(wait, "wait", or_zero=True)
+    def __init__(self, operations: Operations, wait: Duration | None) -> None:
+        self._operations = operations
+        self._wait_s = WAIT_S if wait is None else seconds_of(wait, "wait", or_zero=True)
         self._count = 0
-        self.turn = Turn(operations, self._wait_s)
-        #: The slot of the last conflict, if it is known.
-        self.slot = b""
+        self.turn = Turn(operations, math.inf if wait is None and operations.settings.timeout is None else self._wait_s)
+        self._end_s = time.monotonic() + self._wait_s
+        #: The slot of the last conflict, if the next attempt needs its turn.
+        self._slot = b""
 
     @property
     def would_line_up(self) -> bool:
@@ -320,26 +347,36 @@ class Retries:
         return not self.turn.has_waited and not self.turn.is_over
 
     async def before_reading(self, slots: Iterable[bytes]) -> None:
-        """Wait for a turn if others do that for one of `slots`."""
-        if crowded := [slot for slot in slots if self.turn.is_expected(slot)]:
-            await self.turn.wait(min(crowded))
+        """Wait for a turn if others do that for one of `slots`, and the transaction will probably write it."""
+        rewritten = self._operations.connection.rewritten
+        if crowded := [slot for slot in slots if slot in rewritten and self.turn.is_expected(slot)]:
+            await self._wait_for(min(crowded))
+
+    def note_conflict(self, slot: bytes, *, is_written: bool) -> None:
+        """Note that `slot` has changed. Its mere readers do not hinder each other, so they first try without a turn."""
+        self._slot = slot if is_written or self._count else b""
+
+    async def _wait_for(self, slot: bytes) -> None:
+        self._end_s += await self.turn.wait(slot)
 
     async def after_conflict(self) -> None:
         """Return when it is time for the next attempt. Raises TransactionConflict if the time is over."""
         self._count += 1
-        if self.turn.is_over:
+        if self.turn.is_over or time.monotonic() >= self._end_s:
             raise TransactionConflict(
                 f"nothing was written: other clients kept changing the transaction's keys for {self._wait_s:g} s "
                 f"(attempts: {self._count}). Try again later, or spread the work over more keys"
             )
-        await (self.turn.wait(self.slot) if self.slot else self.turn.pause())
+        await (self._wait_for(self._slot) if self._slot else self.turn.pause())
 
     async def end(self) -> None:
         """Leave the line."""
         self.turn.leave()
 
 
-async def transact(operations: Operations, function: Callable[[Transaction], Awaitable[T] | T], wait: Duration) -> T:
+async def transact(
+    operations: Operations, function: Callable[[Transaction], Awaitable[T] | T], wait: Duration | None
+) -> T:
     """See `Client.transact`."""
     retries = Retries(operations, wait)
     with retries.turn:

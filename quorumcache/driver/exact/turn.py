@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import math
 import time
+from itertools import dropwhile
 from typing import Final, Self
 
-from quorumcache.core.client.exact.waiting import WAIT_OP_TIMES_MAX, Waiting, has_line, leave, new_ticket
+from quorumcache.core.client.exact.waiting import Waiting, has_line, leave, new_ticket, renew
+from quorumcache.core.client.operation import NEVER_US
 from quorumcache.core.client.outcome import Outcome
 from quorumcache.core.client.tickets import Ticket
 from quorumcache.core.messages.turns import FOR_WORK
+from quorumcache.core.turns import WORK_OP_TIMES_MAX
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.runtime.backoff import backoff_s
 from quorumcache.driver.runtime.engine import now_us
@@ -18,10 +22,82 @@ from quorumcache.driver.runtime.engine import now_us
 #: The first and the longest pause after an attempt that failed although the caller had waited for it.
 _PAUSE_S_MIN: Final = 0.005
 _PAUSE_S_MAX: Final = 0.25
+#: A turn for work is renewed after this part of its length.
+_RENEW_PART: Final = 3
+#: A call has the turn in at most so many slots at once.
+_PLACES_MAX: Final = 8
+
+
+class _Place:
+    """The client's one place in a line, while one call has it. The client's other calls wait for `first`."""
+
+    def __init__(self, operations: Operations, slot: bytes, wish: int, first: asyncio.Lock) -> None:
+        self._operations = operations
+        self._slot, self._wish = slot, wish
+        self._first: asyncio.Lock | None = first
+        self._ticket: Ticket | None = None
+        self._timer: asyncio.TimerHandle | None = None
+        #: When a turn for work ends in spite of renewals. Each wait puts that off.
+        self._end_us = now_us() + WORK_OP_TIMES_MAX * operations.configuration.op_time_us
+
+    def has_turn_for(self, work_s: float) -> bool:
+        """Return whether the turn runs, and can last for `work_s` more."""
+        return self._ticket is not None and now_us() < min(self._ticket.until_us, self._end_us - work_s * 1e6)
+
+    async def wait(self, wait_s: float, work_s: float) -> None:
+        """Wait until the nodes call, for `wait_s` at most."""
+        if self._timer is not None:
+            self._timer.cancel()
+        engine = await self._operations.open()
+        core, at_us = engine.core, now_us()
+        if has_line(core, self._slot):
+            ticket = self._ticket = self._ticket or new_ticket(core, self._slot, self._wish, at_us, round(work_s * 1e6))
+            until_us = math.ceil(min(at_us + wait_s * 1e6, NEVER_US))
+            # A waiter takes no place in the window. Otherwise a lock's waiters could keep its holder from releasing it.
+            ended: asyncio.Future[object] = engine.loop.create_future()
+            waiting = Waiting(
+                core, ticket, until_us, at_us, lambda *_: None if ended.done() else ended.set_result(None)
+            )
+            engine.callers[ended] = None
+            engine.kick()
+            try:
+                await ended
+            finally:
+                engine.callers.pop(ended, None)
+                waiting.stop(now_us())
+        if self._wish == FOR_WORK:
+            self._end_us += now_us() - at_us
+            self._renew_later()
+
+    def leave(self, outcome: Outcome | None = None) -> None:
+        """Pass the place on: at the nodes, and to the client's next call."""
+        ticket, first, engine = self._ticket, self._first, self._operations.engine
+        self._ticket = self._first = None
+        if self._timer is not None:
+            self._timer.cancel()
+        if ticket is not None and engine.is_ready:
+            leave(engine.core, ticket, outcome)
+            engine.kick()
+        if first is not None and engine.is_here:
+            first.release()
+
+    def _renew_later(self) -> None:
+        left_us = self._end_us - now_us()
+        pause_us = left_us if self._ticket is None else min(left_us, self._ticket.turn_us // _RENEW_PART)
+        self._timer = asyncio.get_running_loop().call_later(pause_us / 1e6, self._renew)
+
+    def _renew(self) -> None:
+        engine = self._operations.engine
+        if self._ticket is None or now_us() >= self._end_us or not engine.is_ready:
+            self.leave()  # Code that hangs must not block the key.
+            return
+        renew(engine.core, self._ticket, now_us())
+        engine.kick()
+        self._renew_later()
 
 
 class Turn:
-    """One call's place in the line of an exact slot. Use it in the client's event loop, as a context manager.
+    """One call's wait for exact slots. Use it in the client's event loop, as a context manager.
 
     A turn makes the next attempt likely to succeed, but guarantees nothing. `wait_s` limits all waits together.
     """
@@ -30,8 +106,9 @@ class Turn:
         self._operations = operations
         self._wish = wish
         self._end_s = time.monotonic() + wait_s
-        self._ticket: Ticket | None = None
+        self._places: dict[bytes, _Place] = {}
         self._pauses_count = 0
+        self._attempt_began_s = time.monotonic()
         self.has_waited = False
 
     @property
@@ -46,35 +123,57 @@ class Turn:
 
     def is_expected(self, slot: bytes) -> bool:
         """Return whether the call should wait even before its first attempt, because others wait for `slot`."""
-        is_crowded = self._operations.engine.core.tickets.is_crowded(slot, now_us())
+        is_crowded = self._operations.engine.core.tickets.is_crowded(slot, now_us()) or self.is_behind_own(slot)
         return is_crowded and not self.has_waited and not self.is_over
 
-    async def wait(self, slot: bytes) -> None:
-        """Return when it is time for the next attempt. That is after a pause if the nodes keep no line."""
+    def is_behind_own(self, slot: bytes) -> bool:
+        """Return whether another call of this client has its place for `slot`."""
+        first = self._operations.connection.places.get((slot, self._wish))
+        return slot not in self._places and first is not None and first.locked()
+
+    async def enter(self, slot: bytes) -> None:
+        """Wait only for this client's earlier calls. Later ones then wait for this one."""
+        if slot in self._places or self.is_over:
+            return
+        first = self._operations.connection.places.setdefault((slot, self._wish), asyncio.Lock())
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(None if self._end_s == math.inf else self.left_s):
+                await first.acquire()
+                self._places[slot] = _Place(self._operations, slot, self._wish, first)
+
+    async def wait(self, slot: bytes) -> float:
+        """Return when it is time for the next attempt. That is after a pause if the nodes keep no line.
+
+        The call then has the turn in the slots of its earlier waits too. Return the seconds that it was in line.
+        """
+        work_s = time.monotonic() - self._attempt_began_s if self._wish == FOR_WORK else 0.0
         if self.has_waited:
             await self.pause()
         self.has_waited = True
-        engine = await self._operations.open()
-        ticket, at_us = self._ticket, now_us()
-        if ticket is not None and ticket.slot == slot and self._wish == FOR_WORK and at_us < ticket.until_us:
-            return
-        if ticket is not None and (ticket.slot != slot or (self._wish == FOR_WORK and ticket.until_us)):
+        await self._operations.open()
+        began_s = time.monotonic()
+        if self._operations.writer is not None:
+            for each in self._to_wait_for(slot, work_s):
+                await self.enter(each)
+                if each in self._places and not self.is_over:
+                    await self._places[each].wait(self.left_s, work_s)
+        self._attempt_began_s = time.monotonic()
+        return self._attempt_began_s - began_s
+
+    def _to_wait_for(self, slot: bytes, work_s: float) -> list[bytes]:
+        """Return the slots that need a turn, in order. Leave those after the first, so that no waits form a cycle."""
+        places = self._places
+        if self._wish != FOR_WORK:
+            return [slot]
+        if slot not in places and len(places) >= _PLACES_MAX:
             self.leave()
-        core = engine.core
-        if self.is_over or core.writer is None or not has_line(core, slot):
-            return
-        ticket = self._ticket = self._ticket or new_ticket(core, slot, self._wish, at_us)
-        until_us = at_us + math.ceil(min(self.left_s * 1e6, WAIT_OP_TIMES_MAX * core.configuration.op_time_us))
-        # A waiter takes no place in the window. Otherwise a lock's waiters could keep its holder from releasing it.
-        ended: asyncio.Future[object] = engine.loop.create_future()
-        waiting = Waiting(core, ticket, until_us, at_us, lambda *_: None if ended.done() else ended.set_result(None))
-        engine.callers[ended] = None
-        engine.kick()
-        try:
-            await ended
-        finally:
-            engine.callers.pop(ended, None)
-            waiting.stop(now_us())
+        running = [each for each, place in places.items() if place.has_turn_for(work_s)]
+        # Ask again for `slot` in any case, because nodes may have called an earlier ticket too.
+        slots = list(dropwhile(lambda each: each != slot and each in running, sorted({slot, *places})))
+        for each in slots[slots[0] in running :]:
+            if each in places:
+                places.pop(each).leave()
+        return slots
 
     async def pause(self) -> None:
         """Wait for a random time, which grows with each pause."""
@@ -83,10 +182,8 @@ class Turn:
 
     def leave(self, outcome: Outcome | None = None) -> None:
         """Let the next client have its turn. `outcome` is that of the change that was made in this one, if any."""
-        ticket, self._ticket, engine = self._ticket, None, self._operations.engine
-        if ticket is not None and engine.is_ready:
-            leave(engine.core, ticket, outcome)
-            engine.kick()
+        while self._places:
+            self._places.popitem()[1].leave(outcome)
 
     def __enter__(self) -> Self:
         return self

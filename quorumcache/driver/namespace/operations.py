@@ -15,6 +15,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 from quorumcache.core.client.exact.combined import Joining
 from quorumcache.core.client.exact.draft import Change, Changer, Creating, Swap
+from quorumcache.core.client.expiry import Expiry, Lifetime, expiry_at
 from quorumcache.core.client.failures import CLOSED
 from quorumcache.core.client.outcome import Decided, Found, Missed, Outcome, Written
 from quorumcache.core.client.pending_write import StampRange
@@ -27,7 +28,7 @@ from quorumcache.driver.namespace.runners import CALL_ATTEMPTS_MAX, DirectRunner
 from quorumcache.driver.namespace.tracing import Trace
 from quorumcache.driver.runtime.bulk import Begin
 from quorumcache.driver.runtime.connection import Connection
-from quorumcache.driver.runtime.engine import Engine, Token, now_us
+from quorumcache.driver.runtime.engine import Engine, Token, note_queued, now_us
 from quorumcache.driver.runtime.line import deleting, unrefused
 from quorumcache.driver.runtime.outcomes import error_of, failure_of
 from quorumcache.driver.runtime.window import EXACT_BYTES
@@ -192,17 +193,21 @@ class Operations:
         return len(stored) > self._entry_bytes_max and self.whole_bytes_max > self.value_bytes_max
 
     async def write_large(
-        self, slot: bytes, stored: bytes, expires_at_us: int, only_if: bytes | LeaseCheck | None = None
+        self, slot: bytes, stored: bytes, expires_at_us: Expiry, only_if: bytes | LeaseCheck | None = None
     ) -> Outcome:
         """Do `Paging.write`, but return Failed in place of an error."""
         if only_if is None:
             self.engine.loads.overtake(slot)
         try:
-            return await self.in_loop(lambda space: space.paging.write(space, slot, stored, expires_at_us, only_if))
+            return await self.in_loop(
+                lambda space: space.paging.write(
+                    space, slot, stored, expiry_at(expires_at_us, space.cluster_us()), only_if
+                )
+            )
         except QuorumCacheError as error:
             return failure_of(error)
 
-    async def write_value(self, slot: bytes, kind: int, stored: bytes, expires_at_us: int) -> Outcome:
+    async def write_value(self, slot: bytes, kind: int, stored: bytes, expires_at_us: Expiry) -> Outcome:
         """Do `write` for a value of any size, and free the pages of a large value that it replaces."""
         if self.is_large(stored):
             return await self.write_large(slot, stored, expires_at_us)
@@ -211,7 +216,9 @@ class Operations:
             await self.release([slot])
         return outcome
 
-    async def write_values(self, writes: Sequence[tuple[bytes, bytes]], kind: int, expires_at_us: int) -> list[Outcome]:
+    async def write_values(
+        self, writes: Sequence[tuple[bytes, bytes]], kind: int, expires_at_us: Expiry
+    ) -> list[Outcome]:
         """Do `write_value` for each pair of slot and value. Small values are written together."""
         most = self._entry_bytes_max
         small = [write for write in writes if len(write[1]) <= most]
@@ -296,7 +303,7 @@ class Operations:
 
     # --- writes ---
 
-    def write(self, slot: bytes, kind: int, value: bytes, expires_at_us: int) -> Awaitable[Outcome]:
+    def write(self, slot: bytes, kind: int, value: bytes, expires_at_us: Expiry) -> Awaitable[Outcome]:
         """Write a slot; `kind` is PUT or DELETE. A loader that is running for the slot will not store its result."""
         self.connection.engine.loads.overtake(slot)
         writing = self.runner.one(partial(self.queue_write, slot, kind, value, expires_at_us), is_write=True)
@@ -329,7 +336,9 @@ class Operations:
                 return [await self.runner.one(lambda token: begin(token, 0), is_write=True)]
             return await self.run_many(len(writes), begin, is_write=True)
 
-    async def write_many(self, writes: Sequence[tuple[bytes, bytes]], kind: int, expires_at_us: int) -> list[Outcome]:
+    async def write_many(
+        self, writes: Sequence[tuple[bytes, bytes]], kind: int, expires_at_us: Expiry
+    ) -> list[Outcome]:
         """Do `write` for each pair of slot and value, and return the outcomes in order."""
         if len(self.engine.loads):
             for slot, _ in writes:
@@ -356,17 +365,17 @@ class Operations:
         slot: bytes,
         kind: int,
         value: bytes,
-        expires_at_us: int,
+        expires_at_us: Expiry,
         token: Token,
         details: bytes | Callable[[bytes], bytes] = b"",
-        base_expires_at_us: int = 0,
+        base_expires_at_us: Expiry = 0,
     ) -> None:
         """Give the core a write that has a place in the window. The arguments are those of `WriteQueue.write`."""
         engine = self.connection.engine
         if self.is_exact:
             token = _AsWritten(token)
             engine.window.weigh(token, EXACT_BYTES + len(value))
-            engine.core.exact(slot, _overwrite(self.paging, slot, Change(kind, value, expires_at_us)), token)
+            engine.core.exact(slot, _overwrite(self.paging, slot, kind, value, expires_at_us), token)
             return
         engine.core.write(
             slot,
@@ -512,18 +521,14 @@ class Operations:
 
     # --- times ---
 
-    async def expiry(self, ttl: Duration | None) -> int:
-        """Return the cluster time at which `ttl` ends, or 0 for never. Connects first, to learn the cluster time."""
+    def expiry(self, ttl: Duration | None) -> Expiry:
+        """Return the expiry of a value that lives for `ttl` from its write. Raises InvalidValue."""
         lifetime_us = self.lifetime_us(ttl)
-        if not lifetime_us:
-            return 0
-        await self.open()
-        return self.cluster_us() + lifetime_us
+        return Lifetime(lifetime_us) if lifetime_us else 0
 
     def expires_at(self, ttl: Duration | None) -> int:
-        """Return the same as `expiry`. The client must be connected."""
-        lifetime_us = self.lifetime_us(ttl)
-        return self.cluster_us() + lifetime_us if lifetime_us else 0
+        """Return the cluster time at which `ttl` ends if it begins now, or 0. The client must be connected."""
+        return expiry_at(self.expiry(ttl), self.cluster_us())
 
     def lifetime_us(self, ttl: Duration | None) -> int:
         """Return the time to live in microseconds; 0 stands for no end. Raises InvalidValue."""
@@ -576,14 +581,14 @@ def _namespace_in(configuration: Configuration, name: str | None) -> NamespaceIn
     raise Misuse(f"the cluster has no namespace {name!r}; it has {names or 'none'}")
 
 
-def _overwrite(paging: Paging[Operations], slot: bytes, change: Change) -> Changer:
+def _overwrite(paging: Paging[Operations], slot: bytes, kind: int, value: bytes, expiry: Expiry) -> Changer:
     """Return a plain write or delete as a compare-and-set that accepts any current value."""
 
     # A missing key gets a tombstone too, which tells the running loaders of other clients about the delete.
     def overwrite(header: bytes, salted: bytes, cluster_us: int) -> Change:
         if is_root(salted):
             paging.note(slot, salted[SALT_BYTES:])
-        return change
+        return Change(kind, value, expiry_at(expiry, cluster_us))
 
     return Joining(Creating(overwrite))
 
@@ -598,6 +603,9 @@ class _AsWritten:
 
     def done(self) -> bool:
         return self._token.done()
+
+    def note_queued(self, is_queued: bool) -> None:
+        note_queued(self._token, is_queued)
 
     def set_result(self, outcome: Outcome, /) -> None:
         if isinstance(outcome, Decided):

@@ -25,7 +25,7 @@ from quorumcache.core.client.outcome import (
 )
 from quorumcache.driver.namespace.tracing import Trace
 from quorumcache.driver.runtime.backoff import backoff_s
-from quorumcache.driver.runtime.bulk import Begin, run_many
+from quorumcache.driver.runtime.bulk import NOT_BEGUN, Begin, run_many
 from quorumcache.driver.runtime.connection import Connection
 from quorumcache.driver.runtime.engine import Engine, Token
 from quorumcache.errors import DeadlineExceeded
@@ -136,6 +136,8 @@ class RetryingRunner:
                     for i in left:
                         outcomes[i] = None
         except TimeoutError:
+            if all(outcome is NOT_BEGUN for outcome in outcomes):
+                why = "nothing was sent, because the call still waited behind others"
             if not is_write or all(map(_had_no_effect, outcomes)):
                 raise DeadlineExceeded(f"no result within {self._timeout_s:g} s: {why}") from None
             late = Failed(UNKNOWN, f"not confirmed within {self._timeout_s:g} s: it may take effect or not")

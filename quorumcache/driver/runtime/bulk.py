@@ -66,6 +66,11 @@ class Part:
     def done(self) -> bool:
         return self._many.future.done()
 
+    def note_queued(self, is_queued: bool) -> None:
+        """Keep the outcome that holds if the caller stops waiting now."""
+        if not self.done():
+            self._many.outcomes[self._index] = NOT_BEGUN if is_queued else None
+
     def set_result(self, outcome: Outcome, /) -> None:
         many = self._many
         many.outcomes[self._index] = outcome

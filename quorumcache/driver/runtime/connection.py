@@ -32,6 +32,7 @@ LOOK_S: Final = 1.0
 LOOK_S_MAX: Final = 2.0
 #: A client reads so many values in pages at a time. Further reads wait for their turn.
 LARGE_READS_MAX: Final = 4
+HINTS_MAX: Final = 4096
 
 
 class HeldLock(Protocol):
@@ -39,6 +40,27 @@ class HeldLock(Protocol):
 
     def is_held_by(self, owner: object) -> bool:
         """Return whether this task or thread holds the lock."""
+
+    async def _is_stored(self) -> bool:
+        """Return whether the nodes still have the lock. Anybody may delete its key."""
+
+
+class Hints:
+    """A set that forgets its oldest item beyond `HINTS_MAX`."""
+
+    def __init__(self) -> None:
+        self._items: dict[object, None] = {}
+
+    def __contains__(self, item: object) -> bool:
+        return item in self._items
+
+    def note(self, item: object, is_member: bool) -> None:
+        """Add `item`, or remove it."""
+        self._items.pop(item, None)
+        if is_member:
+            self._items[item] = None
+            if len(self._items) > HINTS_MAX:
+                del self._items[next(iter(self._items))]
 
 
 class Connection:
@@ -63,6 +85,14 @@ class Connection:
         self.locks: WeakValueDictionary[bytes, HeldLock] = WeakValueDictionary()
         #: How many commits of transactions write each slot at the moment.
         self.committing: Counter[bytes] = Counter()
+        #: Held by the one call that has the client's place in a line, by slot and wish (driver/exact/turn.py).
+        self.places: WeakValueDictionary[tuple[bytes, int], asyncio.Lock] = WeakValueDictionary()
+        #: Held by the commit that follows those in `committing`, by slot.
+        self.next_commits: WeakValueDictionary[bytes, asyncio.Lock] = WeakValueDictionary()
+        #: The slots that the last transaction which read them has also written.
+        self.rewritten = Hints()
+        #: The code of the functions of `update` whose last call was slow.
+        self.slow_functions = Hints()
         #: Held while a sibling is written, by the base slot of its key.
         self.sibling_locks: WeakValueDictionary[bytes, asyncio.Lock] = WeakValueDictionary()
         #: Limits the memory of large values that are being read.

@@ -10,9 +10,13 @@ from typing import Final
 
 from quorumcache.core.messages import HELD_IDS, Request
 
-#: A round trip of up to this many times the node's shortest one counts as distance, but at most `DISTANCE_S_MAX`.
+#: A round trip of up to this many times the node's shortest one counts as distance.
 JITTER: Final = 1.5
+#: Jitter and drift make a distance of at most this much. Beyond it, a node is only as far as its quickest answer in the
+#: session has shown, plus `FAR_JITTER`, and `FAR_S_MAX` at most.
 DISTANCE_S_MAX: Final = 0.4
+FAR_JITTER: Final = 1.25
+FAR_S_MAX: Final = 1.25
 #: The shortest round trip is assumed to grow by this much in each second, because routes change.
 DRIFT_S: Final = 0.002
 #: An answer that takes longer is not measured.
@@ -43,6 +47,7 @@ class Delay:
         self._f = f
         self._rounds: dict[int, _Round] = {}
         self._shortest_s: dict[int, float] = {}
+        self._quickest_s: dict[int, float] = {}  # The same without drift.
         self._connected_s: dict[int, float] = {}
         #: The nodes that the latest measurement has waited for.
         self._slow: set[int] = set()
@@ -70,6 +75,7 @@ class Delay:
         took_s = now_s - timed.sent_s
         if took_s < self._shortest_s.setdefault(node, took_s):
             self._shortest_s[node] = took_s
+            self._quickest_s[node] = min(took_s, self._quickest_s.get(node, took_s))
         timed.silent.remove(node)
         timed.answered[node] = took_s
         if not self._has_enough_answers(timed):
@@ -89,7 +95,7 @@ class Delay:
 
     def connected(self, node: int, round_trip_s: float, now_s: float) -> None:
         """Note a new session with `node`, and the round trip of its hello. The time without one was no load."""
-        self._shortest_s[node] = round_trip_s
+        self._shortest_s[node] = self._quickest_s[node] = round_trip_s
         self._connected_s[node] = now_s
 
     def tick(self, now_s: float) -> None:
@@ -101,4 +107,5 @@ class Delay:
         return len(timed.silent) <= self._f or len(timed.answered) > 2 * self._f
 
     def _distance_s(self, node: int) -> float:
-        return min(JITTER * self._shortest_s.get(node, 0.0), DISTANCE_S_MAX)
+        near_s = min(JITTER * self._shortest_s.get(node, 0.0), DISTANCE_S_MAX)
+        return max(near_s, min(FAR_JITTER * self._quickest_s.get(node, 0.0), FAR_S_MAX))

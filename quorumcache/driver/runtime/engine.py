@@ -55,7 +55,7 @@ LOOK_AGAIN_S: Final = 30.0
 LOOK_ROUNDS: Final = 3
 #: If a group has no reachable quorum for this long, calls stop waiting for the unreachable nodes and fail at once.
 QUORUM_GRACE_S: Final = 0.5
-#: How long a client that closes waits for the release of its transactions' keys.
+#: How long a client that closes waits for the release of its locks and its transactions' keys.
 RELEASES_S_MAX: Final = 2.0
 _RELEASES_POLL_S: Final = 0.005
 
@@ -87,6 +87,13 @@ def now_us() -> int:
 def _has_left(token: Token | Callback) -> bool:
     caller = token.caller if isinstance(token, Callback) else token
     return caller is not None and not isinstance(caller, Callback) and caller.done()
+
+
+def note_queued(token: Token | Callback, is_queued: bool) -> None:
+    """Do `Tickets.note_queued` for a token that has such a method."""
+    caller = token.caller if isinstance(token, Callback) else token
+    if (note := getattr(caller, "note_queued", None)) is not None:
+        note(is_queued)
 
 
 class Engine:
@@ -125,7 +132,7 @@ class Engine:
             guess_us=time.time_ns() // 1000 - now_us(),
             known=known,
         )
-        self.core.tickets.has_left = _has_left
+        self.core.tickets.has_left, self.core.tickets.note_queued = _has_left, note_queued
         self.links: dict[int, Link] = {}
         #: The running loaders, by slot.
         self.loads: SingleFlight[bytes | None] = SingleFlight()
@@ -133,6 +140,8 @@ class Engine:
         self.chores: SingleFlight[None] = SingleFlight()
         #: A token for each call that waits for the core. A bulk call has one for all its operations.
         self.callers: dict[Token, None] = {}
+        #: The releases of locks whose callers have left.
+        self.releases: set[asyncio.Future[Outcome]] = set()
         #: Each operation takes a place here before it begins.
         self.window = Window(self.callers)
         self._delay = Delay(configuration.f)
@@ -356,9 +365,10 @@ class Engine:
             self._http = None
 
     async def _finish_releases(self) -> None:
-        """Wait until committed transactions have released their keys. Otherwise the next reader has to do that."""
+        """Wait for the release of abandoned locks, and of the keys of committed transactions."""
         for _ in range(round(RELEASES_S_MAX / _RELEASES_POLL_S)):
-            if self._bug or not self.core.transactions.releasing or self.up_count < self.configuration.q:
+            is_releasing = self.releases or self.core.transactions.releasing
+            if self._bug or not is_releasing or self.up_count < self.configuration.q:
                 return
             await asyncio.sleep(_RELEASES_POLL_S)
 
@@ -490,6 +500,8 @@ class Engine:
                 self.loop.call_soon(self._guarded, self._answer_for_silent)
         if core.done:
             self.collect()
+        elif self.window.excuse(core.idle_count):
+            self.window.leave(0)
         if core.has_ready(writes=not self._writes.is_holding, exact=not self._exact.is_holding):
             self.kick()
         deadline_us = core.deadline_us
@@ -508,6 +520,7 @@ class Engine:
             forget(token, None)
             if not token.done():
                 token.set_result(outcome)
+        self.window.excuse(self.core.idle_count)
         self.window.end(done)
         # Do this last, so that the callers that wake up can add their next operations to the batch.
         for pace in self._paces:

@@ -7,6 +7,7 @@ from collections import OrderedDict
 from itertools import islice
 from typing import Final
 
+from quorumcache.core.client.expiry import Expiry
 from quorumcache.core.client.failures import CLOSED
 from quorumcache.core.client.outcome import NO_PERMISSION, Failed, Outcome, Written
 from quorumcache.core.model import PUT
@@ -88,7 +89,7 @@ class Adder:
         self._engine = engine
         self._base = base
         self._tally = CounterTotals(b"")
-        self._expires_at_us = 0
+        self._expires_at_us: Expiry = 0
         #: The increments for the next write and those in the current one, each with its caller's token.
         self._waiting: list[tuple[int, Token]] = []
         self._sent: list[tuple[int, Token]] = []
@@ -116,7 +117,7 @@ class Adder:
         """Whether no increment is waiting or being written."""
         return not self._sent and not self._waiting
 
-    def add(self, amount: int, expires_at_us: int, token: Token) -> None:
+    def add(self, amount: int, expires_at_us: Expiry, token: Token) -> None:
         """Queue `amount`, which may be negative, and has a place in the window. `token` gets the write's outcome."""
         self._waiting.append((amount, token))
         self._expires_at_us = expires_at_us

@@ -33,6 +33,8 @@ COST_BYTES_MAX: Final = 8 << 20
 SMALL_BYTES: Final = COST_BYTES_MAX // COUNT_MAX
 #: A compare-and-set costs nodes as much time as a plain write of so many bytes. So does the read of a key's base.
 EXACT_BYTES: Final = 32 << 10
+#: So many compare-and-sets need no place while they wait for their keys. Further ones slow down the client's callers.
+EXCUSED_MAX: Final = 2048
 #: With very many clients, even the smallest windows are too much. Beyond this delay, a client rests between its calls:
 #: up to `REST_FACTOR` times the excess, and at most `REST_S_MAX`.
 REST_DELAY_S: Final = 0.5
@@ -60,7 +62,7 @@ class Window:
         self.count = 0
         self.delay_s = 0.0
         self.is_closed = False
-        self._cost_bytes = 0
+        self._cost_bytes = self._excused_count = 0
         self._costs: dict[Any, int] = {}  # Token -> cost, for operations above SMALL_BYTES.
         self._line = Line(callers.__len__, self._is_saturated)
         self._waiting = self._line.waiters
@@ -243,6 +245,14 @@ class Window:
             raise error or self._error(self._detail)
 
     # --- giving places back ---
+
+    def excuse(self, count: int) -> bool:
+        """Count no places for `count` compare-and-sets. Return whether that has freed some: then call `leave`."""
+        more = min(count, EXCUSED_MAX) - self._excused_count
+        self._excused_count += more
+        self.count -= more
+        self._cost_bytes -= more * EXACT_BYTES
+        return more > 0
 
     def end(self, done: Collection[tuple[Any, object]]) -> None:
         """Give back the places of operations that ended: pairs of token and outcome."""

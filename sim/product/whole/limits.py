@@ -10,7 +10,7 @@ from quorumcache.core.node.store import feed
 from quorumcache.core.proofs import lineage
 from quorumcache.core.types import FieldType
 from quorumcache.driver import listing
-from quorumcache.driver.exact import compare_and_set
+from quorumcache.driver.exact import compare_and_set, update
 from quorumcache.driver.runtime import connection, increments, window
 from quorumcache.ops import restore
 from quorumcache.redis_store import large_pages, large_values
@@ -30,7 +30,8 @@ _FURTHER: Final[tuple[tuple[object, dict[str, int]], ...]] = (
     (homes, {"_ROOTS_AT_ONCE": 2}),
     (listing, {"LIMIT": 2}),
     (listing, {"PARTS_MAX": 1, "HEADS_MAX": 1}),
-    (compare_and_set, {"UPDATE_TRIES": 2, "LARGE_CHANGE_TRIES": 2}),
+    (update, {"UPDATE_TRIES": 2}),
+    (compare_and_set, {"LARGE_CHANGE_TRIES": 2}),
     (connection, {"LARGE_READS_MAX": 1}),
     (increments, {"ADDERS_MAX": 1}),
     (window, {"COUNT_MAX": 4, "COUNT_IDLE": 4, "COUNT_MIN": 4}),

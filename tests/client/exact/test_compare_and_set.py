@@ -240,7 +240,7 @@ async def test_a_deadline_holds_for_compare_and_set_too(exact: tuple[LocalCluste
     assert await client.namespace(timeout=60).incr("n") == 1
     for node in (0, 1):
         await cluster.kill(node)
-    for call in (hurried.incr("n"), hurried.add("k", b"v"), hurried.append("k", b"v")):
+    for call in (hurried.incr("n"), hurried.add("k", b"v"), hurried.append("text", b"v")):
         with pytest.raises(OutcomeUnknown, match=r"within 0\.1 s"):
             await call
 

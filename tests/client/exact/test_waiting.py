@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from quorumcache import Client, OutcomeUnknown, Unavailable
+from quorumcache import Client, Unavailable
 from quorumcache.core import messages as m
 from quorumcache.core.client.context import Context
 from quorumcache.driver.exact.compare_and_set import incr
@@ -165,7 +165,7 @@ async def test_a_call_that_times_out_in_line_does_not_take_effect_later(cluster:
     hasty = client.namespace(timeout=0.3)
     with Turn(holder._operations) as turn:
         await turn.wait(holder._operations.slot("n"))
-        with pytest.raises((OutcomeUnknown, Unavailable)):
+        with pytest.raises(Unavailable, match="nothing was sent"):
             await (hasty.incr("n") if call == "incr" else hasty.transact(lambda t: t.set("n", 1)))
     await asyncio.sleep(1)
     assert await client.get("n") is None
@@ -182,4 +182,7 @@ async def test_a_turn_does_not_wait_for_the_queued_changes_of_its_own_client(clu
         await asyncio.sleep(0.1)
         first.leave()
         await waiting
-        assert await asyncio.wait_for(asyncio.gather(queued, incr(client._operations, "n", 1, None)), 0.5) == [1, 2]
+        assert await asyncio.wait_for(client.add("n", 10), 0.5)
+        await asyncio.sleep(0.1)
+        assert not queued.done()
+    assert await asyncio.wait_for(queued, 0.5) == 11

@@ -12,6 +12,7 @@ from typing import Final
 import msgspec
 
 from quorumcache.core.client.exact.draft import Change, Changer, Unconditional
+from quorumcache.core.client.expiry import Expiry, expiry_at
 from quorumcache.core.client.outcome import Decided, Outcome, Unchanged
 from quorumcache.core.model import DELETE, EXPIRY_AT, PUT, SALT_BYTES, encode_header, header_expires_at, slot_of
 
@@ -78,13 +79,14 @@ class Addition(msgspec.Struct, frozen=True):
     """
 
     by: int
-    expires_at_us: int = 0
+    expires_at_us: Expiry = 0
 
     def __call__(self, header: bytes, salted: bytes, cluster_us: int) -> Change | None:
         number = number_of(salted[SALT_BYTES:] if header else b"0")
         if number is None:
             return None
-        return Change(PUT, b"%d" % (number + self.by), header_expires_at(header) if header else self.expires_at_us)
+        expires_at_us = header_expires_at(header) if header else expiry_at(self.expires_at_us, cluster_us)
+        return Change(PUT, b"%d" % (number + self.by), expires_at_us)
 
 
 def number_of(text: bytes) -> int | None:

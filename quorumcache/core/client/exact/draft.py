@@ -87,6 +87,8 @@ class Swap(msgspec.Struct, frozen=True):
     change: Change
     #: The change of the swap that will probably follow this one. It has no salt, and may get early votes (early.py).
     then: Change | None = None
+    #: Whether the swap ends as `Unchanged` if it is out of turn. It may still win later, so it has to be a first mark.
+    gives_way: bool = False
 
     def __call__(self, header: bytes, salted: bytes, cluster_us: int) -> Change | None:
         return self.change if header == self.header else None
@@ -125,6 +127,7 @@ class Item:
     - `may_be_locked`: whether a node may have locked the proposal.
     - `certified`: the proposal with its certificate, if it was decided in an earlier epoch.
     - `has_dropped`: whether the client gave up an earlier proposal only because of the nodes' floors.
+    - `began_us`: when the item left the queue.
     - `due_us`: the end of the first caller's op_time. `end_us` is later if the item has waited in line.
     - `is_secret`: whether no node can know the salted value of `proposal`. Nobody can lock such a header.
     - `may_wait`: False if the item has to do without a turn.
@@ -133,6 +136,7 @@ class Item:
 
     __slots__ = (
         "asked",
+        "began_us",
         "certified",
         "change",
         "due_us",
@@ -159,7 +163,7 @@ class Item:
         self.known = known
         self.is_guess = self.is_secret = False
         self.may_wait = True
-        self.refusal = 0
+        self.refusal = self.began_us = 0
         self.replaced = b""
         self.proposal: Proposal | None = None
         self.may_be_locked = self.has_dropped = False

@@ -22,12 +22,12 @@ from quorumcache.core.client.exact.silence import SilenceCheck, may_be_silent
 from quorumcache.core.client.exact.waiting import WAIT_OP_TIMES_MAX, Waiting, has_line, leave, new_ticket
 from quorumcache.core.client.exact.write import ExactWrite
 from quorumcache.core.client.failures import of_write
-from quorumcache.core.client.operation import Operation
-from quorumcache.core.client.outcome import NO_PERMISSION, UNAVAILABLE, Decided, Failed, Outcome, Unchanged
+from quorumcache.core.client.operation import NEVER_US, Operation
+from quorumcache.core.client.outcome import NO_PERMISSION, UNAVAILABLE, Decided, Failed, Outcome, Unchanged, is_gone
 from quorumcache.core.client.tickets import Ticket
 from quorumcache.core.config import Group
 from quorumcache.core.messages.exact import OLD_TOGETHER_COUNT_MAX, TOGETHER_COUNT_MAX
-from quorumcache.core.messages.turns import FOR_CHANGE
+from quorumcache.core.messages.turns import FOR_CHANGE, FOR_WORK
 from quorumcache.core.model import header_is_mark
 
 #: The most operations of one client that wait for one slot.
@@ -60,7 +60,11 @@ class ExactQueue:
         self._apart_us: dict[bytes, int] = {}  # slot -> until when it stays out of batches
         self._ahead: dict[Swap, EarlyVote] = {}
         self._tickets: dict[bytes, Ticket] = {}  # slot -> the ticket of the change that has the turn
-        self._heard_us: dict[bytes, int] = {}  # slot whose changes have waited in line -> `Waiting.heard_us`
+        self._in_line: dict[bytes, Waiting] = {}
+        #: Slot -> when the nodes last served an earlier change of it, or showed that they keep its line.
+        self._heard_us: dict[bytes, int] = {}
+        self._counts: dict[bytes, int] = {}  # slot -> its changes that have not ended
+        self._count = 0
 
     def __bool__(self) -> bool:
         return bool(self._ready or self._waiting)
@@ -68,6 +72,22 @@ class ExactQueue:
     def add(self, slot: bytes, change: Changer, token: Any) -> None:
         """Queue a change for the next `flush`."""
         self._ready.append((slot, change, token))
+        self._add_to_count(slot, 1)
+        self._context.tickets.note_queued(token, True)
+
+    @property
+    def idle_count(self) -> int:
+        """The changes that cause no load: all but one of each slot, and that one too while it waits in line."""
+        return self._count - len(self._counts) + len(self._in_line)
+
+    def _add_to_count(self, slot: bytes, count: int) -> None:
+        self._count += count
+        if left := self._counts.pop(slot, 0) + count:
+            self._counts[slot] = left
+
+    def _finish(self, slot: bytes, tokens: list[Any], outcome: Outcome) -> None:
+        self._add_to_count(slot, -len(tokens))
+        self._context.finish(tokens, outcome)
 
     def has_ready(self) -> bool:
         """Return whether any change waits for `flush`."""
@@ -100,9 +120,11 @@ class ExactQueue:
                 free.append(slot)
             if len(waiting) >= WAITING_MAX:
                 detail = f"nothing was sent: {WAITING_MAX} operations of this client wait for the key already"
-                self._context.finish([token], Failed(UNAVAILABLE, detail))
+                self._finish(slot, [token], Failed(UNAVAILABLE, detail))
             else:
                 waiting.append((change, token, end_us))
+                if slot in self._in_line and self._turns_for(slot, change):
+                    self._in_line[slot].stop(now_us)  # Otherwise the turn would wait for a later place.
         for slot in free:
             self._next(slot, now_us)
         return self._start(now_us)
@@ -112,6 +134,7 @@ class ExactQueue:
         context = self._context
         for item in items:
             self._waiting[item.slot] = deque()
+            self._add_to_count(item.slot, len(item.asked))
             item.may_be_locked = True
         if len(items) > 1:
             self._launch(items, now_us)
@@ -127,15 +150,16 @@ class ExactQueue:
 
         `known` is the header and salted value that were just decided.
         """
+        self._put_turn_first(slot)
         if not self._drop_ended(slot, now_us):
             del self._waiting[slot]
             self._heard_us.pop(slot, None)
             if known is not None:
                 self._last.put(slot, known, now_us)
             return
-        change, _, due_us = self._waiting[slot][0]
+        change = self._waiting[slot][0][0]
         is_crowded = isinstance(change, Unconditional) and self._context.tickets.is_crowded(slot, now_us)
-        if is_crowded and self._may_wait(slot, due_us, now_us):
+        if is_crowded and self._may_wait(slot, change, now_us):
             self._wait(slot, now_us)
         else:
             self._starting.append(self._first_item(slot, now_us, known))
@@ -145,7 +169,7 @@ class ExactQueue:
         waiting, has_waited = self._waiting[slot], slot in self._heard_us
         while waiting:
             _, token, due_us = waiting[0]
-            if now_us < self._end_us(slot, due_us) and not (has_waited and self._context.tickets.has_left(token)):
+            if now_us < self._end_us(slot, due_us) and not self._context.tickets.has_left(token):
                 return True
             waiting.popleft()
             why = (
@@ -153,14 +177,14 @@ class ExactQueue:
                 if has_waited
                 else "earlier operations on the same key used up the time"
             )
-            self._context.finish([token], Failed(UNAVAILABLE, f"nothing was sent: {why}"))
+            self._finish(slot, [token], Failed(UNAVAILABLE, f"nothing was sent: {why}"))
         return False
 
     def _end_us(self, slot: bytes, due_us: int) -> int:
-        """Return when a change has to end. The time in the slot's line does not count, up to `_last_wait_us`."""
+        """Return when a change has to end. The wait behind others does not count while the nodes answer."""
         if (heard_us := self._heard_us.get(slot)) is None:
             return due_us
-        return max(due_us, min(heard_us, self._last_wait_us(due_us)) + self._context.configuration.op_time_us)
+        return max(due_us, heard_us + self._context.configuration.op_time_us)
 
     def _first_item(self, slot: bytes, now_us: int, known: tuple[bytes, bytes] | None) -> Item:
         """Take the first change of `slot` out of the queue, with those that join it."""
@@ -178,7 +202,9 @@ class ExactQueue:
         if len(asked) > 1:
             change = Row([each for each, _ in asked])
         item = Item(slot, change, asked, due_us, known)
-        item.end_us = end_us
+        item.began_us, item.end_us = now_us, end_us
+        for _, each in asked:
+            tickets.note_queued(each, False)
         guess = self._last.take(slot, now_us)
         if type(change) is Swap:
             item.known = known or (change.header, b"")  # Its transaction has just read or written that header.
@@ -191,27 +217,54 @@ class ExactQueue:
 
     def _put_back(self, item: Item, asked: Asked) -> None:
         self._waiting[item.slot].extendleft((each, token, item.due_us) for each, token in reversed(asked))
+        for _, token in asked:
+            self._context.tickets.note_queued(token, True)
+
+    def _share_read(self, item: Item, outcome: Unchanged, now_us: int) -> None:
+        """End the next changes whose condition fails on the same value. They must have come before `item` began."""
+        waiting, context = self._waiting[item.slot], self._context
+        cluster_us = context.clock.time_us(now_us)
+        if not outcome.header or is_gone(outcome.header, cluster_us):
+            return
+        while waiting and waiting[0][2] - context.configuration.op_time_us < item.began_us:
+            change, token, _ = waiting[0]
+            if isinstance(change, Unconditional | Swap) or change(outcome.header, outcome.salted, cluster_us):
+                return
+            waiting.popleft()
+            self._finish(item.slot, [token], outcome)
 
     # --- turns ---
 
-    def _last_wait_us(self, due_us: int) -> int:
-        return due_us + (WAIT_OP_TIMES_MAX - 1) * self._context.configuration.op_time_us
+    def _turns_for(self, slot: bytes, change: Changer) -> list[Ticket]:
+        """Return the called tickets that `change` may use. Without a condition, it would spoil another task's work."""
+        called = self._context.tickets.called_in(slot)
+        return [each for each in called if each.wish != FOR_WORK] if isinstance(change, Unconditional) else called
 
-    def _may_wait(self, slot: bytes, due_us: int, now_us: int) -> bool:
-        context = self._context
-        lacks_turn = context.tickets.turn_in(slot, now_us) is None
-        return lacks_turn and now_us < self._last_wait_us(due_us) and has_line(context, slot)
+    def _put_turn_first(self, slot: bytes) -> None:
+        """Let the first change that has a turn pass those that have none."""
+        waiting, tickets = self._waiting[slot], self._context.tickets
+        if waiting and tickets.called_in(slot):
+            for at, (change, token, due_us) in enumerate(waiting):
+                if self._turns_for(slot, change) and not tickets.has_left(token):
+                    del waiting[at]
+                    waiting.appendleft((change, token, due_us))
+                    return
+
+    def _may_wait(self, slot: bytes, change: Changer, now_us: int) -> bool:
+        lacks_turn = all(turn.until_us <= now_us for turn in self._turns_for(slot, change))
+        return lacks_turn and has_line(self._context, slot)
 
     def _wait(self, slot: bytes, now_us: int) -> None:
-        context, until_us = self._context, self._last_wait_us(self._waiting[slot][0][2])
-        waiting = Waiting(context, new_ticket(context, slot, FOR_CHANGE, now_us), until_us, now_us, self._waited)
-        context.tickets.queues[slot] = waiting.stop
+        context = self._context
+        ticket = new_ticket(context, slot, FOR_CHANGE, now_us)
+        self._in_line[slot] = Waiting(context, ticket, NEVER_US, now_us, self._waited)
 
     def _waited(self, waiting: Waiting, now_us: int) -> None:
         """Start the slot's first change, with a turn or without."""
         tickets, slot = self._context.tickets, waiting.ticket.slot
-        del tickets.queues[slot]
+        del self._in_line[slot]
         has_turn = tickets.turn_in(slot, now_us) is not None
+        self._put_turn_first(slot)
         self._tickets[slot] = waiting.ticket
         self._heard_us[slot] = now_us if has_turn else max(waiting.heard_us, self._heard_us.get(slot, 0))
         has_changes = self._drop_ended(slot, now_us)
@@ -235,11 +288,16 @@ class ExactQueue:
         """
         is_wanted = item.refusal == m.OUT_OF_TURN or isinstance(item.asked[0][0], Unconditional)
         is_allowed = item.may_wait and not item.has_dropped and type(item.change) is not Swap
-        if not (is_wanted and is_allowed and self._may_wait(item.slot, item.due_us, now_us)):
+        if not (is_wanted and is_allowed and self._may_wait(item.slot, item.asked[0][0], now_us)):
             return False
+        is_overdue = now_us >= item.due_us + (WAIT_OP_TIMES_MAX - 1) * self._context.configuration.op_time_us
+        if is_overdue and item.slot in self._tickets:
+            return False  # A rival that ignores the line could spoil each of its turns.
         self._end_turn(item.slot)
         self._put_back(item, item.asked)
         self._wait(item.slot, now_us)
+        if any(self._turns_for(item.slot, change) for change, _, _ in self._waiting[item.slot]):
+            self._in_line[item.slot].stop(now_us)
         return True
 
     # --- operations ---
@@ -306,8 +364,13 @@ class ExactQueue:
         context = self._context
         if item.refusal == m.OUT_OF_TURN:
             context.tickets.note_crowd(item.slot, now_us)
-            if (turn := context.tickets.turn_in(item.slot, now_us)) is not None:
-                turn.until_us = now_us  # The nodes have ended it.
+            if type(item.change) is not Swap:
+                for turn in self._turns_for(item.slot, item.asked[0][0]):
+                    # The nodes have ended the turn. The change goes on, because it could outlast each further one too.
+                    turn.until_us, item.refusal = now_us, 0
+            elif item.change.gives_way:
+                self._ended(item, Unchanged(b"", b""), now_us)
+                return
         if is_contended and item.is_guess:
             self._last.note_rival(now_us)
         if item.refusal and item.is_secret and self._lines_up(item, now_us):
@@ -354,14 +417,18 @@ class ExactQueue:
             outcome = of_write(outcome)
         outcomes = change.outcomes(outcome) if isinstance(change, Row) else [outcome]
         for token, told in zip(item.tokens, outcomes, strict=True):
-            self._context.finish([token], told)
+            self._finish(item.slot, [token], told)
+        if self._waiting[item.slot] and not isinstance(outcome, Failed) and type(change) is not Swap:
+            self._heard_us[item.slot] = now_us
+            if isinstance(outcome, Unchanged):
+                self._share_read(item, outcome, now_us)
         self._next(item.slot, now_us, known)
 
     def _resume(self, slot: bytes, outcome: Outcome) -> None:
         """Let the changes of `slot` go on, or fail them if its mark could not be removed."""
         if isinstance(outcome, Failed):
             waiting = self._waiting[slot]
-            self._context.finish([token for _, token, _ in waiting], of_write(outcome))
+            self._finish(slot, [token for _, token, _ in waiting], of_write(outcome))
             waiting.clear()
         self._unmarked.append(slot)
 
@@ -373,4 +440,6 @@ class ExactQueue:
             queue.clear()
         while self._unmarked:
             del self._waiting[self._unmarked.pop()]
+        for slot, _, _ in (*waiting, *ready):
+            self._add_to_count(slot, -1)
         return [*waiting, *ready]

@@ -21,14 +21,15 @@ from quorumcache.core.messages.turns import (
     FOR_WORK,
     HELD_PART,
     LEAVE,
+    LOOK,
     TICKET_RANDOM_BYTES,
     WAITING,
 )
 from quorumcache.core.model import digest_of, header_stamp
 from quorumcache.core.round_trips import LATE_US_MIN
-from quorumcache.core.turns import TURN_PART, ticket_in
+from quorumcache.core.turns import ticket_in, turn_us_max
 
-#: A call waits for a turn for so many times op_time. Then it makes an attempt without one.
+#: If the slot does not change for so many times op_time, a waiting call makes an attempt without a turn.
 WAIT_OP_TIMES_MAX: Final = 12
 #: A client asks for a turn of so many round trips, plus a part of op_time in case its machine is busy.
 _CHANGE_ROUNDS: Final = 8
@@ -48,28 +49,40 @@ def has_line(context: Context, slot: bytes) -> bool:
     return len(context.tickets.nodes.intersection(members)) >= context.configuration.q
 
 
-def new_ticket(context: Context, slot: bytes, wish: int, now_us: int) -> Ticket:
-    """Return a ticket for the end of the slot's line."""
+def new_ticket(context: Context, slot: bytes, wish: int, now_us: int, work_us: int = 0) -> Ticket:
+    """Return a ticket for the end of the slot's line. The caller's own code needs about `work_us`."""
     op_time_us = context.configuration.op_time_us
     rounds, part = (_WORK_ROUNDS, _WORK_PART) if wish == FOR_WORK else (_CHANGE_ROUNDS, _CHANGE_PART)
-    turn_us = min(rounds * context.round_us + op_time_us // part, op_time_us // TURN_PART)
+    turn_us = min(rounds * context.round_us + op_time_us // part + work_us, turn_us_max(wish, op_time_us))
     assert context.writer is not None
     name = context.writer + context.random_bytes(TICKET_RANDOM_BYTES)
     return Ticket(slot, name, wish, context.clock.next_us(now_us), turn_us)
+
+
+def renew(context: Context, ticket: Ticket, now_us: int) -> None:
+    """Let the turn for work of `ticket` begin again, unless it is over."""
+    if ticket in context.tickets and now_us < ticket.until_us:
+        ticket.until_us = now_us + ticket.turn_us
+        _tell(context, ticket, LOOK)
 
 
 def leave(context: Context, ticket: Ticket, outcome: Outcome | None = None) -> None:
     """Give up the place of `ticket`. Nodes have done that already if the `outcome` of its change has the ticket."""
     is_used = isinstance(outcome, Decided) and ticket_in(header_stamp(outcome.header)) == ticket.name
     if context.tickets.close(ticket) and not is_used:
-        request = m.AskTurn(context.unrouted_id(), context.configuration.digest, ticket.slot, ticket.name, LEAVE)
-        context.send(ticket.nodes, request)
+        _tell(context, ticket, LEAVE)
+
+
+def _tell(context: Context, ticket: Ticket, wish: int) -> None:
+    request = m.AskTurn(context.unrouted_id(), context.configuration.digest, ticket.slot, ticket.name, wish)
+    context.send(ticket.nodes, request)
 
 
 class Waiting(Operation):
     """Keeps the place of `ticket`, and calls `ended(waiting, now_us)` once. The place stays until `leave`.
 
     The wait ends with a call, at `until_us`, if too few nodes give a place, or if too few answer for op_time.
+    It also ends if the line is stuck: the slot has not changed for `WAIT_OP_TIMES_MAX`.
     `heard_us` is when the nodes last showed that they keep the line, or 0.
     """
 
@@ -78,10 +91,12 @@ class Waiting(Operation):
         "_ask_us",
         "_asked_us",
         "_calls",
+        "_changes",
         "_context",
         "_ended",
         "_polls",
         "_request",
+        "_stuck_us",
         "_until_us",
         "heard_us",
         "ticket",
@@ -96,6 +111,9 @@ class Waiting(Operation):
         self.heard_us = 0
         self._context = context
         self._until_us = until_us
+        self._stuck_us = now_us + WAIT_OP_TIMES_MAX * configuration.op_time_us
+        #: Node -> the slot's header in its last answer, and when that came first.
+        self._changes: dict[int, tuple[bytes, int]] = {}
         self._ended = ended
         ticket.nodes = tuple(n for n in configuration.group_of(ticket.slot).members if n in context.tickets.nodes)
         context.tickets.note_waiting(ticket)
@@ -117,6 +135,7 @@ class Waiting(Operation):
         configuration = self._context.configuration
         if type(reply) is m.TurnReply and reply.state == WAITING:
             self._answered_us[node] = now_us
+            self._note_header(node, reply.header, now_us)
             self._ask_us[node] = self._next_poll_us(node, now_us)
         else:
             del self._ask_us[node]
@@ -137,7 +156,7 @@ class Waiting(Operation):
 
     def wake(self, now_us: int) -> None:
         """Ask nodes again, or end the wait."""
-        if now_us >= min(self.end_us, self._until_us):
+        if now_us >= min(self.end_us, self._until_us, self._stuck_us):
             self.stop(now_us)
         else:
             self._ask(now_us)
@@ -152,10 +171,8 @@ class Waiting(Operation):
         context.forget(self._request.id)
         if len(calls) > f:
             self.heard_us, ticket.entry = now_us, self._entry()
-            tickets.note_call(ticket, now_us)
+            ticket.until_us = now_us + ticket.turn_us
             tickets.note_crowd(ticket.slot, now_us, is_crowded=sum(call.is_crowded for call in calls) > f)
-            if ticket.wish != FOR_CHANGE and (stop_queue := tickets.queues.get(ticket.slot)) is not None:
-                stop_queue(now_us)  # The changes of this turn would wait behind those in the client's queue.
         self._ended(self, now_us)
 
     def outcomes_at_epoch_end(self, why: str) -> list[tuple[list[Any], Outcome]]:
@@ -163,6 +180,15 @@ class Waiting(Operation):
         if self.ticket.wish != FOR_CHANGE:
             self._ended(self, self.began_us)
         return []
+
+    def _note_header(self, node: int, header: bytes, now_us: int) -> None:
+        """Wait for longer if more than f nodes show that the slot keeps changing."""
+        configuration = self._context.configuration
+        if header not in (b"", self._changes.setdefault(node, (header, 0))[0]):
+            self._changes[node] = header, now_us
+            times_us = sorted(at_us for _, at_us in self._changes.values() if at_us)
+            if len(times_us) > configuration.f:
+                self._stuck_us = times_us[-1 - configuration.f] + WAIT_OP_TIMES_MAX * configuration.op_time_us
 
     def _next_poll_us(self, node: int, now_us: int) -> int:
         """Return when to ask `node` again. That is at once if it has held the last request for long."""
@@ -178,7 +204,7 @@ class Waiting(Operation):
             self._asked_us[node] = now_us
             self._ask_us[node] = now_us + op_time_us // HELD_PART + op_time_us // _LOST_PART
         self._context.send(nodes, self._request)
-        self.deadline_us = min(self.end_us, self._until_us, *self._ask_us.values())
+        self.deadline_us = min(self.end_us, self._until_us, self._stuck_us, *self._ask_us.values())
 
     def _entry(self) -> tuple[bytes, bytes] | None:
         """Return the entry that more than f calls name. A client that verifies values has to read it instead."""

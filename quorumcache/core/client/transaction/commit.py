@@ -33,7 +33,10 @@ _UNCONFIRMED: Final = Failed(UNKNOWN, "the transaction was sent but not confirme
 class Commit:
     """Applies all `writes` if all slots in `expected` have these versions. `run` returns the program."""
 
-    def __init__(self, actor: Actor, expected: Mapping[bytes, bytes], writes: Mapping[bytes, Change]) -> None:
+    def __init__(
+        self, actor: Actor, expected: Mapping[bytes, bytes], writes: Mapping[bytes, Change], gives_way: bool = False
+    ) -> None:
+        self._gives_way = gives_way
         self._actor = actor
         self._expected = expected
         self._new = {
@@ -146,7 +149,10 @@ class Commit:
             slot: Mark(identity, before[slot].content, self._new[slot], others if slot == anchor else ())
             for slot in written
         }
-        swaps = {slot: Swap(before[slot].header, mark.change(expires_at_us)) for slot, mark in marks.items()}
+        swaps = {
+            slot: Swap(before[slot].header, mark.change(expires_at_us), None, self._gives_way)
+            for slot, mark in marks.items()
+        }
         refusal: Conflict | Failed | None = self._too_large(swaps)
         if refusal is not None:
             return refusal

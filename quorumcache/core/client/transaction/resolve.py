@@ -20,7 +20,7 @@ from quorumcache.core.model import (
     value_hash_of,
 )
 
-#: Other clients leave a transaction alone for op_time divided by this number.
+#: Other clients leave a transaction alone for op_time divided by this number, or for its round trips.
 PATIENCE_PART: Final = 4
 HELD: Final = "an unfinished transaction holds the key"
 
@@ -82,6 +82,7 @@ def _without_marks(actor: Actor, seen: dict[bytes, Seen], *, may_peek: bool = Fa
 def _overdue(actor: Actor, seen: Mapping[bytes, Seen], slots: list[bytes]) -> dict[Identity, list[bytes]]:
     """Return the transactions that the client has waited for long enough, each with its marked slots (rule 7)."""
     patience_us = actor.configuration.op_time_us // PATIENCE_PART
+    patience_us = max(patience_us, actor.commit_us)
     overdue: dict[Identity, list[bytes]] = {}
     for slot in slots:
         mark = seen[slot].mark

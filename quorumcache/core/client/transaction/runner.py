@@ -34,12 +34,14 @@ from quorumcache.core.client.transaction.steps import Actor, Pause, Program, Rea
 from quorumcache.core.client.transaction.streaks import Streaks
 from quorumcache.core.config import Configuration
 from quorumcache.core.config.rights import DELETE_ROLE, WRITE
-from quorumcache.core.model import DELETE, header_is_mark, slot_parts
+from quorumcache.core.model import DELETE, header_is_delete, header_is_mark, slot_parts
 
 #: The most slots that one transaction reads or writes.
 _TRANSACTION_SLOTS_MAX: Final = 16_384
 #: A commit may begin with entries that the client has seen within op_time / `_RECENT_PART` (§18, rule 1).
 _RECENT_PART: Final = 4
+#: The round trips of a commit with its release.
+_COMMIT_ROUNDS: Final = 14
 #: The most slots that a client releases in the background, and the most bytes of new values in one such transaction.
 #: Beyond these limits, the caller waits for the release.
 _RELEASING_MAX: Final = 256
@@ -59,6 +61,7 @@ class Host(Protocol):
 
     configuration: Configuration
     clock: ClusterClock
+    round_us: int
     writer: bytes | None
     random_bytes: Callable[[int], bytes]
 
@@ -133,18 +136,40 @@ class Transactions:
         committed = self.releasing.get(slot)
         self._add(lambda actor: resolve.read_value(actor, slot, committed), [token], [] if committed else [slot])
 
-    def commit(self, expected: Mapping[bytes, bytes], writes: Mapping[bytes, Change], token: Any) -> None:
+    def commit(
+        self,
+        expected: Mapping[bytes, bytes],
+        writes: Mapping[bytes, Change],
+        token: Any,
+        lifetimes_us: Mapping[bytes, int] | None = None,
+        gives_way: bool = False,
+    ) -> None:
         """Queue `writes`, to be applied together if all slots in `expected` have these versions.
 
         All slots have to be of one exact namespace. The outcome is `Committed`, `Conflict` or `Failed`.
+
+        The values of the slots in `lifetimes_us` live for so long from their write. With `gives_way`, the turn of
+        another client's slow work is a conflict.
         """
+
+        def writes_at(cluster_us: int) -> Mapping[bytes, Change]:
+            if not lifetimes_us:
+                return writes
+            return dict(writes) | {
+                slot: msgspec.structs.replace(writes[slot], expires_at_us=cluster_us + life_us)
+                for slot, life_us in lifetimes_us.items()
+            }
+
+        def run(actor: Actor) -> Program[Outcome]:
+            return (yield from Commit(actor, expected, writes_at(actor.cluster_us), gives_way).run())
+
         slots = list({**expected, **writes})
         if (failed := self._refusal(slots, writes)) is not None:
             self.host.finish([token], failed)
         elif len(slots) == 1 and writes:
-            self._commit_one(slots[0], expected.get(slots[0]), writes[slots[0]], token)
+            self._commit_one(slots[0], expected.get(slots[0]), lambda at_us: writes_at(at_us)[slots[0]], token)
         else:
-            job = self._add(lambda actor: Commit(actor, expected, writes).run(), [token], slots, list(writes))
+            job = self._add(run, [token], slots, list(writes))
             is_small = sum(len(change.value) for change in writes.values()) <= _RELEASED_BYTES_MAX
             job.may_answer_early = self.answers_early and is_small
 
@@ -165,15 +190,15 @@ class Transactions:
                 return Failed(NO_PERMISSION, rights.missing(writer, role, namespace, key))
         return None
 
-    def _commit_one(self, slot: bytes, version: bytes | None, change: Change, token: Any) -> None:
+    def _commit_one(self, slot: bytes, version: bytes | None, change_at: Callable[[int], Change], token: Any) -> None:
         """Commit a transaction of one slot as a plain compare-and-set."""
 
-        def if_expected(header: bytes, _salted: bytes, _cluster_us: int) -> Change | None:
-            return change if version in (None, version_of(header)) else None
+        def if_expected(header: bytes, _salted: bytes, cluster_us: int) -> Change | None:
+            return change_at(cluster_us) if version in (None, version_of(header)) else None
 
         def end(outcome: Outcome) -> None:
             if isinstance(outcome, Decided):
-                outcome = Committed({slot: b"" if change.kind == DELETE else version_of(outcome.header)})
+                outcome = Committed({slot: b"" if header_is_delete(outcome.header) else version_of(outcome.header)})
             elif isinstance(outcome, Unchanged):
                 seen = seen_in(outcome.header, outcome.salted) if outcome.header else Seen(b"")
                 outcome = Conflict({slot: seen.versioned()})
@@ -217,6 +242,7 @@ class Transactions:
                 actor = job.actor
                 actor.configuration, actor.cluster_us = host.configuration, host.clock.time_us(now_us)
                 actor.spent_us = now_us - job.queued_us
+                actor.commit_us = min(_COMMIT_ROUNDS * host.round_us, host.configuration.op_time_us)
                 if job.started_us is not None:
                     self._step(job, job.started_us, now_us)
                 elif self._admit(job):
@@ -334,7 +360,10 @@ class Transactions:
     def _free(self, job: _Job, slots: Collection[bytes]) -> None:
         """Let other jobs use `slots`, which `job` holds."""
         for slot in slots:
-            self._ready += self._held.pop(slot)
+            self._ready += (waiting := self._held.pop(slot))
+            if isinstance(job.actor.outcome, Committed | Conflict):
+                for each in waiting:
+                    each.queued_us = None  # The nodes have answered, so the wait does not count.
             self.releasing.pop(slot, None)
         job.holds = [slot for slot in job.holds if slot in self._held]
 

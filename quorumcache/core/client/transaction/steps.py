@@ -78,6 +78,8 @@ class Actor:
         self.cluster_us = 0
         #: The time since the program was queued, by the client's monotonic clock.
         self.spent_us = 0
+        #: The time that a whole commit needs for its round trips, at this client's distance. At most op_time.
+        self.commit_us = 0
         #: The outcome to report if the program stops here. None as long as it has had no effect.
         self.outcome: Outcome | None = None
         #: Entries that this client saw at most `recent_us` before the program began. They may replace a first read.
@@ -94,8 +96,8 @@ class Actor:
         return self.configuration.rights_table.may(self.writer, role, *slot_parts(slot)[:2])
 
     def pause(self, why: str) -> Program[None]:
-        """Wait for a short random time. Raises Stop with the reason `why` once op_time is over."""
-        if self.spent_us >= self.configuration.op_time_us:
+        """Wait for a short random time. Raises Stop with the reason `why` after op_time and one commit."""
+        if self.spent_us >= self.configuration.op_time_us + self.commit_us:
             raise Stop(Failed(UNAVAILABLE, why))
         yield Pause(1 + int.from_bytes(self.random_bytes(4), "big") % self._pause_us)
         self._pause_us = min(2 * self._pause_us, MARK_POLL_US_MAX)

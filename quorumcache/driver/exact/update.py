@@ -1,0 +1,145 @@
+"""`Client.update`: replaces a key's value by the result of the caller's function.
+
+A quick function runs inside the compare-and-set, so many updates share one write. A slow or async one would use up
+that operation's time. It runs between a read and a write instead, in a turn for work.
+"""
+
+from __future__ import annotations
+
+import inspect
+import time
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any, Final
+
+from quorumcache.core.client.exact.combined import Joining
+from quorumcache.core.client.exact.draft import Change
+from quorumcache.core.client.expiry import expiry_at
+from quorumcache.core.client.outcome import Decided, Found, Unchanged
+from quorumcache.core.model import PUT
+from quorumcache.driver.exact.compare_and_set import Present, change_value, present
+from quorumcache.driver.exact.turn import Turn
+from quorumcache.driver.namespace.operations import Operations
+from quorumcache.driver.runtime.outcomes import error_of
+from quorumcache.driver.values.arguments import Duration, Key
+from quorumcache.errors import Unavailable
+
+#: How often `update` calls a slow or async function before it gives up.
+UPDATE_TRIES: Final = 64
+#: A function is slow if its last call took longer.
+QUICK_S_MAX: Final = 0.02
+
+
+class Update:
+    """One call of `update`: `quickly`, and if that declines, `in_turn`. Both raise the function's errors too."""
+
+    def __init__(self, operations: Operations, key: Key, function: Callable[[Any], Any], ttl: Duration | None) -> None:
+        self._operations = operations
+        self._slot = operations.exact_slot(key)
+        self._function = function
+        self._elsewhere: Callable[[Any], Awaitable[Any]] | None = None
+        self._expiry = operations.expiry(ttl)
+        self._keeps_expiry = ttl is None and not self._expiry
+        self._code = _code_of(function)
+        self._needs_turn = inspect.iscoroutinefunction(function) or self._is_slow
+        self._error: BaseException | None = None
+        #: The function's last result, its stored bytes, and the value that it was computed from.
+        self.new: Any = None
+        self._data: bytes | None = None
+        self._old: Present | None = None
+
+    async def quickly(self) -> bool:
+        """Store the value and return True, unless the function is slow or async."""
+        if self._needs_turn:
+            return False
+        outcome = await change_value(self._operations, self._slot, self._quick_change, Joining)
+        if isinstance(outcome, Unchanged) and self._error is not None:
+            raise self._error
+        if not isinstance(outcome, Decided) and not self._needs_turn:
+            raise error_of(outcome)
+        return isinstance(outcome, Decided)
+
+    async def in_turn(self, elsewhere: Callable[[Any], Awaitable[Any]] | None = None) -> None:
+        """Store the value. `elsewhere(value)` runs the function outside the event loop."""
+        self._elsewhere = elsewhere
+        with Turn(self._operations) as turn:
+            for attempt in range(UPDATE_TRIES):
+                if attempt or turn.is_expected(self._slot):
+                    async with self._operations.deadline("nothing was written, because others kept the key busy"):
+                        await turn.wait(self._slot)
+                if await self._read_and_replace():
+                    return
+        raise Unavailable(
+            f"others changed the key {UPDATE_TRIES} times while its new value was computed, and nothing was written: "
+            "try again, or compute the value faster"
+        )
+
+    @property
+    def _is_slow(self) -> bool:
+        return self._code in self._operations.connection.slow_functions
+
+    def _quick_change(self, header: bytes, salted: bytes, cluster_us: int) -> Change | None:
+        """Be the `Changer`. The core calls it only while no earlier result can win, so it may still back out."""
+        self._error = None
+        self._needs_turn |= self._is_slow
+        if self._needs_turn:
+            return None
+        try:
+            value = self._value_of(old := present(header, salted, cluster_us))
+            began_s = time.monotonic()
+            new = self._function(value)
+            self._note_duration(began_s)
+            self._needs_turn = self._is_slow or inspect.isawaitable(new)
+            if inspect.iscoroutine(new):
+                new.close()
+            elif not inspect.isawaitable(new):
+                self._keep(old, new)
+        except BaseException as error:  # noqa: BLE001 - the caller gets it, and the core must go on
+            self._error = error
+            return None
+        return None if self._needs_turn else self._change(cluster_us)
+
+    async def _read_and_replace(self) -> bool:
+        """Return False if another client has changed the key between the two."""
+        operations, slot = self._operations, self._slot
+        found = await operations.whole(slot, await operations.read(slot, full=True))
+        before, salted = (found.header, found.salted) if isinstance(found, Found) else (b"", b"")
+        if not isinstance(found, Found):
+            operations.check_miss(found)
+        old = present(before, salted, operations.cluster_us())
+        if self._data is None or old != self._old:
+            self._keep(old, await self._compute(self._value_of(old)))
+        outcome = await change_value(
+            operations, slot, lambda header, _, cluster_us: self._change(cluster_us) if header == before else None
+        )
+        if not isinstance(outcome, Decided | Unchanged):
+            raise error_of(outcome)
+        self._data = None
+        return isinstance(outcome, Decided)
+
+    async def _compute(self, value: Any) -> Any:
+        began_s = time.monotonic()
+        new = self._function(value) if self._elsewhere is None else await self._elsewhere(value)
+        self._note_duration(began_s)
+        return await new if inspect.isawaitable(new) else new
+
+    def _note_duration(self, began_s: float) -> None:
+        self._operations.connection.slow_functions.note(self._code, time.monotonic() - began_s > QUICK_S_MAX)
+
+    def _value_of(self, old: Present | None) -> Any:
+        return None if old is None or old.data is None else self._operations.serializer.loads(old.data)
+
+    def _keep(self, old: Present | None, new: Any) -> None:
+        self._old, self.new, self._data = old, new, self._operations.encode_whole(new)
+
+    def _change(self, cluster_us: int) -> Change:
+        assert self._data is not None
+        expiry = self._old.expires_at_us if self._old and self._keeps_expiry else self._expiry
+        return Change(PUT, self._data, expiry_at(expiry, cluster_us))
+
+
+def _code_of(function: object) -> object:
+    """Return an object that all closures of one function share."""
+    while isinstance(function, partial):
+        function = function.func
+    return getattr(function, "__code__", type(function))
