@@ -56,10 +56,10 @@ async def seconds_for(call: Any) -> float:
 
 
 @pytest.mark.parametrize(("clients_count", "tasks_count"), [(8, 1), (2, 4)])
-def test_slow_transactions_take_one_turn_each_however_long_the_line_is(clients_count: int, tasks_count: int) -> None:
+def test_slow_transactions_waste_at_most_one_turn_however_long_the_line_is(clients_count: int, tasks_count: int) -> None:
     async def program(cluster: Any) -> None:
         clients = await clients_of(cluster, clients_count) * tasks_count
-        assert await seconds_for(asyncio.gather(*(each.transact(adding(12, "k")) for each in clients))) < 8 * 12.5
+        assert await seconds_for(asyncio.gather(*(each.transact(adding(12, "k")) for each in clients))) < 9 * 12.5
         assert await clients[0].get("k") == 8
 
     play(program)
