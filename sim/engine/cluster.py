@@ -125,6 +125,7 @@ class Cluster:
         if "ballast" in plan.features:
             room += room // 2  # Until the first restart (loads/ballast.py).
         limits = NodeLimits(
+            open_max=4,  # The few clients of a run should reach this limit.
             bytes_max=room if plan.entries_max else 256 << 20,
             stored_bytes_max=room if plan.entries_max else 0,
             promises_max=plan.promises_max or 100_000,

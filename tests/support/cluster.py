@@ -123,7 +123,7 @@ class Cluster:
             key_of(f"node {index}").sign,
             Verifier(verify, [self.configuration]),
             started_us=None if floor_us == 0 else self.now_us,
-            limits=limits,
+            limits=limits or NodeLimits(open_max=4),  # Short stories reach this limit.
         )
         self.nodes[index] = node
         self.waiting[index] = HeldWatches()

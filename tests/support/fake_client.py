@@ -160,7 +160,7 @@ class FakeOperations:
     def expires_at(self, ttl: float | None) -> int:
         return 0
 
-    async def expiry(self, ttl: float | None) -> int:
+    def expiry(self, ttl: float | None) -> int:
         return 0
 
     def check_miss(self, outcome: Outcome) -> None:

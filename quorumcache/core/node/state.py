@@ -27,8 +27,8 @@ class NodeLimits(msgspec.Struct, frozen=True):
     #: Open promises, and their memory.
     promises_max: int = 100_000
     promises_bytes_max: int = 64 << 20
-    #: Open promises of one writer in one slot.
-    open_max: int = 4
+    #: Open promises of one writer in one slot. Many clients share a writer's key (§3, prepare rule 7a).
+    open_max: int = 64
     #: Proofs of misbehaviour. The node keeps one for each convicted key.
     evidence_max: int = 1000
     #: The most pairs of a client and a reason for which denials are counted.

@@ -101,7 +101,7 @@ class Window:
     @property
     def is_idle(self) -> bool:
         """Whether the client has nothing in flight, and does not rest."""
-        return not self.count and self._rest is None
+        return not (self.count or self._excused_count) and self._rest is None
 
     # --- the size ---
 

@@ -39,6 +39,8 @@ _LOST_PART: Final = 8
 #: remembers at most `_APART_MAX` such slots.
 _APART_PART: Final = 4
 _APART_MAX: Final = 4096
+#: Rivals without a line may need so many round trips until each knows its outcome.
+_FIGHT_ROUNDS: Final = 40
 
 
 class ExactQueue:
@@ -284,9 +286,11 @@ class ExactQueue:
     def _lines_up(self, item: Item, now_us: int) -> bool:
         """Let an item wait for a turn, and return whether it does. Its proposal must be unable to win.
 
-        A change with a condition waits only if others do, because the rival has probably made it needless.
+        A change with a condition waits only if others do, because the rival has probably made it needless. But a
+        distant client has no time to fight.
         """
-        is_wanted = item.refusal == m.OUT_OF_TURN or isinstance(item.asked[0][0], Unconditional)
+        is_distant = _FIGHT_ROUNDS * self._context.round_us > self._context.configuration.op_time_us
+        is_wanted = item.refusal == m.OUT_OF_TURN or is_distant or isinstance(item.asked[0][0], Unconditional)
         is_allowed = item.may_wait and not item.has_dropped and type(item.change) is not Swap
         if not (is_wanted and is_allowed and self._may_wait(item.slot, item.asked[0][0], now_us)):
             return False
