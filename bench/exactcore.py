@@ -18,6 +18,8 @@ import time
 from pathlib import Path
 from typing import Final
 
+from quorumcache.core.messages.exact import TOGETHER_PROTOCOL
+
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from bench.cluster import make_cluster
@@ -77,7 +79,7 @@ class Parties:
             first_id=1,
             guess_us=START_US,
         )
-        self.client.upgraded.update(range(4))
+        self.client.protocols = dict.fromkeys(range(4), (TOGETHER_PROTOCOL,))
         for i in range(4):
             self.client.clock.report(i, START_US + self.now_us, self.now_us)
 

@@ -39,6 +39,8 @@ class QuorumCacheError(Exception):
     """
 
     failed: Mapping[str | bytes, "QuorumCacheError"] = MappingProxyType({})
+    #: The `reason` of the operation that failed, if any.
+    _reason: object = None
 
 
 class Misuse(QuorumCacheError):

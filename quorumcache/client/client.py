@@ -235,7 +235,7 @@ class Client(Generic[V]):
     async def __aenter__(self) -> Self:
         await self._connected()
         # Other clients may never be closed, and their event loop may end before a release in the background.
-        self._engine.core.transactions.answers_early = True
+        self._engine.knowledge.answer_commits_early()
         return self
 
     async def _connected(self) -> Self:
@@ -326,7 +326,7 @@ class Client(Generic[V]):
     def evidence(self) -> list[bytes]:
         """The proofs of misbehaviour that this client found, one `quorumcache evidence` file for each convicted key."""
         signed = self._engine.signed
-        found = self._engine.core.evidence.values()
+        found = self._engine.knowledge.evidence
         return [make_evidence(x, signed[x.configuration]) for x in found if x.configuration in signed]
 
     def _signed_under(self, entry: Entry) -> SignedConfiguration:
@@ -349,7 +349,7 @@ class Client(Generic[V]):
     def counts(self) -> dict[str, int]:
         """The numbers of events so far, such as fast reads, misses, write attempts and rejected lies."""
         connection = self._operations.connection
-        return connection.engine.core.counts | connection.counts | connection.loader_limit.counts
+        return connection.engine.knowledge.counts | connection.counts | connection.loader_limit.counts
 
     @property
     def namespace_name(self) -> str:

@@ -49,7 +49,7 @@ def client_metrics(client: Client) -> Metrics:
     number("client_delay_seconds", "How long requests queue at the nodes.", engine.window.delay_s)
     number("client_overloaded_total", "Calls that were refused because of overload.", engine.window.refused_count)
     number("client_epoch", "The number of the client's configuration.", client.configuration.epoch)
-    number("client_evidence", "Proofs of misbehaviour that the client found.", len(engine.core.evidence))
+    number("client_evidence", "Proofs of misbehaviour that the client found.", len(engine.knowledge.evidence))
     if engine.has_begun and not engine.closed:  # A client connects at its first call. Until then, nothing is wrong.
         unreachable = client.unreachable
         connected = {node.name: node.name not in unreachable for node in client.configuration.nodes}

@@ -19,7 +19,6 @@ import msgspec
 from quorumcache.client.expiries import Expiries
 from quorumcache.core.client.outcome import Failed, Found, Heard, Missed, Outcome
 from quorumcache.core.client.watch import Standing, Subject, Told, Watching
-from quorumcache.core.client.watch_stream import WatchStream
 from quorumcache.core.model import STAMP_AT, header_expires_at, header_slot, header_stamp, slot_parts, stamp_parts
 from quorumcache.core.types.base import field_name, is_base_slot, tombstone_of
 from quorumcache.driver.cursor import as_given, listing_name, prefix_bytes
@@ -28,6 +27,11 @@ from quorumcache.driver.namespace.paging import CLIENT_PAGE_PREFIX
 from quorumcache.driver.runtime.engine import Engine, now_us
 from quorumcache.driver.runtime.line import unrefused
 from quorumcache.driver.runtime.outcomes import error_of, values_of
+from quorumcache.driver.runtime.requests import (
+    AskChanges,
+    AwaitChanges,
+    EndWait,
+)
 from quorumcache.driver.values.arguments import Duration, Key, seconds_of
 from quorumcache.errors import InvalidValue, Misuse, QuorumCacheError
 
@@ -116,7 +120,7 @@ class Watch:
         self._ready: deque[Change | Gap] = deque()
         self._watching: Watching | None = None
         #: The stream on which nodes report changes, and its engine.
-        self._listening: WatchStream | None = None
+        self._listening: AwaitChanges | None = None
         self._engine: Engine | None = None
         #: The search for the next change that `next` has begun, and the timer that ends it if no caller returns.
         self._search: asyncio.Task[None] | None = None
@@ -278,10 +282,8 @@ class Watch:
         engine = await self._operations.open()
         began_us = now_us()
         async with self._operations.deadline():
-            future = await engine.place()
-            engine.core.changes(watching, future, began_us)
-            engine.kick()
-            outcome = await future
+            await engine.take_place()
+            outcome = await engine.start(AskChanges(watching, began_us))
         if type(outcome) is not Heard:
             raise error_of(outcome)
         watching.take(outcome.replies, began_us, now_us())
@@ -293,28 +295,21 @@ class Watch:
             return
         listening = self._listening
         if listening is None or engine is not self._engine:
-            self._engine, self._listening = engine, engine.core.listen(watching)
+            self._engine, self._listening = engine, AwaitChanges(watching)
             listening = self._listening
         wait_s = math.inf if self._expiries is None else self._expiries.wait_s()
-        # This takes no place in the client's window, because a watch may wait for ever.
-        future: asyncio.Future[Outcome] = engine.loop.create_future()
-        engine.callers[future] = None
-        listening.wait(lambda outcome: None if future.done() else future.set_result(outcome), now_us())
-        engine.kick()
-        timer = engine.loop.call_later(min(wait_s, INTERVAL_S_MAX), listening.leave)
+        timer = engine.loop.call_later(min(wait_s, INTERVAL_S_MAX), engine.submit, EndWait(listening))
         try:
-            outcome = await future
+            outcome = await engine.wait(listening)
         finally:
             timer.cancel()
-            engine.callers.pop(future, None)
-            listening.leave()
         if type(outcome) is not Heard:
             raise error_of(outcome)
 
     def _stop_listening(self) -> None:
         listening, self._listening = self._listening, None
-        if listening is not None:
-            listening.stop()
+        if listening is not None and self._engine is not None:
+            self._engine.submit(EndWait(listening, is_final=True))
 
     async def _take_changes(self, watching: Watching) -> list[Change]:
         """Take the changes that `watching` has found. With `values` or `verify`, each stays until a read shows it."""
@@ -323,7 +318,7 @@ class Watch:
             for one in watching.told:
                 if one not in self._early:
                     self._expiries.note(one)
-        verifies = self._operations.engine.core.verifies
+        verifies = self._operations.engine.knowledge.verifies
         if not (self._values or verifies) or not watching.told:
             told, watching.told = watching.told, []
             return [self._change_of(one) for one in told]

@@ -16,17 +16,20 @@ from typing import Final, cast
 import msgspec
 
 from quorumcache.core import messages as m
-from quorumcache.core.client.outcome import Failed, Found, Listed, Missed, Outcome
+from quorumcache.core.client.outcome import Failed, Listed, Missed, Outcome
 from quorumcache.core.config import Configuration
 from quorumcache.core.model import DELETE, slot_of, slot_parts
 from quorumcache.driver.cursor import as_given, make_cursor, origin_of, prefix_bytes, read_cursor
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.namespace.paging import CLIENT_PAGE_PREFIX
-from quorumcache.driver.runtime.engine import Token
 from quorumcache.driver.runtime.line import unrefused
 from quorumcache.driver.runtime.outcomes import check_all_written, error_of
+from quorumcache.driver.runtime.requests import (
+    ListKeys,
+    ReadEntry,
+)
 from quorumcache.driver.values.arguments import Key, integer_of
-from quorumcache.errors import Misuse, Unavailable
+from quorumcache.errors import Misuse
 
 LIMIT: Final = 1000
 LIMIT_MAX: Final = 10_000
@@ -175,7 +178,7 @@ async def stored_keys(operations: Operations, cursor: str | None = None, *, to_d
     A key whose miss is uncertain may exist. A listing `to_delete` has it. Other strict ones raise Unavailable.
     """
     engine = await operations.open()
-    origin = None if cursor is None else origin_of(cursor, engine.core.epoch_watcher.known)
+    origin = None if cursor is None else origin_of(cursor, engine.knowledge.earlier_configurations)
     configuration = origin or engine.configuration
     part = partial(_list, operations, configuration)
     return Listing(configuration, operations.namespace.encode(), part, partial(_are_there, operations, to_delete))
@@ -188,15 +191,11 @@ async def _list(
     while True:
         engine = await operations.open()
         async with operations.deadline():
-            future = await engine.place()
+            await engine.take_place()
             present = engine.configuration
-            if present.shards != configuration.shards:
-                future.cancel()
-                engine.window.leave(1)
-                raise Unavailable("the cluster has another number of shards now: list again, from the start")
-            engine.core.scan(operations.namespace.encode(), prefix, start, count, future)
-            engine.kick()
-            outcome = await future
+            outcome = await engine.start(
+                ListKeys(operations.namespace.encode(), prefix, start, count, configuration.shards)
+            )
         if type(outcome) is Listed:
             break
         if engine.configuration is present:
@@ -233,28 +232,11 @@ async def _are_there(operations: Operations, to_delete: bool, slots: list[bytes]
 
 async def read_heads(operations: Operations, slots: list[bytes]) -> list[Outcome]:
     """Read slots, and keep only their headers and the first bytes of their values. Raises if a read fails."""
-
-    def begin(token: Token, i: int) -> None:
-        operations.engine.core.read(slots[i], _WithoutValue(token))
-
     with unrefused():
-        outcomes = await operations.run_many(len(slots), begin, is_write=False)
+        outcomes = await operations.run_many(
+            [ReadEntry(slot, head_bytes=_HEAD_BYTES) for slot in slots], is_write=False
+        )
     for outcome in outcomes:
         if type(outcome) is Failed:
             raise error_of(outcome)
     return outcomes
-
-
-class _WithoutValue:
-    """The token of a read whose value is dropped at once, to save memory."""
-
-    def __init__(self, token: Token) -> None:
-        self._token = token
-
-    def done(self) -> bool:
-        return self._token.done()
-
-    def set_result(self, outcome: Outcome, /) -> None:
-        self._token.set_result(
-            Found(outcome.header, outcome.salted[:_HEAD_BYTES]) if type(outcome) is Found else outcome
-        )

@@ -13,6 +13,7 @@ import logging
 import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from functools import partial
 from hashlib import blake2b
 from typing import Final
 from weakref import WeakValueDictionary
@@ -23,8 +24,10 @@ from quorumcache.core.config.rights import DELETE_ROLE, WRITE
 from quorumcache.core.model import DELETE, PUT, SALT_BYTES, header_expires_at, header_stamp, stamp_of
 from quorumcache.driver.namespace.lease import header_of
 from quorumcache.driver.namespace.operations import Operations
-from quorumcache.driver.runtime.engine import Token
 from quorumcache.driver.runtime.outcomes import error_of
+from quorumcache.driver.runtime.requests import (
+    ChangeSlot,
+)
 from quorumcache.errors import DeadlineExceeded, OutcomeUnknown, QueueFull, QuorumCacheError, Unavailable
 
 #: So many callers of one process may line up for one key.
@@ -169,15 +172,9 @@ class Claims:
     async def delete_spent(self) -> None:
         """Delete the claims that have done their work. If that fails, they expire."""
         spent, self._spent = list(self._spent.items()), {}
-
-        def begin(token: Token, i: int) -> None:
-            slot, holders = spent[i]
-            self._space.engine.core.exact(
-                slot, lambda _, salted, __: Change(DELETE) if salted.startswith(holders, SALT_BYTES) else None, token
-            )
-
+        requests = [ChangeSlot(slot, partial(_deleted_if_of, holders), overtakes=False) for slot, holders in spent]
         try:
-            await self._space.run_many(len(spent), begin, is_write=True)
+            await self._space.run_many(requests, is_write=True)
         except QuorumCacheError as error:
             _log.info("%d claims stay until they expire: %s", len(spent), error)
 
@@ -185,6 +182,10 @@ class Claims:
         while self._spent:
             await asyncio.sleep(SPENT_CLAIMS_S)
             await self.delete_spent()
+
+
+def _deleted_if_of(holders: tuple[bytes, ...], _header: bytes, salted: bytes, _cluster_us: int) -> Change | None:
+    return Change(DELETE) if salted.startswith(holders, SALT_BYTES) else None
 
 
 def too_busy(wait_s: float) -> DeadlineExceeded:

@@ -210,7 +210,7 @@ class Keeper:
     async def run(self, namespaces: Sequence[str], show: Callable[[str], None]) -> Report:
         """Go through `namespaces`. Without anything to trust, only count. Raises the client's errors."""
         self._show = show
-        (await self._source.client._operations.open()).core.transactions.trusts_mark = self._trusts_mark
+        (await self._source.client._operations.open()).knowledge.trust_only(self._trusts_mark)
         for file in filter(Path.exists, (self._spare, self._untrusted_spare)):
             await self._take_spare(file)
             file.unlink()
@@ -408,14 +408,14 @@ class Keeper:
     async def _keep_plain(self, reader: KeyReader) -> None:
         """Without compare-and-set, a write can replace a concurrent one. So follow the feeds, and report that."""
         operations, heard = reader.operations, list[bytes]()
-        core = (await operations.open()).core
+        knowledge = (await operations.open()).knowledge
         following = follow(
             operations.configuration, self._key, operations.namespace, heard.extend, timeout_s=self._timeout_s
         )
         async with following as follower:
             async for slots in reader.slots():
                 heard.clear()
-                nonces, trusted, doubted, rewrites = {core.nonce}, [], [], []
+                nonces, trusted, doubted, rewrites = {knowledge.nonce}, [], [], []
                 async for stored in reader.read(slots):
                     if not self._theirs(stored.entries):
                         continue
@@ -431,7 +431,7 @@ class Keeper:
                 results = await asyncio.gather(*(self._rewrite(operations, *each) for each in rewrites))
                 if trusted or (doubted and self._trust.backup):
                     await follower.catch_up()
-                own = {(operations.writer or b"") + nonce.to_bytes(8) for nonce in (*nonces, core.nonce)}
+                own = {(operations.writer or b"") + nonce.to_bytes(8) for nonce in (*nonces, knowledge.nonce)}
                 for stored, result in zip(trusted, results, strict=True):
                     self._note(operations, stored.slot, result)
                 for some, is_whole in ((trusted, _has_own_fields(operations)), (doubted, True)):

@@ -21,7 +21,6 @@ from quorumcache.core.types.checkpoints import is_checkpoint
 from quorumcache.driver.exact.transaction import commit, read_versions
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.namespace.paging import CLIENT_ID_MARK
-from quorumcache.driver.runtime.engine import Token
 from quorumcache.driver.runtime.outcomes import check_written, error_of
 from quorumcache.driver.values.envelope import is_long_string
 from quorumcache.errors import Unavailable
@@ -166,13 +165,13 @@ async def write_all(
     A put expires with the one of `originals` that has its slot, and otherwise never.
     """
     expiries_us = {header_slot(raw): header_expires_at(raw) for raw, _ in originals}
-
-    def begin(token: Token, i: int) -> None:
-        slot, kind, value, details = changes[i]
-        expires_at_us = expiries_us.get(slot, 0) if kind == PUT else 0
-        operations.queue_write(slot, kind, value, expires_at_us, token, details, base_expires_at_us)
-
-    for outcome in await operations.runner.many(len(changes), begin, is_write=True) if changes else ():
+    requests = [
+        operations.write_request(
+            slot, kind, value, expiries_us.get(slot, 0) if kind == PUT else 0, base_expires_at_us, details
+        )
+        for slot, kind, value, details in changes
+    ]
+    for outcome in await operations.runner.many(requests, is_write=True) if changes else ():
         check_written(outcome)
 
 

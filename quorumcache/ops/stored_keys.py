@@ -16,7 +16,6 @@ from quorumcache.client import Client
 from quorumcache.core import messages as m
 from quorumcache.core.client.outcome import Found, Listed, Missed, Outcome
 from quorumcache.core.client.transaction.marks import Seen, seen_in
-from quorumcache.core.client.transaction.runner import Callback
 from quorumcache.core.config import Configuration, SignedConfiguration
 from quorumcache.core.model import Entry, Malformed, header_is_delete, header_slot, header_stamp, slot_of
 from quorumcache.core.proofs.certificate import Verifier
@@ -30,8 +29,11 @@ from quorumcache.core.types.siblings import visible
 from quorumcache.driver.listing import Listing, Pages
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.runtime.backoff import backoff_s
-from quorumcache.driver.runtime.engine import Token
 from quorumcache.driver.runtime.outcomes import error_of
+from quorumcache.driver.runtime.requests import (
+    ListKeys,
+    ReadEntry,
+)
 from quorumcache.driver.values.arguments import key_bytes
 from quorumcache.errors import Unavailable
 from quorumcache.files.data_keys import DataKeys
@@ -161,13 +163,8 @@ class KeyReader:
     async def outcomes(self, slots: Sequence[bytes], *, full: bool = True) -> list[Outcome]:
         """Read each of `slots` once. A read that is not `full` is faster, and has no certificates."""
         operations = self.operations
-
-        def begin(token: Token, i: int) -> None:
-            # Only the core's own tokens get marks. For any other, the core would wait until the mark is gone.
-            own = Callback(lambda outcome: operations.engine.core.done.append((token, outcome)))
-            operations.engine.core.read(slots[i], own if operations.is_exact else token, full=full)
-
-        outcomes = await operations.runner.many(len(slots), begin, is_write=False) if slots else []
+        requests = [ReadEntry(slot, full, shows_mark=operations.is_exact) for slot in slots]
+        outcomes = await operations.runner.many(requests, is_write=False) if slots else []
         self.check_epoch()
         return outcomes
 
@@ -178,13 +175,9 @@ class KeyReader:
 
     async def _list(self, prefix: bytes, start: m.Position, count: int) -> Listed:
         operations = self.operations
-        namespace = operations.namespace.encode()
-
-        def begin(token: Token) -> None:
-            self.check_epoch()
-            operations.engine.core.scan(namespace, prefix, start, count, token)
-
-        outcome = await operations.runner.one(begin, is_write=False)
+        request = ListKeys(operations.namespace.encode(), prefix, start, count, self._sessions.configuration.shards)
+        outcome = await operations.runner.one(request, is_write=False)
+        self.check_epoch()
         if not isinstance(outcome, Listed):
             raise error_of(outcome)
         return outcome

@@ -21,8 +21,9 @@ from quorumcache.core.types.base import NAME_BYTES_MAX, field_name, field_of, fi
 from quorumcache.core.types.ranges import COUNT
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.namespace.paging import CLIENT_PAGE_PREFIX, is_root
-from quorumcache.driver.pipeline import Operation, ReadSlot, WriteSlot, run_pipeline
+from quorumcache.driver.pipeline import Operation, run_pipeline
 from quorumcache.driver.runtime.outcomes import error_of
+from quorumcache.driver.runtime.requests import ReadSlot
 from quorumcache.driver.values.envelope import MAGIC, parse
 from quorumcache.errors import Misuse, QuorumCacheError
 from quorumcache.redis_store.errors import WRONG_TYPE, Fault, fault_of
@@ -366,15 +367,15 @@ class Database:
         limits_s = (namespace.ttl_s_max if namespace else 0, writer.limits.ttl_s_max if writer else 0)
         return min((space.cluster_us() + limit_s * 1_000_000 for limit_s in limits_s if limit_s), default=0)
 
-    def put_string(self, key: bytes, value: bytes, expires_at_us: int) -> WriteSlot:
+    def put_string(self, key: bytes, value: bytes, expires_at_us: int) -> Operation:
         """Return the write of a string. Raises Fault if the key or the value is invalid."""
         try:
             data = self.strings.encode(value)
         except QuorumCacheError as error:
             raise fault_of(error) from None
-        return WriteSlot(self.strings, self.string_slot(key), PUT, data, expires_at_us)
+        return self.strings.write_request(self.string_slot(key), PUT, data, expires_at_us)
 
-    def put_name(self, kind: str, key: bytes, name: bytes, value: bytes) -> WriteSlot:
+    def put_name(self, kind: str, key: bytes, name: bytes, value: bytes) -> Operation:
         """Return the write of a field or member. Raises Fault if the key, the name or the value is invalid."""
         space = self.collections[kind]
         try:
@@ -382,7 +383,7 @@ class Database:
             begins = space.expires_at(None)
         except QuorumCacheError as error:
             raise fault_of(error) from None
-        return WriteSlot(space, self.name_slot(kind, key, name), PUT, data, 0, begins)
+        return space.write_request(self.name_slot(kind, key, name), PUT, data, 0, begins)
 
     # --- the type of a key ---
 
@@ -450,7 +451,7 @@ class Database:
         probes = iter(probed)
         try:
             rest = [
-                WriteSlot(space, self.base_slot(kind, key), DELETE)
+                space.write_request(self.base_slot(kind, key), DELETE)
                 for key in keys
                 for kind, space in self.collections.items()
                 if self.is_there(next(probes))

@@ -42,7 +42,7 @@ def _refused_write_sent(patches: Patches) -> None:
     def make(refuse: Any) -> Any:
         def send_and_refuse(self: InLine) -> None:
             self._engine.window.enter(1)
-            self._engine.start(lambda token: self._begin(token, 0))
+            self._engine.start(self._requests[0])
             refuse(self)
 
         return send_and_refuse

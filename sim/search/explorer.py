@@ -26,11 +26,13 @@ from quorumcache.core.client.coordinator import Coordinator
 from quorumcache.core.client.outcome import Found, Missed, Outcome, Written
 from quorumcache.core.config import Configuration, NamespaceInfo, NodeInfo, WriterInfo
 from quorumcache.core.merkle import root_of
+from quorumcache.core.messages.exact import TOGETHER_PROTOCOL
 from quorumcache.core.model import ABSENT_DIGEST, PUT, Entry, digest_of, header_stamp, slot_of, stamp_parts
 from quorumcache.core.node.node import Node
 from quorumcache.core.proofs.certificate import Verifier, grant_string
 from quorumcache.core.quorum import full_bitmap
 from sim.search.copying import clone, fingerprint
+from sim.world.protocols import set_speakers
 
 SEARCH_START_US: Final = 1_000_000_000
 SKEW_US: Final = 10_000
@@ -280,7 +282,7 @@ class Explorer:
                 first_id=i * 1000,
                 guess_us=0,
             )
-            core.upgraded = set(self._group.members)
+            set_speakers(core, TOGETHER_PROTOCOL, set(self._group.members))
             clients.append(Client(core, writes, 1 if writes else self.bounds.reads))
         clients[0].left += self.bounds.again
         parts = (*nodes, *clients)

@@ -15,6 +15,8 @@ from quorumcache.core.client.copies import Copies
 from quorumcache.core.client.epoch_change import move_to_epoch
 from quorumcache.core.client.outcome import UNKNOWN, Decided, Failed, Found, Missed, Outcome, Unchanged, Written
 from quorumcache.core.config import Configuration
+from quorumcache.core.messages import CONFIRM_PROTOCOL, SIGNED_READ_PROTOCOL, SILENCE_PROTOCOL
+from quorumcache.core.messages.exact import TOGETHER_PROTOCOL
 from quorumcache.core.model import DELETE, PUT, header_expires_at, header_stamp, header_writer
 from quorumcache.core.proofs.certificate import Verifier
 from sim.world import record
@@ -25,6 +27,7 @@ from sim.world.exact_client import EXACT, ExactClient
 from sim.world.field_client import KeyedClient
 from sim.world.network import Network
 from sim.world.nodes import Observer, VerifyFunction
+from sim.world.protocols import set_speakers
 from sim.world.record import Op, Record
 
 _TAKE_BACK_US: Final = 30_000
@@ -127,11 +130,12 @@ class ClientProcess:
         if is_old:
             nodes = nodes[1:] if self.number % 4 else ()
         latest = {info.index for info in nodes}
-        core.upgraded, core.confirming, core.proving = set(latest), set(latest), set(latest)
-        core.tickets.nodes = set(latest)
+        for protocol in (TOGETHER_PROTOCOL, CONFIRM_PROTOCOL, SIGNED_READ_PROTOCOL):
+            set_speakers(core, protocol, latest)
         core.transactions.answers_early = not is_old
         if self._has_sessions and not is_old:
-            core.telling_silence, core.maybe_silent = set(latest), set(latest)
+            set_speakers(core, SILENCE_PROTOCOL, latest)
+            core.maybe_silent = set(latest)
 
     def use_sessions(self) -> None:
         """From now on, ask nodes whether they are silent, and take back requests for nodes that cannot be reached."""

@@ -30,7 +30,7 @@ def bug(*_arguments: object) -> None:
 @pytest.mark.parametrize("step", ["flush_reads", "wake"])
 async def test_each_caller_gets_an_error_and_the_next_call_works(client: Client, step: str) -> None:
     async with client.watch(interval=0.01) as watch:
-        core, watching = client._engine.core, asyncio.create_task(watch.next(60))
+        core, watching = client._engine._core, asyncio.create_task(watch.next(60))
         await until(lambda: watch._listening)
         core.receive = lambda *_: None
         setattr(core, step, bug)
@@ -47,15 +47,15 @@ async def test_each_caller_gets_an_error_and_the_next_call_works(client: Client,
 
 
 async def test_a_call_ends_if_a_bug_has_lost_its_outcome(client: Client) -> None:
-    client._engine.core.finish = bug
+    client._engine._core.finish = bug
     with pytest.raises(QuorumCacheError, match="ZeroDivisionError"):
         await asyncio.wait_for(client.set("k", b"v"), 20)
     await client.set("k", b"v")
 
 
 async def test_a_bug_that_only_one_node_provokes_fails_no_call(client: Client) -> None:
-    engine, receive = client._engine, client._engine.core.receive
-    engine.core.receive = lambda node, *rest: (receive if node else bug)(node, *rest)
+    engine, receive = client._engine, client._engine._core.receive
+    engine._core.receive = lambda node, *rest: (receive if node else bug)(node, *rest)
     await client.set("k", b"v")
     assert await client.get("k") == b"v"
     assert client._engine is engine

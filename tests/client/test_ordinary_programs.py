@@ -14,6 +14,7 @@ import pytest
 import sim
 from quorumcache import DeadlineExceeded, Misuse, Unavailable
 from quorumcache.driver.exact import turn, update
+from quorumcache.driver.runtime import door
 from quorumcache.testing import LocalCluster
 
 
@@ -56,7 +57,9 @@ async def seconds_for(call: Any) -> float:
 
 
 @pytest.mark.parametrize(("clients_count", "tasks_count"), [(8, 1), (2, 4)])
-def test_slow_transactions_waste_at_most_one_turn_however_long_the_line_is(clients_count: int, tasks_count: int) -> None:
+def test_slow_transactions_waste_at_most_one_turn_however_long_the_line_is(
+    clients_count: int, tasks_count: int
+) -> None:
     async def program(cluster: Any) -> None:
         clients = await clients_of(cluster, clients_count) * tasks_count
         assert await seconds_for(asyncio.gather(*(each.transact(adding(12, "k")) for each in clients))) < 9 * 12.5
@@ -67,7 +70,7 @@ def test_slow_transactions_waste_at_most_one_turn_however_long_the_line_is(clien
 
 def test_work_that_outlasts_its_turn_is_still_stored(monkeypatch: pytest.MonkeyPatch) -> None:
     """Nodes of 0.3.0 renew no turn."""
-    monkeypatch.setattr(turn, "renew", lambda *_: None)
+    monkeypatch.setattr(door, "renew", lambda *_: None)
 
     async def program(cluster: Any) -> None:
         clients = await clients_of(cluster, 3)

@@ -6,7 +6,8 @@ import random
 from quorumcache.core.client.fields.range_read import RangeToken
 from quorumcache.core.client.outcome import NO_PERMISSION, UNAVAILABLE, Failed, Found, Missed, Written
 from quorumcache.core.client.transaction.runner import Callback
-from quorumcache.driver.pipeline import ReadSlot, begin_reads, run_pipeline
+from quorumcache.driver.pipeline import begin_reads, run_pipeline
+from quorumcache.driver.runtime.requests import ReadSlot
 from quorumcache.testing import LocalCluster
 from tests.support.cluster import Cluster
 

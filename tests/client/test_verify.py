@@ -11,7 +11,7 @@ from quorumcache.client.watch import Change
 from quorumcache.core import messages as m
 from quorumcache.core.client.verifying import answers
 from quorumcache.core.config import NamespaceInfo
-from quorumcache.driver.runtime import engine as engines
+from quorumcache.core.messages import SIGNED_READ_PROTOCOL
 from quorumcache.testing import LocalCluster
 from quorumcache.wire.keys import SigningKey
 from sim.adversary.takeover import Takeover
@@ -80,7 +80,7 @@ async def test_reads_succeed_and_accuse_nobody_with(hindrance: str, monkeypatch:
         await client.set_many(values)
         await client.set_("set").add(*values)
         if hindrance == "old nodes":
-            monkeypatch.setattr(engines, "SIGNED_READ_PROTOCOL", 1000)
+            monkeypatch.setattr(m, "SIGNED_READ_PROTOCOL", 1000)
         elif hindrance == "full replies":
             monkeypatch.setattr(m, "INTENTS_MAX", 3)
         else:
@@ -109,9 +109,9 @@ async def test_a_verifying_watch_reports_writes_and_deletions_with_their_writer(
 async def test_each_further_engine_of_a_client_verifies_too() -> None:
     async with LocalCluster(tls=False) as cluster:
         engine = (await cluster.client(verify=True))._engine
-        after_fork, blocking = engine.renewed().core, engine.beside().core
+        after_fork, blocking = engine.renewed()._core, engine.beside()._core
         assert all(core.verifies for core in (after_fork, blocking, blocking.successor(engine.configuration, [], 0)))
-        assert blocking.proving == {0, 1, 2, 3}
+        assert blocking.speakers(range(4), SIGNED_READ_PROTOCOL) == (0, 1, 2, 3)
 
 
 async def test_in_mode_primary_no_client_takes_a_value_that_a_node_has_signed_itself() -> None:

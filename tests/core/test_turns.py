@@ -10,11 +10,22 @@ from bench.contention import SLOT, START_US, Contention, exact_cluster
 from quorumcache.core import messages as m
 from quorumcache.core import turns as turns_module
 from quorumcache.core.client.exact.write import ExactWrite
-from quorumcache.core.messages.turns import CALLED, FOR_CHANGE, FOR_VACANCY, FOR_WORK, LEAVE, LOOK, NO_PLACE, WAITING
+from quorumcache.core.messages.turns import (
+    CALLED,
+    FOR_CHANGE,
+    FOR_VACANCY,
+    FOR_WORK,
+    LEAVE,
+    LOOK,
+    NO_PLACE,
+    TURNS_PROTOCOL,
+    WAITING,
+)
 from quorumcache.core.model import TIME_US_MAX, slot_of, stamp_of
 from quorumcache.core.node.held_requests import HeldRequests
 from quorumcache.core.node.node import Node
 from quorumcache.core.turns import Turns
+from sim.world.protocols import set_speakers
 
 OP_TIME_US = 5_000_000
 TURN_US = 300_000
@@ -277,7 +288,7 @@ def test_clients_of_an_earlier_protocol_get_their_turns_too(monkeypatch: pytest.
     run, ballot_at = Contention(*exact_cluster(), [10 * NEAR_US] * 6), ExactWrite._ballot_at
 
     def with_old_ticket(write: ExactWrite, time_us: int) -> bytes:
-        if write._context.tickets.nodes:
+        if write._context.speaks(0, TURNS_PROTOCOL):
             return ballot_at(write, time_us)
         began_ms = (START_US + write.end_us - OP_TIME_US) // 1000 % (1 << 24)
         nonce = began_ms << 40 | 15_000 // 16 << 24 | write._context.nonce << 16
@@ -285,7 +296,7 @@ def test_clients_of_an_earlier_protocol_get_their_turns_too(monkeypatch: pytest.
 
     monkeypatch.setattr(ExactWrite, "_ballot_at", with_old_ticket)
     for client in run._clients[:3]:
-        client.tickets.nodes.clear()
+        set_speakers(client, TURNS_PROTOCOL, ())
     run.run(10)
     assert not run.failed
     assert min(len(each) for each in run.took_us) >= 10

@@ -110,7 +110,7 @@ async def test_cancellation_leaves_no_task_and_no_stuck_key() -> None:
             await asyncio.gather(*work, return_exceptions=True)
         await client.set("k", b"after")
         assert await client.get("k") == b"after"
-        assert client._engine.core.is_idle
+        assert client._engine._core.is_idle
         await until(lambda: _kinds_of_tasks() <= tasks)
 
 
@@ -133,7 +133,7 @@ async def test_a_callers_timeout_and_a_silent_quorum_leave_nothing_behind() -> N
             await cluster.make_byzantine(node, "honest")
         await client.set("k", b"3")
         assert await client.get("k") == b"3"
-        assert client._engine.core.is_idle
+        assert client._engine._core.is_idle
         await until(lambda: _kinds_of_tasks() <= tasks)
 
 

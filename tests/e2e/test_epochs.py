@@ -108,7 +108,7 @@ async def test_the_other_nodes_stay_reachable_for_a_client_when_one_leaves(tmp_p
     ):
         await _go_over(cluster, client, amend.remove_node(cluster.configuration, "n1"))
         await asyncio.gather(*client._engine._leaving)
-        assert all(client._engine.core.is_reachable(node) for node in range(4))
+        assert all(client._engine._core.is_reachable(node) for node in range(4))
 
 
 async def test_a_listing_continues_while_the_groups_change(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

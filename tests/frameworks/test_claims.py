@@ -33,8 +33,8 @@ class SlowWrite:
 
     def __init__(self, client: Client) -> None:
         self._engine = client._engine
-        self._receive = self._engine.core.receive
-        self._engine.core.receive = self._hold_grants
+        self._receive = self._engine._core.receive
+        self._engine._core.receive = self._hold_grants
         self.grants: list[tuple[int, Any]] = []
         self.entries = Entries(SimpleNamespace(_twin=client), None)
         self.call = asyncio.create_task(self.entries.change(b"n", lambda value: b"1", 600))
@@ -46,7 +46,7 @@ class SlowWrite:
             self._receive(node, reply, now_us)
 
     def resume(self) -> None:
-        self._engine.core.receive = self._receive
+        self._engine._core.receive = self._receive
         for node, reply in self.grants:
             self._engine._on_replies(node, [reply])
 
@@ -92,7 +92,7 @@ async def test_a_loader_that_ran_after_an_uncertain_miss_does_not_reset_a_counte
     await asyncio.sleep(2 * client.configuration.max_skew_us / 1e6)  # A more recent write would win by its stamp.
     entries, engine = Entries(SimpleNamespace(_twin=client), None), client._engine
     with monkeypatch.context() as patch:
-        patch.setattr(engine.core, "read", lambda slot, token, **_: engine.core.done.append((token, Missed(1))))
+        patch.setattr(engine._core, "read", lambda slot, token, **_: engine._core.done.append((token, Missed(1))))
         assert await entries.aget_or_set(b"n", lambda: b"loaded", 600) == b"loaded"
         await until(lambda: not engine.loads)
     assert await client.get("n") == b"0"

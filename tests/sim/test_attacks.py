@@ -12,6 +12,7 @@ from quorumcache.core import messages as m
 from quorumcache.core.client.coordinator import Coordinator
 from quorumcache.core.client.fields import last_reads
 from quorumcache.core.client.verifying.coordinator import VerifyingCoordinator
+from quorumcache.core.messages import SIGNED_READ_PROTOCOL
 from sim import scenarios
 from sim.adversary.shared_knowledge import FORGED_PARTS
 from sim.engine.loads.base import _Question
@@ -19,6 +20,7 @@ from sim.engine.plan import plan_of
 from sim.runner import Engine
 from sim.settings import SimConfig
 from sim.world import clients
+from sim.world.protocols import set_speakers
 from sim.world.record import MESSAGE_COLUMNS, MESSAGE_KINDS
 from tests.soak import rules
 
@@ -38,7 +40,7 @@ class Verifying(VerifyingCoordinator):
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **options)
-        self.proving = {node.index for node in self.configuration.nodes}
+        set_speakers(self, SIGNED_READ_PROTOCOL, {node.index for node in self.configuration.nodes})
 
     def receive(self, node: int, reply: m.Reply, now_us: int) -> None:
         is_of_load = isinstance(self._routes.get(reply.id), _Question)  # A load sends these past the client.

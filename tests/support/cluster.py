@@ -15,6 +15,7 @@ from quorumcache.core import messages as m
 from quorumcache.core.client.coordinator import Coordinator
 from quorumcache.core.client.outcome import Outcome
 from quorumcache.core.config import Configuration, NamespaceInfo, NodeInfo, WriterInfo
+from quorumcache.core.messages.exact import TOGETHER_PROTOCOL
 from quorumcache.core.model import DELETE, PUT, slot_of
 from quorumcache.core.node.held_watches import HeldWatches
 from quorumcache.core.node.node import Node
@@ -76,7 +77,7 @@ def slot(key: str) -> bytes:
 
 def speak_latest_protocol(core: Coordinator) -> None:
     """Let `core` write exact keys as a real client does, once its sessions have shown that no node is old."""
-    core.upgraded = {info.index for info in core.configuration.nodes}
+    core.protocols = {info.index: {TOGETHER_PROTOCOL} for info in core.configuration.nodes}
     core.transactions.answers_early = True
 
 

@@ -6,7 +6,7 @@ It is fast enough for thousands of cases, and fails as the test wants.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from types import SimpleNamespace
 from typing import Any, cast
 
@@ -17,6 +17,7 @@ from quorumcache.driver.namespace.lease import header_of
 from quorumcache.driver.namespace.operations import Fill
 from quorumcache.driver.runtime.loader_limit import OUTAGE_LOADERS_MAX, LoaderLimit
 from quorumcache.driver.runtime.outcomes import error_of
+from quorumcache.driver.runtime.requests import ReadEntry
 from quorumcache.driver.values.arguments import Key, key_bytes
 from quorumcache.driver.values.envelope import DELETED, STALE_VALUE
 from quorumcache.driver.values.serializers import BytesSerializer
@@ -150,7 +151,7 @@ class FakeOperations:
     def __init__(self, client: FakeClient) -> None:
         self._client = client
         self.connection = SimpleNamespace(loader_limit=LoaderLimit(OUTAGE_LOADERS_MAX))
-        self.engine = SimpleNamespace(is_open=True, core=SimpleNamespace(read=lambda slot, slots: slots.append(slot)))
+        self.engine = SimpleNamespace(is_open=True)
         self.untraced = self
         self.slot, self.read, self.encode_whole = key_bytes, client.read, client.serializer.dumps
 
@@ -185,11 +186,8 @@ class FakeOperations:
     async def read_values(self, slots: Sequence[bytes]) -> list[Outcome]:
         return [await self.read(slot) for slot in slots]
 
-    async def many(self, count: int, begin: Callable[[list[bytes], int], None], *, is_write: bool) -> list[Outcome]:
-        slots: list[bytes] = []
-        for i in range(count):
-            begin(slots, i)
-        return await self.read_values(slots)
+    async def many(self, requests: Sequence[ReadEntry], *, is_write: bool) -> list[Outcome]:
+        return await self.read_values([each.slot for each in requests])
 
     async def write_values(self, writes: Sequence[tuple[bytes, bytes]], kind: int, expires_at_us: int) -> list[Outcome]:
         await self._client._write(dict(writes))

@@ -68,7 +68,7 @@ class Party:
 
     def stop_at(self, is_last: Callable[[m.Request], bool]) -> None:
         """Hold back the first request that `is_last` accepts, and all later ones."""
-        core = self.client._operations.engine.core
+        core = self.client._operations.engine._core
         send, seen = core.send, set[int]()
 
         def hold(nodes: tuple[int, ...], request: m.Request) -> None:
@@ -94,9 +94,9 @@ class Party:
     def resume(self) -> None:
         """Send the requests that were held back, and all later ones."""
         engine = self.client._operations.engine
-        del engine.core.send
+        del engine._core.send
         for nodes, request in self._held:
-            engine.core.send(nodes, request)
+            engine._core.send(nodes, request)
         engine.kick()
 
     async def until_stopped(self, work: asyncio.Future[Any]) -> bool:

@@ -10,8 +10,10 @@ from quorumcache.client.collections.strictness import always_strict
 from quorumcache.core.types import FIELD_TYPES
 from quorumcache.core.types.base import FieldEntry
 from quorumcache.driver.namespace.operations import Operations
-from quorumcache.driver.runtime.engine import Token
 from quorumcache.driver.runtime.outcomes import check_written
+from quorumcache.driver.runtime.requests import (
+    AddToCounter,
+)
 from quorumcache.driver.values.arguments import Key, distinct_keys, integer_of
 
 #: The largest amount of one increment. The sum of all increments in flight then cannot overflow a field's totals.
@@ -34,12 +36,7 @@ class CounterHandle(Handle):
         expires_at_us = self._operations.expiry(self._ttl)
         if not amount:
             return
-        connection = self._operations.connection
-
-        def begin(token: Token) -> None:
-            connection.adders.of(connection.engine, self._base).add(amount, expires_at_us, token)
-
-        check_written(await self._operations.runner.one(begin, is_write=True))
+        check_written(await self._operations.runner.one(AddToCounter(self._base, amount, expires_at_us), is_write=True))
 
     increment = add
 

@@ -12,13 +12,11 @@ from msgspec.structs import replace
 from quorumcache.client.collections.strictness import always_strict
 from quorumcache.core.client.expiry import Expiry
 from quorumcache.core.client.fields.generations import only_if_present
-from quorumcache.core.client.outcome import NO_PERMISSION, Failed, Found, Missed, Outcome, Written
+from quorumcache.core.client.outcome import Failed, Found, Missed, Outcome, Reason, Written
 from quorumcache.core.model import DELETE, KIND_AT, PUT, header_expires_at
 from quorumcache.core.types.base import (
-    KEY_IS_FULL,
     NAME_BYTES_MAX,
     NO_EXPIRING_FIELDS,
-    ROOM_COMES,
     FieldEntry,
     field_name,
     field_of,
@@ -29,7 +27,7 @@ from quorumcache.core.types.base import (
 from quorumcache.core.types.ranges import COUNT, Range
 from quorumcache.driver.listing import NO_FIELD
 from quorumcache.driver.namespace.operations import Operations
-from quorumcache.driver.runtime.engine import Token, now_us
+from quorumcache.driver.runtime.engine import now_us
 from quorumcache.driver.runtime.line import unrefused
 from quorumcache.driver.runtime.outcomes import check_all_written, check_written
 from quorumcache.driver.values.arguments import Duration, Key, integer_of, seconds_of
@@ -216,40 +214,41 @@ class Handle:
         wait_s = _ROOM_WAIT_FACTOR * (configuration.op_time_us + 3 * configuration.max_skew_us) / 1e6
         timeout = operations.settings.timeout
         end_us = now_us() + 1e6 * (wait_s if timeout is None else min(wait_s, seconds_of(timeout, "timeout")))
-        if refused := [i for i in _denied(outcomes, KEY_IS_FULL) if changes[i][1] == DELETE]:
+        if refused := [i for i in _denied(outcomes, Reason.KEY_IS_FULL, Reason.ROOM_COMES) if changes[i][1] == DELETE]:
             # A full key has no room for the tombstone of an absent name, and needs none.
             with unrefused():
                 fields = await self._read_fields([field_name(field_of(changes[i][0])) for i in refused])
             for i, field in zip(refused, fields, strict=True):
                 outcomes[i] = Missed(0) if field is None else outcomes[i]
-        while (refused := _denied(outcomes, ROOM_COMES)) and now_us() + 1e6 * _ROOM_PAUSE_S < end_us:
+        while (refused := _denied(outcomes, Reason.ROOM_COMES)) and now_us() + 1e6 * _ROOM_PAUSE_S < end_us:
             await asyncio.sleep(_ROOM_PAUSE_S)
             again = await self._write([changes[i] for i in refused], expires_at_us, self._expiry_for(changes))
             for i, outcome in zip(refused, again, strict=True):
                 outcomes[i] = outcome
         for i, outcome in enumerate(outcomes):
-            if type(outcome) is Failed and NO_EXPIRING_FIELDS in outcome.detail:
+            if type(outcome) is Failed and outcome.reason is Reason.NO_EXPIRING_FIELDS:
                 outcomes[i] = replace(outcome, detail=outcome.detail.replace(NO_EXPIRING_FIELDS, _TOO_OLD))
         return [Written(b"") if type(outcome) is Missed else outcome for outcome in outcomes]
 
     async def _write(
         self, changes: Sequence[FieldChange], expires_at_us: Expiry, base_expires_at_us: Expiry
     ) -> list[Outcome]:
-        def begin(token: Token, i: int) -> None:
-            slot, kind, value, details = changes[i]
-            self._operations.queue_write(slot, kind, value, expires_at_us, token, details, base_expires_at_us)
-            if not i:
-                self._operations.engine.weigh_field(token, self._base)
-
-        return await self._operations.runner.many(len(changes), begin, is_write=True)
+        operations = self._operations
+        requests = [
+            operations.write_request(
+                slot, kind, value, expires_at_us, base_expires_at_us, details, b"" if i else self._base
+            )
+            for i, (slot, kind, value, details) in enumerate(changes)
+        ]
+        return await operations.runner.many(requests, is_write=True)
 
     def _name(self, name: Name) -> bytes:
         return name_bytes(name, self.type)
 
 
-def _denied(outcomes: list[Outcome], reason: str) -> list[int]:
+def _denied(outcomes: list[Outcome], *reasons: Reason) -> list[int]:
     """Return the places of the writes that nodes have denied for `reason`. None of them has taken effect."""
-    return [i for i, x in enumerate(outcomes) if type(x) is Failed and x.kind == NO_PERMISSION and reason in x.detail]
+    return [i for i, x in enumerate(outcomes) if type(x) is Failed and x.reason in reasons]
 
 
 def live_field(outcome: Outcome | None) -> FieldEntry | None:

@@ -314,11 +314,11 @@ class SharedHandle(Handle):
         """Read the exact slot. Find out meanwhile whether the key is new, which saves its first write a round trip."""
         operations = self._operations
         engine = await operations.open()
-        if engine.core.generations.knows(self._base):
+        if engine.knowledge.knows_generation(self._base):
             return await operations.read(slot)
         root, base = await operations.read_many([slot, self._probe_slot()])
         if isinstance(root, Missed) and isinstance(base, Missed) and base.vouchers >= operations.configuration.q:
-            engine.core.generations.note_miss(self._base, now_us())
+            engine.knowledge.note_miss(self._base)
         return root
 
     # --- the exact namespace ---

@@ -17,10 +17,10 @@ from quorumcache.client.collections.crowding import SMALL_BYTES_MAX, chance_to_l
 from quorumcache.client.collections.handle import Handle, Snapshot, generation_text
 from quorumcache.client.collections.strictness import always_strict
 from quorumcache.core.client.fields.generations import OnlyIn
-from quorumcache.core.client.outcome import Missed
+from quorumcache.core.client.outcome import Missed, Reason
 from quorumcache.core.model import PUT, header_slot, header_time, header_writer
 from quorumcache.core.types import FIELD_TYPES
-from quorumcache.core.types.base import KEY_IS_FULL, FieldEntry, field_slot, highest
+from quorumcache.core.types.base import FieldEntry, field_slot, highest
 from quorumcache.core.types.siblings import SIBLING_FIELD_BYTES, Siblings, encode_seen, visible, with_predecessors
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.runtime.outcomes import check_written
@@ -240,7 +240,7 @@ class SiblingsHandle(Handle):
         check_written(outcome)
         if len(data) >= SMALL_BYTES_MAX:
             # Continue as another client object. Otherwise no merge of later values could leave this one out.
-            self._operations.engine.core.renew_nonce()
+            self._operations.engine.knowledge.renew_nonce()
         return True
 
     async def _merged_with(self, data: bytes) -> tuple[bytes, Context] | None:
@@ -296,7 +296,7 @@ class SiblingsHandle(Handle):
 
 
 def _says_full(denied: PermissionDenied) -> bool:
-    return KEY_IS_FULL in str(denied) or _SIBLINGS.full_detail in str(denied)
+    return denied._reason in (Reason.KEY_IS_FULL, Reason.ROOM_COMES)
 
 
 async def _merged(merge: Merge, values: Values) -> Any:

@@ -73,7 +73,7 @@ class Dispatcher:
             callers.append(None)
             # An operation or a loader in the loop has to know of this call: a write may have to wait behind an earlier
             # write whose caller has left, or overtake the loader.
-            if len(callers) == 1 and main.window.is_idle and not main.loads and not main.core.transactions.releasing:
+            if len(callers) == 1 and main.window.is_idle and not main.loads and not main.knowledge.is_releasing:
                 driver = keeper.driver
                 if driver is None:
                     keeper.note_lone_call(main)
@@ -104,9 +104,8 @@ class Dispatcher:
         except Interrupted as interrupted:
             raise interrupted.fault from interrupted.fault.__cause__
         finally:
-            core = driver.engine.core
-            if (core.lies or core.outvoted) and not driver.engine.has_begun:
-                driver.main.take_findings(core)
+            if not driver.engine.has_begun:
+                driver.main.take_findings(driver.engine)
             if driver.main.closed and not driver.engine.has_begun:
                 driver.close()  # The keeper has left, or will find the driver in use.
         raise AssertionError("a call on the blocking driver awaited something else than an operation")
@@ -159,7 +158,7 @@ class Keeper:
                 driver.close()
             await driver.engine.stop()
             if driver.engine.has_begun:
-                main.take_findings(driver.engine.core)
+                main.take_findings(driver.engine)
             now_s = time.monotonic()
             self._pause_s = REOPEN_S_MIN if now_s - began_s >= STEADY_S and self.calls_count else self._pause_s
             self._open_at_s = now_s + self._pause_s * (0.5 + random.random() / 2)

@@ -19,10 +19,11 @@ from typing import Any, Final
 
 from quorumcache.client.sync.loop_thread import closed_meanwhile
 from quorumcache.client.sync.wrappers import Run
+from quorumcache.core import messages as m
 from quorumcache.core.client.outcome import Outcome
-from quorumcache.core.messages import Request
-from quorumcache.driver.runtime.bulk import Begin, Many, Part
+from quorumcache.driver.runtime.bulk import Many, Part
 from quorumcache.driver.runtime.engine import LOOK_ROUNDS, Engine, now_us
+from quorumcache.driver.runtime.requests import Request
 from quorumcache.errors import Misuse
 from quorumcache.net.blocking_session import SESSION_FAULTS, BlockingSession
 from quorumcache.net.reachability import quorum_margin
@@ -79,7 +80,7 @@ class BlockingDriver:
         self._by_descriptor: dict[int, BlockingSession] = {}
         self._poll = select.poll()  # gevent may replace it after this module was imported.
         #: The requests of the current operation without an answer, by node and id.
-        self._unanswered: dict[tuple[int, int], Request] = {}
+        self._unanswered: dict[tuple[int, int], m.Request] = {}
         self._has_quorum = True
         self._heard_us = 0
 
@@ -95,7 +96,7 @@ class BlockingDriver:
 
     async def open(self) -> None:
         """Open the sessions. Raises a group of `SESSION_FAULTS`."""
-        main, core = self.main, self.engine.core
+        main, core = self.main, self.engine._core
 
         async def open_one(session: BlockingSession) -> None:
             await session.open(main.key, compress=main.compress)
@@ -128,7 +129,7 @@ class BlockingDriver:
             self.is_orderly = True
         return not self.is_retired
 
-    def run(self, begin: Begin, indexes: Sequence[int], outcomes: list[Any], in_loop: Run) -> None:
+    def run(self, requests: Sequence[Request], indexes: Sequence[int], outcomes: list[Any], in_loop: Run) -> None:
         """Do the same as `run_many`, in this thread. Raises LimitReached at `limit_us`."""
         wait = _Wait()
         many = Many(self.engine, wait, len(indexes), outcomes)
@@ -136,7 +137,7 @@ class BlockingDriver:
         def start() -> None:
             self.engine.window.enter(len(indexes))
             for i in indexes:
-                begin(Part(many, i), i)
+                self.engine.submit(requests[i], Part(many, i))
 
         if self.engine.has_begun:
             self._hand_over(wait, start, in_loop)
@@ -144,7 +145,7 @@ class BlockingDriver:
         self.is_orderly = False
         start()
         self._drive(wait)
-        if wait.is_done and self.engine.core.is_idle:
+        if wait.is_done and self.engine._core.is_idle:
             self.is_orderly = True
             return
         self.is_retired = True
@@ -160,7 +161,7 @@ class BlockingDriver:
 
     def _drive(self, wait: _Wait) -> None:
         """Return when the operations have ended, or have to be handed over."""
-        engine, core = self.engine, self.engine.core
+        engine, core = self.engine, self.engine._core
         self._unanswered.clear()
         at_us = engine.flush_at_once()
         end_us = min(at_us + HAND_OVER_US, self.limit_us)
@@ -186,7 +187,7 @@ class BlockingDriver:
                 core.wake(at_us)
 
     def _send(self) -> None:
-        core, unanswered = self.engine.core, self._unanswered
+        core, unanswered = self.engine._core, self._unanswered
         outbox, core.outbox = core.outbox, []
         for nodes, request in outbox:
             encoded = codec.encode(request)
@@ -223,7 +224,7 @@ class BlockingDriver:
         for reply in replies:
             # An answer to an earlier call has waited in the socket, so its clock is old.
             if self._unanswered.pop((node, reply.id), None) is not None:
-                self.engine.core.receive(node, reply, at_us)
+                self.engine._core.receive(node, reply, at_us)
 
     def _lose(self, session: BlockingSession, fault: Exception | None = None) -> None:
         """Go on without a session until the call ends."""
@@ -234,7 +235,7 @@ class BlockingDriver:
         self._poll.unregister(session.socket)
         session.close(is_orderly=False)
         configuration = self.engine.configuration
-        self.engine.core.reachable(session.node.index, False)
+        self.engine._core.reachable(session.node.index, False)
         away = {node.index for node in configuration.nodes} - self._sessions.keys()
         self._has_quorum = quorum_margin(configuration, away) >= 0
 
@@ -256,7 +257,7 @@ class BlockingDriver:
             raise closed_meanwhile()
         if not engine.has_begun:
             self.close()
-            core = engine.core
+            core = engine._core
             core.outbox += [((node,), sent) for (node, id_), sent in self._unanswered.items() if core.is_wanted(id_)]
             Context().run(engine.begin)
             # The main engine's sessions may have the same trouble. It notices that only if it waits for an answer.

@@ -14,9 +14,11 @@ from quorumcache.client.sync.driver import BlockingDriver, LimitReached
 from quorumcache.client.sync.wrappers import Run
 from quorumcache.core.client.outcome import Outcome
 from quorumcache.driver.namespace.runners import DirectRunner
-from quorumcache.driver.runtime.bulk import Begin
 from quorumcache.driver.runtime.connection import Connection
-from quorumcache.driver.runtime.engine import Engine, Token, now_us
+from quorumcache.driver.runtime.engine import Engine, now_us
+from quorumcache.driver.runtime.requests import (
+    Request,
+)
 
 T = TypeVar("T")
 
@@ -58,14 +60,14 @@ class BlockingRunner(DirectRunner):
     async def open(self) -> Engine:
         return self._driver.engine
 
-    async def one(self, begin: Callable[[Token], None], *, is_write: bool) -> Outcome:
+    async def one(self, request: Request, *, is_write: bool) -> Outcome:
         outcomes: list[Any] = [None]
-        self._block(self._driver.run, lambda token, _: begin(token), (0,), outcomes, self._in_loop)
+        self._block(self._driver.run, (request,), (0,), outcomes, self._in_loop)
         outcome: Outcome = outcomes[0]
         return outcome
 
-    async def some(self, begin: Begin, indexes: Sequence[int], outcomes: list[Any]) -> list[Outcome]:
-        self._block(self._driver.run, begin, indexes, outcomes, self._in_loop)
+    async def some(self, requests: Sequence[Request], indexes: Sequence[int], outcomes: list[Any]) -> list[Outcome]:
+        self._block(self._driver.run, requests, indexes, outcomes, self._in_loop)
         return outcomes
 
     def limit(self, seconds: float | None) -> AbstractAsyncContextManager[object]:

@@ -112,7 +112,7 @@ class Confirmation(Operation):
         digest = context.configuration.digest
         for node in nodes:
             request: m.Confirm | m.Read
-            if node in context.confirming:
+            if context.speaks(node, m.CONFIRM_PROTOCOL):
                 cursor = self._copies.cursor_of(context, node)
                 feed, asked = cursor.question(self._wanted, now_us)
                 request = m.Confirm(self._id, digest, feed, cursor.after, list(map(_slot, asked)))

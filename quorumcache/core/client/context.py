@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import heapq
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Container, Iterable
 from typing import Final
 
 from quorumcache.core import messages as m
@@ -19,6 +19,7 @@ from quorumcache.core.client.ranking import LIE_WEIGHT, WITHHELD_WEIGHT, Ranking
 from quorumcache.core.client.tickets import Tickets
 from quorumcache.core.client.write_queue import WriteQueue
 from quorumcache.core.config import Configuration, Group
+from quorumcache.core.messages.exact import TOGETHER_PROTOCOL
 from quorumcache.core.model import Entry, Malformed, Sign
 from quorumcache.core.proofs.certificate import Verifier
 from quorumcache.core.proofs.evidence import DoubleGrant, Equivocation, proofs_of
@@ -58,14 +59,8 @@ class Context(WriteQueue):
         #: have no room for an exact value. If it returns True, the driver makes room and the write keeps trying. The
         #: callback must be quick and must not raise.
         self.on_full: Callable[[bytes, int, int], bool] | None = None
-        #: The nodes that spoke `TOGETHER_PROTOCOL` in their last session. The driver updates the set.
-        self.upgraded: set[int] = set()
-        #: The same for `SILENCE_PROTOCOL`.
-        self.telling_silence: set[int] = set()
-        #: The same for `CONFIRM_PROTOCOL`.
-        self.confirming: set[int] = set()
-        #: The same for `SIGNED_READ_PROTOCOL`.
-        self.proving: set[int] = set()
+        #: Node -> the versions of the protocol that it spoke in its last session. The driver updates this.
+        self.protocols: dict[int, Container[int]] = {}
         #: The nodes that may have restarted, and have not said since that they vote in all their shards.
         self.maybe_silent: set[int] = set()
         #: Whether all slots were absent in the last batch of `Creating` changes. The next one then votes early.
@@ -98,9 +93,17 @@ class Context(WriteQueue):
             "denied": 0,
         }
 
+    def speaks(self, node: int, protocol: int) -> bool:
+        """Return whether `node` understands the messages that came with this version of the protocol."""
+        return protocol in self.protocols.get(node, ())
+
+    def speakers(self, nodes: Iterable[int], protocol: int) -> tuple[int, ...]:
+        """Return the `nodes` for which `speaks` is true."""
+        return tuple([node for node in nodes if self.speaks(node, protocol)])
+
     def is_upgraded(self, group: Group) -> bool:
         """Return whether all members of `group` speak `TOGETHER_PROTOCOL`."""
-        return self.upgraded.issuperset(group.members)
+        return len(self.speakers(group.members, TOGETHER_PROTOCOL)) == len(group.members)
 
     def send(self, nodes: tuple[int, ...], request: m.Request) -> None:
         """Send a request to some nodes."""

@@ -468,7 +468,8 @@ class Coordinator(Context):
         if not slots or self.epoch_watcher.lacks_history:  # Without the history, no old base can be verified.
             return started
         for slot in slots:
-            if len(self.proving.intersection(self.configuration.group_of(slot).members)) >= self.configuration.q:
+            members = self.configuration.group_of(slot).members
+            if len(self.speakers(members, m.SIGNED_READ_PROTOCOL)) >= self.configuration.q:
                 read = self.settle_key(slot, reads.pop(slot), now_us, now_us)
                 read.replaces_fast_round = True
                 started.append(read)

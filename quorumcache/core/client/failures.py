@@ -7,9 +7,11 @@ from typing import Any, Final
 import msgspec
 
 from quorumcache.core import messages as m
-from quorumcache.core.client.outcome import MISMATCH, NO_PERMISSION, UNAVAILABLE, UNKNOWN, Failed
+from quorumcache.core.client.outcome import MISMATCH, NO_PERMISSION, UNAVAILABLE, UNKNOWN, Failed, Reason
 from quorumcache.core.client.tally import Tally, Unreachable
 from quorumcache.core.config import Configuration
+from quorumcache.core.types import FIELD_TYPES
+from quorumcache.core.types.base import FIELD_ENDED, KEY_IS_FULL, LEASE_ENDED, NO_EXPIRING_FIELDS, ROOM_COMES
 
 CLOSED: Final = Failed(UNAVAILABLE, "the client was closed before anything was sent")
 CLOSED_AFTER_SENDING: Final = Failed(UNKNOWN, "the write was sent but not confirmed: the client was closed")
@@ -47,6 +49,22 @@ _REJECTIONS: Final = {
     m.OVERLOADED: "is overloaded",
     m.NOT_ALLOWED: "does not allow this request",
 }
+#: The wire has one code for all denials, so their reasons travel as fixed texts. The first match counts.
+_DENIALS: Final = {
+    ROOM_COMES: Reason.ROOM_COMES,
+    KEY_IS_FULL: Reason.KEY_IS_FULL,
+    FIELD_TYPES["siblings"].full_detail: Reason.KEY_IS_FULL,
+    NO_EXPIRING_FIELDS: Reason.NO_EXPIRING_FIELDS,
+    LEASE_ENDED: Reason.FIELD_ENDED,
+    FIELD_ENDED: Reason.FIELD_ENDED,
+    "a counter's field ": Reason.FIELD_ENDED,  # The node is too old for a field with a lease.
+}
+
+
+def denial(detail: str) -> Failed:
+    """Return the failure of a write that the nodes have denied with `detail`."""
+    reason = next((reason for text, reason in _DENIALS.items() if text in detail), Reason.OTHER)
+    return Failed(NO_PERMISSION, detail or "no right to write here", reason=reason)
 
 
 def with_advice(failed: Failed) -> Failed:

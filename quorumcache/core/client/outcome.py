@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from enum import Enum, auto
 from typing import Any
 
 import msgspec
@@ -134,6 +135,19 @@ MISMATCH = "mismatch"
 TOO_LARGE = "too large"
 
 
+class Reason(Enum):
+    """The reasons for a failure that code acts on."""
+
+    OTHER = auto()
+    #: The counter's field takes no further writes, but a fresh one would.
+    FIELD_ENDED = auto()
+    KEY_IS_FULL = auto()
+    #: The key is full, but a checkpoint will make room.
+    ROOM_COMES = auto()
+    #: The nodes are too old for fields with a time to live.
+    NO_EXPIRING_FIELDS = auto()
+
+
 class Failed(msgspec.Struct, frozen=True):
     """An operation that failed. `kind` is one of the constants above, and `detail` is the message for users."""
 
@@ -141,6 +155,7 @@ class Failed(msgspec.Struct, frozen=True):
     detail: str
     #: Whether too few nodes can be reached, so that another try at once would fail too.
     is_out_of_reach: bool = False
+    reason: Reason = Reason.OTHER
 
 
 Outcome = (

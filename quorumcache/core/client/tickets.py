@@ -40,8 +40,6 @@ class Tickets:
     """The open tickets of one client in one epoch."""
 
     def __init__(self, op_time_us: int) -> None:
-        #: The nodes that spoke `TURNS_PROTOCOL` in their last session. The driver updates the set.
-        self.nodes: set[int] = set()
         #: Returns whether the caller of a token has stopped waiting. The driver may set it.
         self.has_left: Callable[[Any], bool] = _never
         #: Tells a token whether its change is queued. If its caller leaves then, the change is never sent.

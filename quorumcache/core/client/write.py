@@ -14,9 +14,9 @@ from quorumcache.core import merkle
 from quorumcache.core import messages as m
 from quorumcache.core.client.context import Context
 from quorumcache.core.client.draft import draft
-from quorumcache.core.client.failures import commit_refusal_text, rejection, summary_of, too_few
+from quorumcache.core.client.failures import commit_refusal_text, denial, rejection, summary_of, too_few
 from quorumcache.core.client.operation import NEVER_US, Operation
-from quorumcache.core.client.outcome import MISMATCH, NO_PERMISSION, UNAVAILABLE, UNKNOWN, Failed
+from quorumcache.core.client.outcome import MISMATCH, UNAVAILABLE, UNKNOWN, Failed
 from quorumcache.core.client.overtaken import Overtaken
 from quorumcache.core.client.pending_write import PendingWrite, StampRange
 from quorumcache.core.client.refusal import (
@@ -229,7 +229,7 @@ class WriteBatch(Operation):
         context, configuration = self._context, self._context.configuration
         i, write, stamp, refusals, granted, judgement = refused
         if len(judgement.denials) > configuration.f:
-            self._fail(i, Failed(NO_PERMISSION, judgement.denials[0] or "no right to write here"), now_us)
+            self._fail(i, denial(judgement.denials[0]), now_us)
             return True
         write.reason = summary_of(refusals, len(self._tally.answers), configuration)
         ahead_us = stamp_time(stamp) - context.clock.time_us(now_us)

@@ -27,6 +27,7 @@ from quorumcache.core.node.store.held import Held, Promise
 from quorumcache.core.node.store.slots import Slots
 from quorumcache.core.node.store.suspects import CLIENT
 from quorumcache.core.types.base import (
+    FIELD_ENDED,
     GENERATION_BYTES,
     KEY_FIELDS_MAX,
     KEY_IS_FULL,
@@ -120,7 +121,7 @@ def refusal_of(node: NodeState, kind: FieldType, wanted: Promise, now_us: int) -
     if key.is_unsure:  # Further fields could keep the next checkpoint from coming.
         return m.Refusal(position, m.BUSY, 0, None, checkpoints.UNSURE)
     if checkpoints.is_void(kind, key, header.raw) or checkpoints.is_doomed(kind, key, header):
-        return m.Refusal(position, m.DENIED, 0, None, "a checkpoint has ended this client's field: try again")
+        return m.Refusal(position, m.DENIED, 0, None, FIELD_ENDED)
     fault = _lack_of_room(kind, key, header, held, now_us)
     return m.Refusal(position, m.DENIED, 0, None, fault) if fault else None
 

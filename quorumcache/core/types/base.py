@@ -41,6 +41,9 @@ KEY_IS_FULL: Final = "no room: "
 ROOM_COMES: Final = "; the nodes will drop its waste within seconds"
 #: The refusal of a field with an expiry time. Nodes before protocol 6 give it for all types.
 NO_EXPIRING_FIELDS: Final = "fields do not expire: their key does"
+#: The denials of a counter's field that has ended. Clients know all these texts, so they must not change.
+LEASE_ENDED: Final = "the lease of the counter's field has ended"
+FIELD_ENDED: Final = "a checkpoint has ended this client's field: try again"
 _NAME_MARK: Final = b"="
 _LAST: Final = b"\xff" * STAMP_BYTES
 

@@ -26,6 +26,7 @@ from quorumcache.core.model import (
 )
 from quorumcache.core.types.base import (
     GENERATION_BYTES,
+    LEASE_ENDED,
     FieldEntry,
     FieldType,
     NewField,
@@ -165,7 +166,7 @@ class Counter(FieldType):
         if len(field) not in (COUNTER_FIELD_BYTES, LEASED_FIELD_BYTES) or field[:32] != header.writer:
             return "a counter's field must have 40 or 48 bytes, and begin with its writer's key"
         if (end_us := lease_end_us(field)) is not None and not header.time_us <= end_us <= TIME_US_MAX:
-            return "the lease of the counter's field has ended"
+            return LEASE_ENDED
         if header.kind == DELETE or header.size:
             return "a counter's field must not be deleted or have a value"
         if len(details) != _TOTALS.size or max(_TOTALS.unpack(details)) > TOTAL_MAX:

@@ -23,7 +23,9 @@ from quorumcache.driver.runtime.bulk import REFUSED
 from quorumcache.driver.runtime.line import unrefused
 from quorumcache.driver.runtime.outcomes import error_of
 from quorumcache.driver.runtime.process import this_process
-from quorumcache.driver.runtime.window import EXACT_BYTES
+from quorumcache.driver.runtime.requests import (
+    ChangeSlot,
+)
 from quorumcache.driver.values.arguments import Duration, Key, seconds_of
 from quorumcache.driver.values.envelope import escape
 from quorumcache.errors import (
@@ -332,10 +334,8 @@ class Lock:
         may_be_stored = hold.was_tried or hold.is_resumed
         if may_be_stored and not is_taken_over and engine.is_ready:
             engine.window.enter(1)
-            release = engine.start(
-                partial(engine.core.exact, self._operations.exact_slot(self._key), _freed(hold.data))
-            )
-            engine.window.weigh(release, EXACT_BYTES)
+            slot = self._operations.exact_slot(self._key)
+            release = engine.start(ChangeSlot(slot, _freed(hold.data), overtakes=False))
             engine.releases.add(release)
             release.add_done_callback(engine.releases.discard)
 

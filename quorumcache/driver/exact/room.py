@@ -3,16 +3,15 @@
 from __future__ import annotations
 
 from quorumcache.core.client.outcome import Room
-from quorumcache.core.client.room import RoomQuestion
 from quorumcache.driver.namespace.operations import Operations
-from quorumcache.driver.runtime.engine import now_us
+from quorumcache.driver.runtime.requests import (
+    AskRoom,
+)
 
 
 async def room_of(space: Operations) -> Room | None:
     """Return the room of the namespace, or None if too few nodes tell it. Raises Misuse if the client is closed."""
     engine = await space.open()
-    future = await engine.place()
-    engine.core.schedule(RoomQuestion(engine.core, space.namespace.encode(), future, now_us()))
-    engine.kick()
-    outcome = await future
+    await engine.take_place()
+    outcome = await engine.start(AskRoom(space.namespace.encode()))
     return outcome if isinstance(outcome, Room) else None

@@ -22,10 +22,12 @@ from quorumcache.core.client.outcome import Committed, Conflict, Found, Versione
 from quorumcache.core.model import DELETE, PUT, slot_parts
 from quorumcache.driver.exact.turn import Turn
 from quorumcache.driver.namespace.operations import Operations
-from quorumcache.driver.runtime.engine import Token
 from quorumcache.driver.runtime.line import unrefused
 from quorumcache.driver.runtime.outcomes import error_of, values_of
-from quorumcache.driver.runtime.window import EXACT_BYTES
+from quorumcache.driver.runtime.requests import (
+    CommitWrites,
+    ReadVersions,
+)
 from quorumcache.driver.values.arguments import Duration, Key, distinct_keys, integer_of, seconds_of
 from quorumcache.driver.values.envelope import is_long_string, parse
 from quorumcache.errors import InvalidValue, Misuse, QuorumCacheError, TransactionConflict
@@ -39,15 +41,7 @@ WAIT_S: Final = 30.0
 
 async def read_versions(operations: Operations, slots: Iterable[bytes]) -> dict[bytes, Versioned]:
     """Return the stored bytes and version of each exact slot. Each slot is read at its own moment."""
-    wanted = list(slots)
-
-    def begin(token: Token) -> None:
-        operations.engine.core.transactions.read(wanted, token)
-        operations.engine.window.weigh(token, EXACT_BYTES * len(wanted))  # A commit will follow.
-        if wanted:
-            operations.engine.statistics.begins("read", wanted[0], token)
-
-    outcome = await operations.runner.one(begin, is_write=False)
+    outcome = await operations.runner.one(ReadVersions(list(slots)), is_write=False)
     if not isinstance(outcome, Versions):
         raise error_of(outcome)
     return outcome.by_slot
@@ -66,17 +60,8 @@ async def commit(
     Raises OutcomeUnknown if the writes may have taken effect. After Unavailable, PermissionDenied or InvalidValue,
     nothing was written. `Transactions.commit` explains the other arguments.
     """
-
-    def begin(token: Token) -> None:
-        engine = operations.engine
-        for slot in writes:
-            engine.loads.overtake(slot)
-        engine.window.weigh(token, sum(EXACT_BYTES + len(change.value) for change in writes.values()))
-        engine.core.transactions.commit(dict(expected), writes, token, lifetimes_us, gives_way)
-        if writes:
-            engine.statistics.begins("commit", next(iter(writes)), token)
-
-    outcome = await operations.runner.one(begin, is_write=bool(writes))
+    request = CommitWrites(dict(expected), writes, lifetimes_us, gives_way)
+    outcome = await operations.runner.one(request, is_write=bool(writes))
     if not isinstance(outcome, Committed | Conflict):
         raise error_of(outcome)
     return outcome

@@ -9,7 +9,6 @@ import time
 from itertools import dropwhile
 from typing import Final, Self
 
-from quorumcache.core.client.exact.waiting import Waiting, has_line, leave, new_ticket, renew
 from quorumcache.core.client.operation import NEVER_US
 from quorumcache.core.client.outcome import Outcome
 from quorumcache.core.client.tickets import Ticket
@@ -18,6 +17,11 @@ from quorumcache.core.turns import WORK_OP_TIMES_MAX
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.runtime.backoff import backoff_s
 from quorumcache.driver.runtime.engine import now_us
+from quorumcache.driver.runtime.requests import (
+    AwaitTurn,
+    LeaveLine,
+    RenewTurn,
+)
 
 #: The first and the longest pause after an attempt that failed although the caller had waited for it.
 _PAUSE_S_MIN: Final = 0.005
@@ -49,22 +53,10 @@ class _Place:
         if self._timer is not None:
             self._timer.cancel()
         engine = await self._operations.open()
-        core, at_us = engine.core, now_us()
-        if has_line(core, self._slot):
-            ticket = self._ticket = self._ticket or new_ticket(core, self._slot, self._wish, at_us, round(work_s * 1e6))
-            until_us = math.ceil(min(at_us + wait_s * 1e6, NEVER_US))
-            # A waiter takes no place in the window. Otherwise a lock's waiters could keep its holder from releasing it.
-            ended: asyncio.Future[object] = engine.loop.create_future()
-            waiting = Waiting(
-                core, ticket, until_us, at_us, lambda *_: None if ended.done() else ended.set_result(None)
-            )
-            engine.callers[ended] = None
-            engine.kick()
-            try:
-                await ended
-            finally:
-                engine.callers.pop(ended, None)
-                waiting.stop(now_us())
+        at_us = now_us()
+        if engine.knowledge.has_line(self._slot):
+            self._ticket = self._ticket or engine.knowledge.new_ticket(self._slot, self._wish, round(work_s * 1e6))
+            await engine.wait(AwaitTurn(self._ticket, math.ceil(min(at_us + wait_s * 1e6, NEVER_US))))
         if self._wish == FOR_WORK:
             self._end_us += now_us() - at_us
             self._renew_later()
@@ -76,8 +68,7 @@ class _Place:
         if self._timer is not None:
             self._timer.cancel()
         if ticket is not None and engine.is_ready:
-            leave(engine.core, ticket, outcome)
-            engine.kick()
+            engine.submit(LeaveLine(ticket, outcome))
         if first is not None and engine.is_here:
             first.release()
 
@@ -91,8 +82,7 @@ class _Place:
         if self._ticket is None or now_us() >= self._end_us or not engine.is_ready:
             self.leave()  # Code that hangs must not block the key.
             return
-        renew(engine.core, self._ticket, now_us())
-        engine.kick()
+        engine.submit(RenewTurn(self._ticket))
         self._renew_later()
 
 
@@ -123,7 +113,7 @@ class Turn:
 
     def is_expected(self, slot: bytes) -> bool:
         """Return whether the call should wait even before its first attempt, because others wait for `slot`."""
-        is_crowded = self._operations.engine.core.tickets.is_crowded(slot, now_us()) or self.is_behind_own(slot)
+        is_crowded = self._operations.engine.knowledge.is_crowded(slot) or self.is_behind_own(slot)
         return is_crowded and not self.has_waited and not self.is_over
 
     def is_behind_own(self, slot: bytes) -> bool:

@@ -9,8 +9,13 @@ from quorumcache.core.client.copies import Copies, Copy
 from quorumcache.core.client.outcome import Found, Missed, Outcome, is_gone
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.namespace.paging import is_root
-from quorumcache.driver.runtime.engine import Engine, Token
+from quorumcache.driver.runtime.engine import Engine
 from quorumcache.driver.runtime.outcomes import values_of
+from quorumcache.driver.runtime.requests import (
+    ReadCopy,
+    ReadEntry,
+    Request,
+)
 from quorumcache.driver.values.arguments import Key, distinct_keys
 from quorumcache.driver.values.envelope import STALE_VALUE
 
@@ -61,9 +66,7 @@ class CopyReads:
         if copy is None:
             outcome = await operations.read(slot)
         else:
-            outcome = await operations.runner.one(
-                lambda token: connection.engine.core.read_copy(copies, copy, token), is_write=False
-            )
+            outcome = await operations.runner.one(ReadCopy(copies, copy), is_write=False)
         if copy is not None and outcome is copy.data:
             self._hits += 1
         else:
@@ -116,21 +119,17 @@ async def _read_through(
     operations: Operations, copies: Copies, slots: list[bytes], known: list[Copy | None]
 ) -> list[Outcome]:
     """Return the outcomes of reads of `slots`. `known` has the copy of each, or None."""
-
-    def begin(token: Token, i: int) -> None:
-        if (copy := known[i]) is None:
-            operations.connection.engine.core.read(slots[i], token)
-        else:
-            operations.connection.engine.core.read_copy(copies, copy, token)
-
-    return await operations.run_many(len(slots), begin, is_write=False)
+    requests: list[Request] = [
+        ReadEntry(slot) if copy is None else ReadCopy(copies, copy) for slot, copy in zip(slots, known, strict=True)
+    ]
+    return await operations.run_many(requests, is_write=False)
 
 
 def _keep(operations: Operations, copies: Copies, slot: bytes, outcome: Outcome) -> None:
     if type(outcome) is Found:
         # After a full read, the outcome holds on to a whole certificate.
         found = outcome if outcome.entry is None else Found(outcome.header, outcome.salted)
-        copies.keep(operations.engine.core, slot, found, found, len(found.header) + len(found.salted))
+        operations.engine.knowledge.keep_copy(copies, slot, found, found, len(found.header) + len(found.salted))
     # The miss of a page has the header of a root that still exists.
     elif type(outcome) is Missed and (not outcome.header or is_gone(outcome.header, operations.cluster_us())):
-        copies.keep(operations.engine.core, slot, outcome, outcome, len(outcome.header))
+        operations.engine.knowledge.keep_copy(copies, slot, outcome, outcome, len(outcome.header))

@@ -18,6 +18,9 @@ from quorumcache.core.client.pending_write import StampRange
 from quorumcache.core.model import header_time
 from quorumcache.driver.namespace.operations import Fill, Operations
 from quorumcache.driver.runtime.outcomes import error_of
+from quorumcache.driver.runtime.requests import (
+    ReadEntry,
+)
 from quorumcache.driver.values.arguments import Duration, Key
 from quorumcache.driver.values.envelope import parse, touched
 from quorumcache.errors import QuorumCacheError, Unavailable
@@ -111,9 +114,7 @@ class Lease:
         if not asked:
             return {}
         began_us = operations.cluster_us()
-        outcomes = await operations.untraced.many(
-            len(asked), lambda token, i: operations.engine.core.read(asked[i], token), is_write=False
-        )
+        outcomes = await operations.untraced.many(list(map(ReadEntry, asked)), is_write=False)
         # After a longer gap between two reads, a delete may have come and gone unseen.
         is_gapless = operations.cluster_us() - self._checked_us < self._memory_us
         found, failed, is_certain = {}, None, True

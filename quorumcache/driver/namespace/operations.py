@@ -1,63 +1,48 @@
 """The operations on one namespace. `Client`, handles, locks, watches and near caches each hold an `Operations`.
 
-It turns keys into slots, values into stored bytes and times to live into cluster time. It returns outcomes, and its
-callers raise the errors.
+It makes requests and runs them. It returns outcomes, and its callers raise the errors.
 """
 
 from __future__ import annotations
 
 import copy
-import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
-from functools import cache, partial
 from typing import Any, Final, NamedTuple, TypeVar
+
+import msgspec
 
 from quorumcache.core.client.exact.combined import Joining
 from quorumcache.core.client.exact.draft import Change, Changer, Creating, Swap
-from quorumcache.core.client.expiry import Expiry, Lifetime, expiry_at
+from quorumcache.core.client.expiry import Expiry, expiry_at
 from quorumcache.core.client.failures import CLOSED
-from quorumcache.core.client.outcome import Decided, Found, Missed, Outcome, Written
+from quorumcache.core.client.outcome import Found, Missed, Outcome, Written
 from quorumcache.core.client.pending_write import StampRange
-from quorumcache.core.config import Configuration, NamespaceInfo
-from quorumcache.core.config.model import EXACT
-from quorumcache.core.model import DELETE, KEY_BYTES_MAX, PUT, SALT_BYTES, TIME_US_MAX, VALUE_BYTES_MAX, header_stamp
-from quorumcache.core.types import FIELD_TYPES
-from quorumcache.driver.namespace.paging import Joined, LeaseCheck, Paging, is_root
+from quorumcache.core.model import PUT, SALT_BYTES
+from quorumcache.driver.namespace.encoding import Encoding
+from quorumcache.driver.namespace.encoding import Settings as Settings
+from quorumcache.driver.namespace.paging import LeaseCheck, Paging, is_root
 from quorumcache.driver.namespace.runners import CALL_ATTEMPTS_MAX, DirectRunner, RetryingRunner, Runner, TracingRunner
-from quorumcache.driver.namespace.tracing import Trace
-from quorumcache.driver.runtime.bulk import Begin
 from quorumcache.driver.runtime.connection import Connection
-from quorumcache.driver.runtime.engine import Engine, Token, note_queued, now_us
-from quorumcache.driver.runtime.line import deleting, unrefused
+from quorumcache.driver.runtime.door import overtake_loaders
+from quorumcache.driver.runtime.engine import Engine
+from quorumcache.driver.runtime.line import unrefused
 from quorumcache.driver.runtime.outcomes import error_of, failure_of
-from quorumcache.driver.runtime.window import EXACT_BYTES
+from quorumcache.driver.runtime.requests import (
+    ChangeSlot,
+    ReadEntry,
+    Request,
+    WriteSlot,
+)
 from quorumcache.driver.values import envelope
-from quorumcache.driver.values.arguments import Duration, Key, integer_of, key_bytes, seconds_of
-from quorumcache.driver.values.encryption import Encryption, encryption_for
-from quorumcache.driver.values.envelope import STALE_VALUE, Stale
+from quorumcache.driver.values.arguments import integer_of, seconds_of
 from quorumcache.driver.values.keyring import Keyring
-from quorumcache.driver.values.serializers import Serializer, serializer_of
-from quorumcache.errors import DeadlineExceeded, InvalidKey, InvalidValue, Misuse, QuorumCacheError, Unavailable
+from quorumcache.errors import DeadlineExceeded, Misuse, QuorumCacheError, Unavailable
 
 T = TypeVar("T")
 
 #: The limit of keys in one call.
 MANY_MAX: Final = 100_000
-#: The longest time to live whose end fits into a header, for any write before the year 10,000.
-_LIFETIME_US_MAX: Final = TIME_US_MAX - 253_402_300_800_000_000
-
-
-class Settings(NamedTuple):
-    """The settings in which clients over one connection can differ. `Client.namespace` explains them."""
-
-    name: str | None
-    serializer: str | Serializer
-    strict: bool
-    ttl: Duration | None = None
-    timeout: Duration | None = None
-    attempts: int = 1
-    trace: Trace | None = None
 
 
 class Fill(NamedTuple):
@@ -70,32 +55,18 @@ class Fill(NamedTuple):
     stamp_range: StampRange
 
 
-class Operations:
+class Operations(Encoding):
     """Reads and writes the slots of one namespace, with one set of settings."""
 
     def __init__(
         self, connection: Connection, keyring: Keyring | None, settings: Settings, paging: Paging[Operations]
     ) -> None:
         """Raises Misuse for an invalid setting."""
-        # Set this first: pickling a client then fails on the connection, whose error explains why.
-        self.connection = connection
-        self.settings = settings
+        super().__init__(connection, keyring, settings, paging.entry_bytes_max)
         self.paging = paging
         #: For the operations of a blocking driver: those of the event loop.
         self._main: Operations | None = None
         self._keyring = keyring
-        info = _namespace_in(self.configuration, settings.name)
-        self.namespace = info.name
-        self.type = info.type
-        self.is_exact = info.type == EXACT
-        self.is_primary = info.mode == "primary"
-        self._prefix = bytes((len(info.name.encode()),)) + info.name.encode()
-        self.serializer = serializer_of(settings.serializer)
-        self._encryption = encryption_for(self.configuration, info.name, keyring)
-        self._seal = self._encryption.seal if self._encryption is not None else None
-        self.is_encrypted = self._encryption is not None
-        self.hides_keys = self._encryption is not None and self._encryption.hides_keys
-        self._read_limits()
 
         timeout_s = None if settings.timeout is None else seconds_of(settings.timeout, "timeout")
         self._run_with(DirectRunner(connection, timeout_s))
@@ -134,16 +105,6 @@ class Operations:
     def engine(self) -> Engine:
         """The connection's engine, which may not be connected yet."""
         return self.connection.engine
-
-    @property
-    def configuration(self) -> Configuration:
-        """The configuration of the client's current epoch."""
-        return self.connection.engine.configuration
-
-    @property
-    def writer(self) -> bytes | None:
-        """The public key that the client writes with, or None if it only reads."""
-        return self.connection.engine.core.writer
 
     def open(self) -> Awaitable[Engine]:
         """Connect if necessary, and return the engine. Raises Misuse, PermissionDenied and Unavailable."""
@@ -257,27 +218,15 @@ class Operations:
         """The size limit of a serialized value that may get pages."""
         return self.paging.bytes_max(self)
 
-    @property
-    def is_size_lowered(self) -> bool:
-        """Whether an administrator has lowered the size limit of the namespace or the writer."""
-        return self.own_bytes_max + self.is_encrypted * Encryption.bytes_more < VALUE_BYTES_MAX
-
-    def _seal_for(self, value: bytes) -> Callable[[bytes, bytes, bytes], bytes] | None:
-        """Return the function that encrypts `value`. A root stays readable, because backups follow it to its pages."""
-        return None if envelope.is_long_string(value) else self._seal
-
     # --- reads ---
 
     def read(self, slot: bytes, full: bool = False) -> Awaitable[Outcome]:
         """Read a slot. With `full`, the outcome includes the entry with its certificate."""
-        return self.runner.one(lambda token: self.connection.engine.core.read(slot, token, full=full), is_write=False)
+        return self.runner.one(ReadEntry(slot, full), is_write=False)
 
     async def read_many(self, slots: Sequence[bytes]) -> list[Outcome]:
         """Read slots, and return their outcomes in order."""
-        connection = self.connection
-        return await self.run_many(
-            len(slots), lambda token, i: connection.engine.core.read(slots[i], token), is_write=False
-        )
+        return await self.run_many(list(map(ReadEntry, slots)), is_write=False)
 
     def check_miss(self, outcome: Outcome, strict: bool | None = None) -> None:
         """Raise the error of a read that found no value, unless the read counts as a miss.
@@ -305,309 +254,73 @@ class Operations:
 
     def write(self, slot: bytes, kind: int, value: bytes, expires_at_us: Expiry) -> Awaitable[Outcome]:
         """Write a slot; `kind` is PUT or DELETE. A loader that is running for the slot will not store its result."""
-        self.connection.engine.loads.overtake(slot)
-        writing = self.runner.one(partial(self.queue_write, slot, kind, value, expires_at_us), is_write=True)
-        return _deleting(writing) if kind == DELETE else writing
+        request = self.write_request(slot, kind, value, expires_at_us)
+        if (engine := self.connection.engine).loads:
+            overtake_loaders(engine, request)  # The write may have to wait, or fail before it is submitted.
+        return self.runner.one(request, is_write=True)
 
     async def write_fills(self, writes: Sequence[Fill]) -> list[Outcome]:
         """Store values unless their slots have newer entries, and return the outcomes: Written, Unchanged or Failed."""
-
-        def begin(token: Token, i: int) -> None:
-            slot, value, expires_at_us, header, stamp_range = writes[i]
-            engine = self.connection.engine
-            if self.is_exact:
-                token = _AsWritten(token)
-                engine.window.weigh(token, EXACT_BYTES + len(value))
-                engine.core.exact(slot, Swap(header, Change(PUT, value, expires_at_us)), token)
-            else:
-                engine.core.write(
-                    slot,
-                    PUT,
-                    value,
-                    expires_at_us,
-                    token,
-                    seal=self._seal and self._seal_for(value),
-                    stamp_range=stamp_range,
-                )
-                engine.window.weigh(token, len(value))
-
+        requests = list(map(self._fill_request, writes))
         with unrefused():  # The values have been loaded.
-            if len(writes) == 1:
-                return [await self.runner.one(lambda token: begin(token, 0), is_write=True)]
-            return await self.run_many(len(writes), begin, is_write=True)
+            if len(requests) == 1:
+                return [await self.runner.one(requests[0], is_write=True)]
+            return await self.run_many(requests, is_write=True)
 
     async def write_many(
         self, writes: Sequence[tuple[bytes, bytes]], kind: int, expires_at_us: Expiry
     ) -> list[Outcome]:
         """Do `write` for each pair of slot and value, and return the outcomes in order."""
-        if len(self.engine.loads):
-            for slot, _ in writes:
-                self.engine.loads.overtake(slot)
-
-        def begin(token: Token, i: int) -> None:
-            slot, value = writes[i]
-            self.queue_write(slot, kind, value, expires_at_us, token)
-
-        writing = self.run_many(len(writes), begin, is_write=True)
-        return await (_deleting(writing) if kind == DELETE else writing)
+        requests = [self.write_request(slot, kind, value, expires_at_us) for slot, value in writes]
+        for request in requests if self.engine.loads else ():
+            overtake_loaders(self.engine, request)
+        return await self.run_many(requests, is_write=True)
 
     def compare_and_set(self, slot: bytes, change: Changer) -> Awaitable[Outcome]:
         """Replace the entry of an exact slot by the result of `change`, atomically."""
+        return self.runner.one(ChangeSlot(slot, change, overtakes=False), is_write=True)
 
-        def begin(token: Token) -> None:
-            self.engine.core.exact(slot, change, token)
-            self.engine.window.weigh(token, EXACT_BYTES)
-
-        return self.runner.one(begin, is_write=True)
-
-    def queue_write(
+    def write_request(
         self,
         slot: bytes,
         kind: int,
-        value: bytes,
-        expires_at_us: Expiry,
-        token: Token,
+        value: bytes = b"",
+        expiry: Expiry = 0,
+        base_expiry: Expiry = 0,
         details: bytes | Callable[[bytes], bytes] = b"",
-        base_expires_at_us: Expiry = 0,
-    ) -> None:
-        """Give the core a write that has a place in the window. The arguments are those of `WriteQueue.write`."""
-        engine = self.connection.engine
+        base: bytes = b"",
+    ) -> WriteSlot | ChangeSlot:
+        """Return the request for a write in this namespace. The arguments are those of `WriteSlot`."""
+        write = WriteSlot(slot, kind, value, expiry, base_expiry, details, self._seal and self._seal_for(value), base)
         if self.is_exact:
-            token = _AsWritten(token)
-            engine.window.weigh(token, EXACT_BYTES + len(value))
-            engine.core.exact(slot, _overwrite(self.paging, slot, kind, value, expires_at_us), token)
-            return
-        engine.core.write(
-            slot,
-            kind,
-            value,
-            expires_at_us,
-            token,
-            details,
-            base_expires_at_us,
-            seal=self._seal and self._seal_for(value),
-        )
-        engine.window.weigh(token, len(value))
+            return ChangeSlot(slot, Joining(Creating(_Overwrite(write, self.paging))), write=write)
+        return write
 
-    async def run_many(self, count: int, begin: Begin, *, is_write: bool) -> list[Outcome]:
-        """Run the `count` operations that `begin` queues, and return their outcomes in order."""
-        if count > MANY_MAX:
-            raise Misuse(f"{count} keys in one call; at most {MANY_MAX} are allowed: split it")
-        return await self.runner.many(count, begin, is_write=is_write) if count else []
-
-    # --- keys ---
-
-    def slot(self, key: Key) -> bytes:
-        """Return the slot of a plain key. Raises InvalidKey, and Misuse if this namespace's keys have fields."""
-        if self.type in FIELD_TYPES:
-            raise Misuse(
-                f"the namespace {self.namespace!r} is of type {self.type}: use "
-                f"client.{FIELD_TYPES[self.type].handle_method}(key), or a namespace of registers"
-            )
-        return self.base_slot(key)
-
-    def plain_slots(self, keys: list[bytes]) -> list[bytes]:
-        """Do `slot` for each of `keys`, but faster. The caller has checked their lengths."""
-        if self.hides_keys or self.type in FIELD_TYPES:
-            return [self.slot(key) for key in keys]
-        heads = _slot_heads(self._prefix)
-        return [heads[len(key)] + key + b"\0\0" for key in keys]
-
-    def exact_slot(self, key: Key) -> bytes:
-        """Return the slot of `key` for a compare-and-set. Raises Misuse unless the namespace is exact."""
-        self.check_exact("add, cas, incr, append, update, locks and other kinds of compare-and-set")
-        return self.slot(key)
-
-    def check_exact(self, calls: str) -> None:
-        """Raise Misuse unless the namespace is exact. `calls` names the calls that need that."""
+    def _fill_request(self, fill: Fill) -> WriteSlot | ChangeSlot:
+        slot, value, expires_at_us, header, stamp_range = fill
+        write = WriteSlot(slot, PUT, value, expires_at_us, seal=self._seal_for(value), stamp_range=stamp_range)
         if self.is_exact:
-            return
-        name = next((info.name for info in self.configuration.namespaces if info.type == EXACT), None)
-        remedy = f'use client.namespace("{name}")' if name else "have the cluster's administrators add one"
-        raise Misuse(
-            f"the namespace {self.namespace!r} is of type {self.type}, but {calls} are for namespaces of "
-            f'type "exact": {remedy}'
-        )
+            return ChangeSlot(slot, Swap(header, Change(PUT, value, expires_at_us)), overtakes=False, write=write)
+        return write
 
-    def base_slot(self, key: Key) -> bytes:
-        """Return the slot of `key` itself, without a field, in a namespace of any type. Raises InvalidKey."""
-        data = key if type(key) is bytes else key_bytes(key)
-        length = len(data)
-        if not 0 < length <= KEY_BYTES_MAX:
-            raise InvalidKey(f"a key of {length} bytes; keys have 1 to {KEY_BYTES_MAX} bytes")
-        if self._encryption is not None:
-            data = self._encryption.name_of(data)
-            length = len(data)
-        return b"%b%b%b\0\0" % (self._prefix, length.to_bytes(2, "big"), data)
-
-    # --- values ---
-
-    def decode(self, read: tuple[bytes, Found]) -> Any | Stale:
-        """Return the value for a pair of slot and outcome, or STALE_VALUE if the value has expired."""
-        slot, found = read
-        return self.value_of(found.salted[SALT_BYTES:] if self._encryption is None else self.bytes_of(slot, found))
-
-    def value_of(self, data: bytes) -> Any | Stale:
-        """Do the same as `decode` for stored bytes that are not encrypted."""
-        if data[:1] != b"\xc1":
-            return self.serializer.loads(data)
-        stored = envelope.parse_value(data)
-        if stored.fresh_until_us and self.cluster_us() >= stored.fresh_until_us:
-            return STALE_VALUE
-        return None if stored.data is None else self.serializer.loads(stored.data)
-
-    def bytes_of(self, slot: bytes, found: Found) -> bytes:
-        """Return the decrypted bytes that a read found, including any envelope. Raises CannotOpen."""
-        return self.decrypt(slot, found.header, found.salted)
-
-    def decrypt(self, slot: bytes, header: bytes, salted: bytes) -> bytes:
-        """Return the value in `salted` without its salt, decrypted if necessary. Raises CannotOpen."""
-        value = salted[SALT_BYTES:]
-        if self._encryption is None or type(salted) is Joined or is_root(salted):
-            return value
-        return self._encryption.open(slot, header_stamp(header), value)
-
-    def encode(self, value: Any) -> bytes:
-        """Return the bytes to store for the value of a plain key. Raises InvalidValue."""
-        return envelope.escape(self.serialize(value))
-
-    def serialize(self, value: Any) -> bytes:
-        """Return the serializer's bytes for `value`. Raises InvalidValue, also if the value is too large."""
-        data = self.serialize_any_size(value)
-        self.check_size(len(data), self.value_bytes_max)
-        return data
-
-    def check_size(self, size: int, most: int) -> None:
-        """Raise InvalidValue if a value of `size` bytes is above the limit `most`."""
-        if size > most:
-            raise InvalidValue(f"a value of {size} bytes; the namespace {self.namespace!r} takes at most {most}")
-
-    def serialize_any_size(self, value: Any) -> bytes:
-        """Return the serializer's bytes for `value`, without checking their length."""
-        data = self.serializer.dumps(value)
-        if type(data) is not bytes:
-            # For example json.dumps. Without this check, the whole batch would fail when it is sent.
-            raise InvalidValue(
-                f"the serializer returned a {type(data).__name__}, where bytes are expected: let it encode its result, "
-                'or use a built-in one, such as serializer="json"'
-            )
-        return data
-
-    @property
-    def value_bytes_max(self) -> int:
-        """The size limit of a serialized value in the current epoch."""
-        if self._limited_by is not self.connection.engine.configuration:
-            self._read_limits()
-        return self._value_bytes_max
-
-    @property
-    def own_bytes_max(self) -> int:
-        """The same as `value_bytes_max`, or the limit of this client's writer if that is lower."""
-        if self._limited_by is not self.connection.engine.configuration:
-            self._read_limits()
-        return self._own_bytes_max
-
-    def _read_limits(self) -> None:
-        """Take the namespace's limits from the configuration of the current epoch. There, 0 means no limit."""
-        self._limited_by = self.configuration
-        info = self._limited_by.namespace(self._prefix[1:])
-        size_max, self._ttl_s_max = (0, 0) if info is None else (info.value_bytes_max, info.ttl_s_max)
-        more = Encryption.bytes_more if self._encryption is not None else 0
-        self._value_bytes_max = min(size_max or VALUE_BYTES_MAX, VALUE_BYTES_MAX) - more
-        self._entry_bytes_max = min(self.paging.entry_bytes_max, VALUE_BYTES_MAX - more)
-        writer = self._limited_by.writer_by_key(self.writer or b"")
-        own_max = 0 if writer is None else writer.limits.value_bytes_max
-        self._own_bytes_max = min(self._value_bytes_max, (own_max or VALUE_BYTES_MAX) - more)
-
-    # --- times ---
-
-    def expiry(self, ttl: Duration | None) -> Expiry:
-        """Return the expiry of a value that lives for `ttl` from its write. Raises InvalidValue."""
-        lifetime_us = self.lifetime_us(ttl)
-        return Lifetime(lifetime_us) if lifetime_us else 0
-
-    def expires_at(self, ttl: Duration | None) -> int:
-        """Return the cluster time at which `ttl` ends if it begins now, or 0. The client must be connected."""
-        return expiry_at(self.expiry(ttl), self.cluster_us())
-
-    def lifetime_us(self, ttl: Duration | None) -> int:
-        """Return the time to live in microseconds; 0 stands for no end. Raises InvalidValue."""
-        if ttl is None:
-            ttl = self.settings.ttl
-        ttl_s = math.inf if ttl is None else seconds_of(ttl, "ttl")
-        if self._limited_by is not self.connection.engine.configuration:
-            self._read_limits()
-        limit = self._ttl_s_max
-        if limit and ttl_s > limit:
-            given = "no ttl" if ttl_s == math.inf else f"a ttl of {ttl_s:g} s"
-            raise InvalidValue(
-                f"{given}; the namespace {self.namespace!r} takes only values that live {limit} s at most"
-            )
-        if ttl_s == math.inf:
-            return 0
-        if ttl_s * 1e6 > _LIFETIME_US_MAX:
-            raise InvalidValue(f"a ttl of {ttl_s:g} s is too long; use None for a value that never expires")
-        return math.ceil(ttl_s * 1e6)
-
-    def left_s(self, expires_at_us: int) -> float | None:
-        """Return the seconds until `expires_at_us`: `math.inf` for never, and None if that time has passed."""
-        if not expires_at_us:
-            return math.inf
-        left_s = (expires_at_us - self.cluster_us()) / 1e6
-        return left_s if left_s > 0 else None
-
-    def cluster_us(self) -> int:
-        """Return the cluster time in microseconds since 1970."""
-        return self.engine.core.clock.time_us(now_us())
+    async def run_many(self, requests: Sequence[Request], *, is_write: bool) -> list[Outcome]:
+        """Run `requests`, and return their outcomes in order."""
+        if len(requests) > MANY_MAX:
+            raise Misuse(f"{len(requests)} keys in one call; at most {MANY_MAX} are allowed: split it")
+        return await self.runner.many(requests, is_write=is_write) if requests else []
 
 
-@cache
-def _slot_heads(prefix: bytes) -> list[bytes]:
-    """Return the bytes before the key in a slot of one namespace, for each length of a key."""
-    return [prefix + length.to_bytes(2, "big") for length in range(KEY_BYTES_MAX + 1)]
+class _Overwrite(msgspec.Struct, frozen=True):
+    """A plain write or delete as a `Changer` that accepts any current value.
 
+    A missing key gets a tombstone too, which tells the running loaders of other clients about the delete.
+    """
 
-async def _deleting(work: Awaitable[T]) -> T:
-    with deleting():
-        return await work
+    write: WriteSlot
+    paging: Paging[Operations]
 
-
-def _namespace_in(configuration: Configuration, name: str | None) -> NamespaceInfo:
-    """Return the namespace called `name`, or the first one if `name` is None. Raises Misuse."""
-    for info in configuration.namespaces:
-        if name in (None, info.name):
-            return info
-    names = ", ".join(info.name for info in configuration.namespaces)
-    raise Misuse(f"the cluster has no namespace {name!r}; it has {names or 'none'}")
-
-
-def _overwrite(paging: Paging[Operations], slot: bytes, kind: int, value: bytes, expiry: Expiry) -> Changer:
-    """Return a plain write or delete as a compare-and-set that accepts any current value."""
-
-    # A missing key gets a tombstone too, which tells the running loaders of other clients about the delete.
-    def overwrite(header: bytes, salted: bytes, cluster_us: int) -> Change:
+    def __call__(self, header: bytes, salted: bytes, cluster_us: int) -> Change:
+        write = self.write
         if is_root(salted):
-            paging.note(slot, salted[SALT_BYTES:])
-        return Change(kind, value, expiry_at(expiry, cluster_us))
-
-    return Joining(Creating(overwrite))
-
-
-class _AsWritten:
-    """The token of a plain write in an exact namespace. It reports a successful compare-and-set as `Written`."""
-
-    __slots__ = ("_token",)
-
-    def __init__(self, token: Token) -> None:
-        self._token = token
-
-    def done(self) -> bool:
-        return self._token.done()
-
-    def note_queued(self, is_queued: bool) -> None:
-        note_queued(self._token, is_queued)
-
-    def set_result(self, outcome: Outcome, /) -> None:
-        if isinstance(outcome, Decided):
-            outcome = Written(header_stamp(outcome.header))
-        self._token.set_result(outcome)
+            self.paging.note(write.slot, salted[SALT_BYTES:])
+        return Change(write.kind, write.value, expiry_at(write.expiry, cluster_us))

@@ -6,7 +6,7 @@ A client uses only the runners that its settings need, so a client without setti
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Coroutine, Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import Any, Final, Protocol, TypeVar
 
@@ -25,9 +25,12 @@ from quorumcache.core.client.outcome import (
 )
 from quorumcache.driver.namespace.tracing import Trace
 from quorumcache.driver.runtime.backoff import backoff_s
-from quorumcache.driver.runtime.bulk import NOT_BEGUN, Begin, run_many
+from quorumcache.driver.runtime.bulk import NOT_BEGUN, run_many
 from quorumcache.driver.runtime.connection import Connection
-from quorumcache.driver.runtime.engine import Engine, Token
+from quorumcache.driver.runtime.engine import Engine
+from quorumcache.driver.runtime.requests import (
+    Request,
+)
 from quorumcache.errors import DeadlineExceeded
 from quorumcache.net.link import printable
 
@@ -39,13 +42,13 @@ CALL_ATTEMPTS_MAX: Final = 100
 
 
 class Runner(Protocol):
-    """Runs operations to their end. `begin` hands an operation to the core, once for each attempt."""
+    """Runs operations to their end. A request is submitted once for each attempt."""
 
-    def one(self, begin: Callable[[Token], None], *, is_write: bool) -> Awaitable[Outcome]:
+    def one(self, request: Request, *, is_write: bool) -> Awaitable[Outcome]:
         """Run one operation, and return its outcome. It may begin before the result is awaited."""
 
-    async def many(self, count: int, begin: Begin, *, is_write: bool) -> list[Outcome]:
-        """Run `count` operations, at least one, and return their outcomes in order."""
+    async def many(self, requests: Sequence[Request], *, is_write: bool) -> list[Outcome]:
+        """Run several operations, at least one, and return their outcomes in order."""
 
 
 class DirectRunner:
@@ -70,28 +73,28 @@ class DirectRunner:
                 f"the client could not connect within {self._timeout_s:g} s: nothing was sent"
             ) from None
 
-    def one(self, begin: Callable[[Token], None], *, is_write: bool) -> Awaitable[Outcome]:
+    def one(self, request: Request, *, is_write: bool) -> Awaitable[Outcome]:
         # The hot path: unless it has to wait, it creates no coroutine.
         engine = self._connection.engine
         if engine.is_ready and engine.window.take():
-            return engine.start(begin)
-        return self._one_after_waiting(begin, is_write)
+            return engine.start(request)
+        return self._one_after_waiting(request, is_write)
 
-    async def _one_after_waiting(self, begin: Callable[[Token], None], is_write: bool) -> Outcome:
+    async def _one_after_waiting(self, request: Request, is_write: bool) -> Outcome:
         engine = await self.open()
         may_pass_writes = not is_write and not engine.window.is_busy
         if engine.window.take() or (may_pass_writes and engine.window.take_all(1, 0)):
-            return await engine.start(begin)
-        return (await run_many(engine, lambda token, _: begin(token), (0,), [None], may_refuse=True))[0]
+            return await engine.start(request)
+        return (await run_many(engine, (request,), (0,), [None], may_refuse=True))[0]
 
-    async def many(self, count: int, begin: Begin, *, is_write: bool) -> list[Outcome]:
-        return await self.some(begin, range(count), [None] * count)
+    async def many(self, requests: Sequence[Request], *, is_write: bool) -> list[Outcome]:
+        return await self.some(requests, range(len(requests)), [None] * len(requests))
 
     # --- the ways to wait, which the blocking driver replaces ---
 
-    async def some(self, begin: Begin, indexes: Sequence[int], outcomes: list[Any]) -> list[Outcome]:
+    async def some(self, requests: Sequence[Request], indexes: Sequence[int], outcomes: list[Any]) -> list[Outcome]:
         """Connect, and do `run_many`."""
-        return await run_many(await self.open(), begin, indexes, outcomes, may_refuse=True)
+        return await run_many(await self.open(), requests, indexes, outcomes, may_refuse=True)
 
     def limit(self, seconds: float | None) -> AbstractAsyncContextManager[object]:
         """Return a context that raises TimeoutError if operations and pauses in it take longer than `seconds`."""
@@ -114,18 +117,18 @@ class RetryingRunner:
         self._timeout_s = timeout_s
         self._attempts = attempts
 
-    async def one(self, begin: Callable[[Token], None], *, is_write: bool) -> Outcome:
-        return (await self.many(1, lambda token, _: begin(token), is_write=is_write))[0]
+    async def one(self, request: Request, *, is_write: bool) -> Outcome:
+        return (await self.many((request,), is_write=is_write))[0]
 
-    async def many(self, count: int, begin: Begin, *, is_write: bool) -> list[Outcome]:
+    async def many(self, requests: Sequence[Request], *, is_write: bool) -> list[Outcome]:
         engine = await self._direct.open()  # Connecting has its own deadline. If it is missed, nothing was sent.
-        outcomes: list[Any] = [None] * count
-        left: Sequence[int] = range(count)
+        outcomes: list[Any] = [None] * len(requests)
+        left: Sequence[int] = range(len(requests))
         why = "too few nodes answered"
         try:
             async with self._direct.limit(self._timeout_s):
                 for attempt in range(1, self._attempts + 1):
-                    await self._direct.some(begin, left, outcomes)
+                    await self._direct.some(requests, left, outcomes)
                     left = [i for i in left if _had_no_effect(outcomes[i])]
                     if not left or attempt == self._attempts:
                         break
@@ -157,15 +160,15 @@ class TracingRunner:
         self._trace = trace
         self._namespace = namespace
 
-    async def one(self, begin: Callable[[Token], None], *, is_write: bool) -> Outcome:
+    async def one(self, request: Request, *, is_write: bool) -> Outcome:
         with self._trace.operation("write" if is_write else "read", self._namespace, 1) as ended:
-            outcome = await self._runner.one(begin, is_write=is_write)
+            outcome = await self._runner.one(request, is_write=is_write)
             ended(_word(outcome))
             return outcome
 
-    async def many(self, count: int, begin: Begin, *, is_write: bool) -> list[Outcome]:
-        with self._trace.operation("write_many" if is_write else "read_many", self._namespace, count) as ended:
-            outcomes = await self._runner.many(count, begin, is_write=is_write)
+    async def many(self, requests: Sequence[Request], *, is_write: bool) -> list[Outcome]:
+        with self._trace.operation("write_many" if is_write else "read_many", self._namespace, len(requests)) as ended:
+            outcomes = await self._runner.many(requests, is_write=is_write)
             words = {_word(outcome) for outcome in outcomes}
             ended(words.pop() if len(words) == 1 else "mixed")
             return outcomes

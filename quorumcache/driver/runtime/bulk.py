@@ -4,14 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextvars import ContextVar
 from typing import Any, Final, Protocol
 
 from quorumcache.core.client.failures import CLOSED
 from quorumcache.core.client.outcome import UNAVAILABLE, Failed, Outcome
-from quorumcache.driver.runtime.engine import Engine, Token
-from quorumcache.driver.runtime.line import OVERLOADED, WAIT_S_MAX, has_begun, patience_s
+from quorumcache.driver.runtime.door import patience_s_of, weight_of
+from quorumcache.driver.runtime.engine import Engine
+from quorumcache.driver.runtime.line import OVERLOADED, WAIT_S_MAX, has_begun
+from quorumcache.driver.runtime.requests import (
+    Request,
+)
 
 #: The outcome of an operation that had not begun when its caller stopped waiting.
 NOT_BEGUN: Final = Failed(UNAVAILABLE, "nothing was sent: the time for the whole call was over first")
@@ -80,23 +84,19 @@ class Part:
             many.future.set_result(many.outcomes)
 
 
-#: Hands operation `i` of a call to the core, with the token that takes its outcome.
-Begin = Callable[[Token, int], None]
-
-
 class InLine:
     """The operations of `many` that have not begun (`Waiter` in line.py). They need no task to begin.
 
-    `future` gets the error if `begin` raises one, or the client is closed before the first. Otherwise they fail.
+    `future` gets the error if `submit` raises one, or the client is closed before the first. Otherwise they fail.
     """
 
-    __slots__ = ("_begin", "_begun", "_engine", "_future", "_indexes", "_many", "patience_s")
+    __slots__ = ("_begun", "_engine", "_future", "_indexes", "_many", "_requests", "patience_s")
 
     def __init__(
         self,
         engine: Engine,
         many: Many,
-        begin: Begin,
+        requests: Sequence[Request],
         indexes: Sequence[int],
         future: asyncio.Future[Any] | None = None,
     ) -> None:
@@ -104,7 +104,7 @@ class InLine:
         self._engine = engine
         self._future = future
         self._many = many
-        self._begin = begin
+        self._requests = requests
         self._indexes = indexes
         self._begun = 0
 
@@ -114,7 +114,7 @@ class InLine:
     def begin(self) -> None:
         i, self.patience_s = self._indexes[self._begun], math.inf
         try:
-            self._begin(Part(self._many, i), i)
+            self._engine.submit(self._requests[i], Part(self._many, i))
             self._begun += 1
         except Exception as error:  # noqa: BLE001 - the caller gets it
             self._engine.window.enter(-1)
@@ -141,8 +141,43 @@ class InLine:
         return rest
 
 
+def begin_many(
+    engine: Engine, requests: Sequence[Request], receiver: Receiver, *, may_wait: bool = False, are_reads: bool = False
+) -> list[Outcome | None] | None:
+    """Start `requests` without a task, and give their outcomes to `receiver` when all have ended.
+
+    Return a list that gets each outcome as soon as it arrives. Return None, and start nothing, if the client is not
+    connected. Without `may_wait`, do the same if the window lacks room for all. `are_reads` saves weighing them.
+    """
+    if not engine.is_ready:
+        return None
+    count = len(requests)
+    has_room = engine.window.take_all(count, 0 if are_reads else sum([weight_of(engine, each) for each in requests]))
+    if not has_room and not may_wait:
+        return None
+    many, begun = Many(engine, receiver, count, [None] * count), 0
+    if not has_room:
+        engine.window.line_up(InLine(engine, many, requests, range(count)))
+        return many.outcomes
+    try:
+        for request in requests:
+            engine.submit(request, Part(many, begun))
+            begun += 1
+    finally:
+        if begun < count:
+            del engine.callers[many]
+            engine.window.leave(count - begun)
+        engine.kick()
+    return many.outcomes
+
+
 async def run_many(
-    engine: Engine, begin: Begin, indexes: Sequence[int], outcomes: list[Any], *, may_refuse: bool = False
+    engine: Engine,
+    requests: Sequence[Request],
+    indexes: Sequence[int],
+    outcomes: list[Any],
+    *,
+    may_refuse: bool = False,
 ) -> list[Outcome]:
     """Run the operations with these `indexes`, each as soon as the window has room for it. Return `outcomes`.
 
@@ -152,9 +187,9 @@ async def run_many(
     """
     future: asyncio.Future[list[Outcome]] = engine.loop.create_future()
     many = Many(engine, future, len(indexes), outcomes)
-    waiter = InLine(engine, many, begin, indexes, future)
-    if may_refuse and not has_begun.get():
-        waiter.patience_s = patience_s.get()
+    waiter = InLine(engine, many, requests, indexes, future)
+    if may_refuse:
+        waiter.patience_s = patience_s_of(requests[indexes[0]])
     is_sequel = engine.loop.time() - _served_s.get() < WAIT_S_MAX
     engine.window.count_sequels(is_sequel)
     try:

@@ -17,7 +17,6 @@ from typing import Final, NoReturn, Protocol
 from weakref import WeakValueDictionary
 
 from quorumcache.driver.runtime.engine import Engine
-from quorumcache.driver.runtime.increments import Adders
 from quorumcache.driver.runtime.loader_limit import LoaderLimit
 from quorumcache.driver.runtime.process import leave_to_parent
 from quorumcache.driver.runtime.single_flight import SharedCall, SingleFlight
@@ -79,8 +78,6 @@ class Connection:
         self.loader_limit = LoaderLimit(self._outage_loaders_max)
         #: The part of `Client.counts` that the core does not know.
         self.counts = {"results_too_large": 0, "reads_missed_uncertain": 0}
-        #: The increments of each counter, by its base slot.
-        self.adders = Adders()
         #: The lock that was taken last in each slot.
         self.locks: WeakValueDictionary[bytes, HeldLock] = WeakValueDictionary()
         #: How many commits of transactions write each slot at the moment.
@@ -185,7 +182,7 @@ class Connection:
             # Sessions outlive the call that opens them: they must not keep its context variables.
             Context().run(self.engine.begin)
         await self._reach_nodes(is_patient)
-        if self.engine.core.epoch_watcher.lacks_history:
+        if self.engine.knowledge.lacks_history:
             await self._learn_history()
         if self.engine.closed:
             raise Unavailable("the client stopped while it connected, and its log says why: try again")
@@ -257,7 +254,7 @@ class Connection:
         engine = self.engine
         end_s = engine.loop.time() + max(self._wait_s_max, 1.0)
         engine.ask_for_next_epoch()
-        while engine.core.epoch_watcher.lacks_history:
+        while engine.knowledge.lacks_history:
             if engine.loop.time() >= end_s:
                 raise Unavailable(
                     f"no node sent the configurations before epoch {engine.configuration.epoch} of cluster "

@@ -17,26 +17,35 @@ import time
 from collections import Counter
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Final, Protocol
+from typing import Final
 
 from quorumcache.core.client.coordinator import Coordinator
 from quorumcache.core.client.epoch_change import move_to_epoch
 from quorumcache.core.client.outcome import UNKNOWN, Failed, Outcome
-from quorumcache.core.client.transaction.runner import Callback
 from quorumcache.core.client.verifying.coordinator import VerifyingCoordinator
 from quorumcache.core.config import Configuration, NodeInfo, SignedConfiguration
 from quorumcache.core.config.succession import valid_configurations
-from quorumcache.core.messages import CONFIRM_PROTOCOL, SIGNED_READ_PROTOCOL, SILENCE_PROTOCOL, AnyReply
-from quorumcache.core.messages.exact import TOGETHER_PROTOCOL
-from quorumcache.core.messages.turns import TURNS_PROTOCOL
+from quorumcache.core.messages import AnyReply
 from quorumcache.core.proofs.certificate import Verifier
+from quorumcache.driver.runtime.clock import now_us as now_us
 from quorumcache.driver.runtime.delay import Delay
+from quorumcache.driver.runtime.door import HANDLERS
+from quorumcache.driver.runtime.increments import Adders
+from quorumcache.driver.runtime.knowledge import Knowledge
 from quorumcache.driver.runtime.loop_closing import stop_before_close
 from quorumcache.driver.runtime.pacing import Pace
 from quorumcache.driver.runtime.process import this_process
+from quorumcache.driver.runtime.requests import (
+    AwaitChanges,
+    AwaitTurn,
+    EndWait,
+    Request,
+)
 from quorumcache.driver.runtime.single_flight import SingleFlight
 from quorumcache.driver.runtime.statistics import Statistics
-from quorumcache.driver.runtime.window import COUNT_IDLE, EXACT_BYTES, Window
+from quorumcache.driver.runtime.tokens import NOBODY, has_left, note_queued
+from quorumcache.driver.runtime.tokens import Token as Token
+from quorumcache.driver.runtime.window import COUNT_IDLE, Window
 from quorumcache.driver.runtime.witness import Witness
 from quorumcache.errors import OutcomeUnknown
 from quorumcache.net.link import Link
@@ -60,40 +69,6 @@ RELEASES_S_MAX: Final = 2.0
 _RELEASES_POLL_S: Final = 0.005
 
 _log = logging.getLogger("quorumcache.client")
-
-
-class Token(Protocol):
-    """Takes the outcome of one operation: a future, or a part of a bulk call."""
-
-    def done(self) -> bool:
-        """Return whether the caller has stopped waiting."""
-
-    def set_result(self, outcome: Outcome, /) -> None:
-        """Take the outcome."""
-
-
-#: A clock that runs while the machine sleeps. `time.monotonic` stops then, on Linux and macOS.
-_CLOCK: Final = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC", None))
-
-
-def now_us() -> int:
-    """Return the monotonic time in microseconds, including the time that the machine slept.
-
-    Locks, near caches and the time limit for replies (protocol section 1) have to run out during sleep too.
-    """
-    return (time.monotonic_ns() if _CLOCK is None else time.clock_gettime_ns(_CLOCK)) // 1000
-
-
-def _has_left(token: Token | Callback) -> bool:
-    caller = token.caller if isinstance(token, Callback) else token
-    return caller is not None and not isinstance(caller, Callback) and caller.done()
-
-
-def note_queued(token: Token | Callback, is_queued: bool) -> None:
-    """Do `Tickets.note_queued` for a token that has such a method."""
-    caller = token.caller if isinstance(token, Callback) else token
-    if (note := getattr(caller, "note_queued", None)) is not None:
-        note(is_queued)
 
 
 class Engine:
@@ -121,7 +96,7 @@ class Engine:
         #: The known configurations, by their digests.
         self.signed = {configuration.digest: signed}
         self.cluster_file = cluster_file
-        self.core: Coordinator = (VerifyingCoordinator if verifies else Coordinator)(
+        self._core: Coordinator = (VerifyingCoordinator if verifies else Coordinator)(
             configuration,
             Verifier(verify, valid_configurations(configuration, known)),
             writer=key.public if key is not None else None,
@@ -132,7 +107,9 @@ class Engine:
             guess_us=time.time_ns() // 1000 - now_us(),
             known=known,
         )
-        self.core.tickets.has_left, self.core.tickets.note_queued = _has_left, note_queued
+        self._core.tickets.has_left, self._core.tickets.note_queued = has_left, note_queued
+        self.knowledge = Knowledge(self._core)
+        self.adders = Adders()
         self.links: dict[int, Link] = {}
         #: The running loaders, by slot.
         self.loads: SingleFlight[bytes | None] = SingleFlight()
@@ -200,7 +177,7 @@ class Engine:
         """Return an unstarted engine with the same settings, for `signed` or else the current configuration."""
         signed = signed or self.signed[self.configuration.digest]
         return Engine(
-            signed, self.key, compress=self.compress, cluster_file=self.cluster_file, verifies=self.core.verifies
+            signed, self.key, compress=self.compress, cluster_file=self.cluster_file, verifies=self._core.verifies
         )
 
     def beside(self) -> Engine:
@@ -208,7 +185,7 @@ class Engine:
 
         Its operations count as those of this engine. Pass the lies that it finds to `take_findings`.
         """
-        core = self.core
+        core = self._core
         other = Engine(
             self.signed[self.configuration.digest],
             self.key,
@@ -218,20 +195,25 @@ class Engine:
             verifies=core.verifies,
         )
         other.signed, other.statistics, other._testifies = self.signed, self.statistics.beside(), False
-        other.core.counts, other.core.evidence, other.core.upgraded = core.counts, core.evidence, set(core.upgraded)
-        other.core.telling_silence, other.core.confirming = set(core.telling_silence), set(core.confirming)
-        other.core.proving, other.core.tickets.nodes = set(core.proving), set(core.tickets.nodes)
+        other._core.counts, other._core.evidence, other._core.protocols = (
+            core.counts,
+            core.evidence,
+            dict(core.protocols),
+        )
         return other
 
-    def take_findings(self, other: Coordinator) -> None:
-        """Take over the lies and outvoted nodes that `other` has found. Call this in the thread that drives `other`."""
+    def take_findings(self, engine: Engine) -> None:
+        """Take over the lies and outvoted nodes that `engine` has found. Call this in the thread that drives it."""
+        other = engine._core
+        if not other.lies and not other.outvoted:
+            return
         digest, lies, outvoted = other.configuration.digest, other.lies, other.outvoted
         other.lies, other.outvoted = Counter(), {}
 
         def take() -> None:
             if digest == self.configuration.digest:  # In another epoch, the nodes have other numbers.
-                self.core.lies.update(lies)
-                self.core.outvoted.update(outvoted)
+                self._core.lies.update(lies)
+                self._core.outvoted.update(outvoted)
 
         with contextlib.suppress(RuntimeError):  # The client is closed.
             self.loop.call_soon_threadsafe(take)
@@ -246,17 +228,17 @@ class Engine:
             on_change=self._on_change,
             key=self.key,
             compress=self.compress,
-            is_wanted=lambda request_id: self.core.is_wanted(request_id),
+            is_wanted=lambda request_id: self._core.is_wanted(request_id),
         )
-        self.core.reachable(info.index, False)
+        self._core.reachable(info.index, False)
         link.start()
 
     def _enter_next_epoch(self) -> None:
         """Move to the epoch that the coordinator found. Sessions with nodes that stay remain open."""
-        for step in self.core.epoch_watcher.steps:
+        for step in self._core.epoch_watcher.steps:
             self.signed[step.successor.configuration.digest] = step.successor
-        self.core = move_to_epoch(self.core, self.core.epoch_watcher.chain, now_us())
-        self.configuration = self.core.configuration
+        self._core = move_to_epoch(self._core, self._core.epoch_watcher.chain, now_us())
+        self.configuration, self.knowledge = self._core.configuration, Knowledge(self._core)
         self._delay = Delay(self.configuration.f)  # The nodes may have other numbers.
         self.changes_count += 1
         links = {link.node.key: link for link in self.links.values()}
@@ -269,8 +251,8 @@ class Engine:
             del links[info.key]
             link.moved(self.configuration, info)
             self.links[info.index] = link
-            self.core.reachable(info.index, link.up)
-            self._note_protocol(info.index)
+            self._core.reachable(info.index, link.up)
+            self._core.protocols[info.index] = link.protocols
             if link.up:
                 self._delay.connected(info.index, link.hello_s, now_us() / 1e6)
         for link in links.values():
@@ -358,7 +340,7 @@ class Engine:
         self._stop_timers()
         self.abandon_operations()
         if self._witness is not None:
-            await self._witness.stop(self.core, self.links.values(), now_us())
+            await self._witness.stop(self._core, self.links.values(), now_us())
         await asyncio.gather(*(link.stop() for link in self.links.values()), *self._leaving)
         if self._http is not None:
             await self._http.close()
@@ -367,7 +349,7 @@ class Engine:
     async def _finish_releases(self) -> None:
         """Wait for the release of abandoned locks, and of the keys of committed transactions."""
         for _ in range(round(RELEASES_S_MAX / _RELEASES_POLL_S)):
-            is_releasing = self.releases or self.core.transactions.releasing
+            is_releasing = self.releases or self._core.transactions.releasing
             if self._bug or not is_releasing or self.up_count < self.configuration.q:
                 return
             await asyncio.sleep(_RELEASES_POLL_S)
@@ -378,12 +360,12 @@ class Engine:
             self._fail(self._bug)
             return
         self.window.close()  # First, or the places of the abandoned operations would let further ones begin.
-        self._guarded(self.core.abandon, now_us())
+        self._guarded(self._core.abandon, now_us())
         self._guarded(self.collect)
 
     def ask_for_next_epoch(self, *, rounds: int | None = None) -> None:
         """Ask the nodes whether there is a later epoch: until all have answered, or `rounds` times."""
-        self.core.epoch_watcher.ask_for_next_epoch(now_us(), rounds=rounds)
+        self._core.epoch_watcher.ask_for_next_epoch(now_us(), rounds=rounds)
         self._guarded(self._after_step)
 
     # --- bugs ---
@@ -434,33 +416,35 @@ class Engine:
             self._flushing = True
             self.loop.call_soon(self._guarded, self._flush)
 
-    def start(self, begin: Callable[[Token], None]) -> asyncio.Future[Outcome]:
-        """Start an operation that has a place in the window. `begin(token)` gives it to `core`."""
+    def submit(self, request: Request, token: Token = NOBODY) -> None:
+        """Give `request` to the core. An operation needs a place in the window before, and a `kick` afterwards."""
+        HANDLERS[type(request)](self, request, token)
+
+    def start(self, request: Request) -> asyncio.Future[Outcome]:
+        """Do `submit` and `kick`, with a future as the token."""
         future: asyncio.Future[Outcome] = self.loop.create_future()
-        begin(future)
+        self.submit(request, future)
         self.callers[future] = None
         self.kick()
         return future
 
-    async def place(self) -> asyncio.Future[Outcome]:
-        """Take a place in the window, and return a future as the token.
-
-        The caller has to give the token to `core` with the operation, and then call `kick`. Otherwise cancel it.
-        """
+    async def take_place(self) -> None:
+        """Wait for a place in the window, even under overload. `start` has to follow at once."""
         if not self.window.take():
             await self.window.wait()
-        future: asyncio.Future[Outcome] = self.loop.create_future()
-        self.callers[future] = None
-        return future
 
-    def weigh_field(self, token: Token, base: bytes) -> None:
-        """Count that the write of `token` has to read its key's `base` first, unless the client knows it."""
-        if not self.core.generations.knows(base):
-            self.window.weigh(token, EXACT_BYTES)
+    async def wait(self, request: AwaitTurn | AwaitChanges) -> Outcome:
+        """Return the outcome of a wait. It ends with its caller."""
+        future = self.start(request)
+        try:
+            return await future
+        finally:
+            self.callers.pop(future, None)
+            self.submit(EndWait(request))
 
     def flush_at_once(self) -> int:
         """Start the queued operations without pacing, and return the time. The caller sends the outbox."""
-        core, sending = self.core, self.statistics.sending
+        core, sending = self._core, self.statistics.sending
         reads, writes, exact = core.ready_counts()
         if reads and not writes and not exact:
             at_us = sending("read", reads, core.ready_read)
@@ -475,7 +459,7 @@ class Engine:
 
     def _flush(self) -> None:
         self._flushing = False
-        core, at_us = self.core, now_us()
+        core, at_us = self._core, now_us()
         core.flush_transactions(at_us)
         reads, writes, exact = core.ready_counts()
         if reads and not self._reads.holds(reads):
@@ -489,9 +473,9 @@ class Engine:
 
     def _after_step(self) -> None:
         """Send the core's messages, deliver its outcomes and set its timer. Call this after each step of the core."""
-        while self.core.epoch_watcher.chain:
+        while self._core.epoch_watcher.chain:
             self._enter_next_epoch()
-        core = self.core
+        core = self._core
         if core.outbox:
             outbox, core.outbox = core.outbox, []
             send_all(self.links, outbox)
@@ -513,14 +497,14 @@ class Engine:
 
     def collect(self) -> None:
         """Give the core's outcomes to their tokens."""
-        done, self.core.done = self.core.done, []
+        done, self._core.done = self._core.done, []
         self.statistics.ended(done)
         forget = self.callers.pop
         for token, outcome in done:
             forget(token, None)
             if not token.done():
                 token.set_result(outcome)
-        self.window.excuse(self.core.idle_count)
+        self.window.excuse(self._core.idle_count)
         self.window.end(done)
         # Do this last, so that the callers that wake up can add their next operations to the batch.
         for pace in self._paces:
@@ -528,7 +512,7 @@ class Engine:
 
     def _wake(self) -> None:
         self._timer = None
-        self.core.wake(now_us())
+        self._core.wake(now_us())
         self._after_step()
 
     def _clean(self) -> None:
@@ -548,7 +532,7 @@ class Engine:
             self.ask_for_next_epoch(rounds=LOOK_ROUNDS)
         if self._witness is not None:
             self.statistics.refused_count = self.window.refused_count
-            self._witness.tick(self.core, self.links.values(), now_us(), is_crowded=self.window.size < COUNT_IDLE)
+            self._witness.tick(self._core, self.links.values(), now_us(), is_crowded=self.window.size < COUNT_IDLE)
             self._after_step()
         self._cleaner = self.loop.call_later(CLEAN_S, self._guarded, self._clean)
 
@@ -565,7 +549,7 @@ class Engine:
     # --- events from the links ---
 
     def _on_replies(self, node: int, replies: list[AnyReply]) -> None:
-        core, delay, at_us = self.core, self._delay, now_us()
+        core, delay, at_us = self._core, self._delay, now_us()
         for reply in replies:
             if delay.heard(node, reply.id, at_us / 1e6):
                 self._guarded(self.window.fit, delay.seconds, delay.places)
@@ -579,29 +563,15 @@ class Engine:
 
     def _on_change(self, node: int, up: bool, clock_us: int) -> None:
         if up:
-            self.core.clock.report(node, clock_us, now_us())
-            self._note_protocol(node)
+            self._core.clock.report(node, clock_us, now_us())
+            self._core.protocols[node] = self.links[node].protocols
             self._delay.connected(node, self.links[node].hello_s, now_us() / 1e6)
         else:
             self._look_at_s = min(self._look_at_s, self.loop.time() + CLEAN_S)
-        self.core.reachable(node, up)
+        self._core.reachable(node, up)
         self._check_quorum()
         self.changes_count += 1
         self.changed.set()
-
-    def _note_protocol(self, node: int) -> None:
-        core = self.core
-        for protocol, nodes in (
-            (TOGETHER_PROTOCOL, core.upgraded),
-            (SILENCE_PROTOCOL, core.telling_silence),
-            (CONFIRM_PROTOCOL, core.confirming),
-            (SIGNED_READ_PROTOCOL, core.proving),
-            (TURNS_PROTOCOL, core.tickets.nodes),
-        ):
-            if protocol in self.links[node].protocols:
-                nodes.add(node)
-            else:
-                nodes.discard(node)
 
     def _check_quorum(self) -> None:
         """Start the grace timer if a group has too few reachable nodes for a quorum, and otherwise cancel it."""
@@ -629,5 +599,5 @@ class Engine:
             if link.is_away:
                 link.hurry()
                 why = f"{link.node.name} at {link.node.address} ({link.problem})"
-                self.core.unanswered(index, link.take_back(), why, now_us())
+                self._core.unanswered(index, link.take_back(), why, now_us())
         self._after_step()

@@ -5,18 +5,25 @@ from __future__ import annotations
 import os
 from collections import OrderedDict
 from itertools import islice
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from quorumcache.core.client.expiry import Expiry
 from quorumcache.core.client.failures import CLOSED
-from quorumcache.core.client.outcome import NO_PERMISSION, Failed, Outcome, Written
+from quorumcache.core.client.outcome import Failed, Outcome, Reason, Written
 from quorumcache.core.model import PUT
 from quorumcache.core.types.base import field_slot
 from quorumcache.core.types.checkpoints import (
     CHECKPOINT_PROTOCOL,
 )
 from quorumcache.core.types.counter import CounterTotals
-from quorumcache.driver.runtime.engine import Engine, Token, now_us
+from quorumcache.driver.runtime.clock import now_us
+from quorumcache.driver.runtime.requests import (
+    WriteSlot,
+)
+from quorumcache.driver.runtime.tokens import Token
+
+if TYPE_CHECKING:
+    from quorumcache.driver.runtime.engine import Engine
 
 #: How many counters a client remembers. If it adds to a counter that it has forgotten, it starts another field.
 ADDERS_MAX: Final = 65_536
@@ -27,7 +34,7 @@ _USE_US_MAX: Final = 7 * 86_400_000_000
 
 
 class Adders:
-    """The adders of one connection, by the counter's slot.
+    """The adders of one engine, by the counter's slot.
 
     A field stays at the nodes until its lease ends. So a client that has done little takes short leases, and leaves
     little behind. One that has lasted takes long ones, and seldom needs a second field.
@@ -96,8 +103,8 @@ class Adder:
 
     def _start_field(self) -> None:
         engine, configuration = self._engine, self._engine.configuration
-        field = (engine.core.writer or bytes(32)) + os.urandom(8)
-        self._until_us = engine.core.clock.time_us(now_us()) + self._adders.use_us()
+        field = (engine.knowledge.writer or bytes(32)) + os.urandom(8)
+        self._until_us = engine.knowledge.cluster_us() + self._adders.use_us()
         links = [engine.links[node] for node in configuration.group_of(self._base).members]
         unable = [
             link.is_away for link in links if link.is_away or 0 < max(link.protocols, default=0) < CHECKPOINT_PROTOCOL
@@ -110,7 +117,7 @@ class Adder:
     @property
     def has_ended(self) -> bool:
         """Whether the next write needs another field."""
-        return self._until_us <= self._engine.core.clock.time_us(now_us())
+        return self._until_us <= self._engine.knowledge.cluster_us()
 
     @property
     def is_idle(self) -> bool:
@@ -131,8 +138,7 @@ class Adder:
         self._tally.begin([amount for amount, _ in self._sent])
         engine = self._engine
         slot = field_slot(self._base, self._tally.field)
-        engine.core.write(slot, PUT, b"", 0, self, self._tally.details, self._expires_at_us)
-        engine.weigh_field(self, self._base)
+        engine.submit(WriteSlot(slot, PUT, b"", 0, self._expires_at_us, self._tally.details, base=self._base), self)
         engine.callers[self] = None
         engine.kick()
 
@@ -144,12 +150,8 @@ class Adder:
         """Give the outcome of the current write to its callers, and send the next write."""
         sent, self._sent = self._sent, []
         engine = self._engine
-        self._is_retry = (
-            isinstance(outcome, Failed)
-            and outcome.kind == NO_PERMISSION
-            and "field" in outcome.detail
-            and not self._is_retry
-        )
+        has_field_ended = isinstance(outcome, Failed) and outcome.reason is Reason.FIELD_ENDED
+        self._is_retry = has_field_ended and not self._is_retry
         if self._is_retry and not engine.closed:
             # Nothing was counted. The field may have ended while the process was paused, so try a fresh one.
             engine.window.enter(1)

@@ -43,7 +43,9 @@ _ERRORS: Final[dict[str, type[QuorumCacheError]]] = {
 def error_of(outcome: Outcome) -> QuorumCacheError:
     """Return the exception for a failed operation."""
     assert isinstance(outcome, Failed)
-    return _ERRORS.get(outcome.kind, Unavailable)(printable(outcome.detail))  # The text may come from a lying node.
+    error = _ERRORS.get(outcome.kind, Unavailable)(printable(outcome.detail))  # The text may come from a lying node.
+    error._reason = outcome.reason
+    return error
 
 
 def failure_of(error: QuorumCacheError) -> Failed:

@@ -17,8 +17,9 @@ from typing import Any, Final
 from quorumcache.core.client.exact.draft import Change, Creating, Unconditional
 from quorumcache.core.client.outcome import Decided, Failed, Outcome
 from quorumcache.driver.namespace.operations import Operations
-from quorumcache.driver.pipeline import ChangeSlot, ReadSlot, line_up_pipeline
+from quorumcache.driver.pipeline import line_up_pipeline
 from quorumcache.driver.runtime.outcomes import error_of
+from quorumcache.driver.runtime.requests import ChangeSlot, ReadSlot
 from quorumcache.errors import OutcomeUnknown, QuorumCacheError, Unavailable
 from quorumcache.redis_store.errors import Fault, fault_of
 from quorumcache.redis_store.executor.attempt import Attempt

@@ -11,7 +11,7 @@ from quorumcache.core.client.outcome import Committed, Outcome
 from quorumcache.core.client.transaction.marks import Content
 from quorumcache.core.model import DELETE, PUT, slot_parts
 from quorumcache.driver.exact.transaction import commit
-from quorumcache.driver.pipeline import WriteSlot, run_pipeline
+from quorumcache.driver.pipeline import run_pipeline
 from quorumcache.errors import InvalidValue, OutcomeUnknown, QuorumCacheError, Unavailable
 from quorumcache.redis_store import homes
 from quorumcache.redis_store.database import Database
@@ -96,7 +96,9 @@ async def write_outside(view: View, loader: Loader, probed: Sequence[Outcome] = 
                 if database.is_by_fields:
                     space, base = database.collections[kind], database.base_slot(kind, key)
                     is_kept = bool(record.outside)
-                    writes.append(WriteSlot(space, base, *((PUT, b"", record.expires_at_us) if is_kept else (DELETE,))))
+                    writes.append(
+                        space.write_request(base, *((PUT, b"", record.expires_at_us) if is_kept else (DELETE,)))
+                    )
                 elif _replaces(view, slot, kind):
                     await end_generation(database, kind, key, fields.generation)
         for outcome in await run_pipeline(loader.space, writes):

@@ -21,7 +21,8 @@ from quorumcache.core.client.outcome import Decided, Failed, Room
 from quorumcache.core.client.transaction.marks import version_of
 from quorumcache.core.model import DELETE, slot_parts
 from quorumcache.driver.exact.room import room_of
-from quorumcache.driver.pipeline import ChangeSlot, run_pipeline
+from quorumcache.driver.pipeline import run_pipeline
+from quorumcache.driver.runtime.requests import ChangeSlot
 from quorumcache.errors import QuorumCacheError
 from quorumcache.redis_store.database import Database
 from quorumcache.redis_store.errors import Fault

@@ -14,8 +14,9 @@ from typing import Any, Final
 
 from quorumcache.core.client.outcome import Found
 from quorumcache.driver.namespace.operations import Operations
-from quorumcache.driver.pipeline import ReadSlot, run_pipeline
+from quorumcache.driver.pipeline import run_pipeline
 from quorumcache.driver.runtime.line import unrefused
+from quorumcache.driver.runtime.requests import ReadSlot
 from quorumcache.errors import QuorumCacheError
 from quorumcache.redis_store.database import Database
 from quorumcache.redis_store.errors import Fault
@@ -116,8 +117,8 @@ class Executor:
         """Start the work in the background."""
         self._spawn(self._poll())
         if self._space.writer is not None:
-            self._space.engine.core.on_full = self.eviction.on_full
-            self._space.engine.core.transactions.answers_early = True
+            self._space.engine.knowledge.make_room_with(self.eviction.on_full)
+            self._space.engine.knowledge.answer_commits_early()
             self._spawn(self._follow_priority())
             self._spawn(self.sweeper.free_regularly())
             self._spawn(self.sweeper.sweep_regularly())

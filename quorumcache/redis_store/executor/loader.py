@@ -11,7 +11,8 @@ from quorumcache.core.client.outcome import Found, Missed, Outcome
 from quorumcache.core.model import header_expires_at, slot_parts
 from quorumcache.core.types.base import NAME_BYTES_MAX, generation_of
 from quorumcache.driver.namespace.operations import Operations
-from quorumcache.driver.pipeline import ReadSlot, run_pipeline
+from quorumcache.driver.pipeline import run_pipeline
+from quorumcache.driver.runtime.requests import ReadSlot
 from quorumcache.redis_store.database import run_steps
 from quorumcache.redis_store.errors import Fault, shown
 from quorumcache.redis_store.executor.checks import Checks

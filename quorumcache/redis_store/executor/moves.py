@@ -17,7 +17,8 @@ from quorumcache.core.client.outcome import Committed, Found, Missed, Outcome
 from quorumcache.core.model import PUT
 from quorumcache.driver.exact.transaction import commit
 from quorumcache.driver.namespace.operations import Operations
-from quorumcache.driver.pipeline import ReadSlot, begin_pipeline
+from quorumcache.driver.pipeline import begin_pipeline
+from quorumcache.driver.runtime.requests import ReadSlot
 from quorumcache.errors import OutcomeUnknown, QuorumCacheError, Unavailable
 from quorumcache.redis_store import homes
 from quorumcache.redis_store.errors import Fault

@@ -17,7 +17,8 @@ import msgspec
 from quorumcache.core.client.exact.draft import Change
 from quorumcache.core.client.outcome import Decided, Found
 from quorumcache.core.model import DELETE, PUT, SALT_BYTES, header_slot, header_time
-from quorumcache.driver.pipeline import ChangeSlot, ReadSlot, run_pipeline
+from quorumcache.driver.pipeline import run_pipeline
+from quorumcache.driver.runtime.requests import ChangeSlot, ReadSlot
 from quorumcache.errors import QuorumCacheError
 from quorumcache.redis_store.database import Database
 from quorumcache.redis_store.records import PRIORITY_KEY

@@ -13,8 +13,9 @@ from quorumcache.core.client.transaction.marks import version_of
 from quorumcache.core.model import DELETE, PUT, SALT_BYTES, header_expires_at, header_is_delete
 from quorumcache.driver.exact.transaction import read_versions
 from quorumcache.driver.namespace.operations import Operations
-from quorumcache.driver.pipeline import ChangeSlot, ReadSlot, WriteSlot, run_pipeline
+from quorumcache.driver.pipeline import run_pipeline
 from quorumcache.driver.runtime.outcomes import error_of
+from quorumcache.driver.runtime.requests import ChangeSlot, ReadSlot
 from quorumcache.errors import OutcomeUnknown, Unavailable
 from quorumcache.redis_store.database import Database
 from quorumcache.redis_store.records import NO_RECORD, Record
@@ -95,7 +96,7 @@ async def end_generation(database: Database, kind: str, key: bytes, generation: 
     A tombstone would remove any generation. So the key gets an expiry time in the past instead.
     """
     space = database.collections[kind]
-    write = partial(space.queue_write, database.base_slot(kind, key), PUT, b"", 1, details=OnlyIn(generation))
+    write = space.write_request(database.base_slot(kind, key), PUT, b"", 1, details=OnlyIn(generation))
     raise_if_failed(await space.runner.one(write, is_write=True))
 
 
@@ -119,6 +120,6 @@ async def write_records(database: Database, records: Sequence[tuple[bytes, bytes
     space = database.strings
     for at in range(0, len(records), _WRITES_MAX):
         some = records[at : at + _WRITES_MAX]
-        writes = [WriteSlot(space, slot, DELETE if data is None else PUT, data or b"") for slot, data in some]
+        writes = [space.write_request(slot, DELETE if data is None else PUT, data or b"") for slot, data in some]
         for outcome in await run_pipeline(space, writes):
             raise_if_failed(outcome)

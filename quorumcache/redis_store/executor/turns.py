@@ -16,7 +16,7 @@ import msgspec
 
 from quorumcache.core.client.exact.draft import Change, Unconditional
 from quorumcache.core.model import PUT, SALT_BYTES
-from quorumcache.driver.pipeline import ChangeSlot
+from quorumcache.driver.runtime.requests import ChangeSlot
 from quorumcache.redis_store.database import Database
 from quorumcache.redis_store.records import TICKETS_PREFIX
 

@@ -12,7 +12,8 @@ from typing import Final, NamedTuple
 
 from quorumcache.core.client.outcome import Found
 from quorumcache.core.model import header_time
-from quorumcache.driver.pipeline import ReadSlot, run_pipeline
+from quorumcache.driver.pipeline import run_pipeline
+from quorumcache.driver.runtime.requests import ReadSlot
 from quorumcache.redis_store.database import Database
 from quorumcache.redis_store.executor.store import record_of
 from quorumcache.redis_store.keyspace.view import Name

@@ -8,6 +8,7 @@ from quorumcache.core.client.coordinator import Coordinator
 from quorumcache.core.client.exact.draft import Change
 from quorumcache.core.client.outcome import Decided, Found, Outcome, Room
 from quorumcache.core.client.room import RoomQuestion
+from quorumcache.core.messages import SILENCE_PROTOCOL
 from quorumcache.core.model import DELETE, PUT, SALT_BYTES, Malformed, slot_of
 from quorumcache.core.node.jobs import TICK_US
 from quorumcache.core.node.node import Node
@@ -16,6 +17,7 @@ from sim.engine.loads.base import Load, Program, Step, Take, call, read
 from sim.world.clients import ClientProcess
 from sim.world.exact_client import EXACT
 from sim.world.nodes import NodeProcess
+from sim.world.protocols import set_speakers
 
 _ROUNDS: Final = 6
 _COLD: Final = b"cold"
@@ -36,7 +38,7 @@ class EvictionLoad(Load):
         cluster, client = self.cluster, self.draw.choice(self.cluster.clients)
 
         def start(core: Coordinator, token: Take) -> None:
-            core.telling_silence = set(range(len(core.configuration.nodes)))
+            set_speakers(core, SILENCE_PROTOCOL, set(range(len(core.configuration.nodes))))
             core.schedule(RoomQuestion(core, EXACT.encode(), token, client.stopwatch.read_us()))
 
         room = yield call(client, start)

@@ -6,6 +6,7 @@ from typing import Final
 
 from quorumcache.core.client.exact.draft import Change
 from quorumcache.core.client.outcome import UNKNOWN, Failed
+from quorumcache.core.messages import SILENCE_PROTOCOL
 from quorumcache.core.model import PUT, slot_of
 from sim.engine.loads.base import NO_OUTCOME, Load, Program, call
 from sim.world.clients import ClientProcess
@@ -53,7 +54,7 @@ class SessionLoad(Load):
         while cluster.phase in ("faults", "healing"):
             yield self.sleep(2 * _SESSIONS_LOOK_US)
             client = self.draw.choice(cluster.clients)
-            if not client.core.is_idle or not client.core.telling_silence or not self._stay_silent(client):
+            if not client.core.is_idle or not client.core.speaks(0, SILENCE_PROTOCOL) or not self._stay_silent(client):
                 continue
             for info in client.configuration.nodes:
                 client.note_session(info.key, is_open=client.core.is_reachable(info.index))

@@ -176,7 +176,7 @@ class LiveCluster:
         for verifies in (False, True):
             self._readers[verifies] = reader = await connect(None, serializer="str", strict=True, verify=verifies)
             # After some smooth reads, a client asks only three nodes. The lie of the fourth would stay unseen.
-            reader._operations.connection.engine.core.ranking.smooth_count_min = sys.maxsize
+            reader._operations.connection.engine._core.ranking.smooth_count_min = sys.maxsize
         keys = {kind: make() for kind, make in KEY_KINDS.items()}
         self._meanings = {kind: Meanings(key, key.slot(reader)) for kind, key in keys.items()}
         await self._write_at_once(LAB_WRITERS[:1])
@@ -208,7 +208,7 @@ class LiveCluster:
 
     async def _read(self) -> None:
         reader, meanings, patches = self._readers[self.verifies], self._meanings[self.kind], Patches()
-        listener = Listener(reader._operations.connection.engine.core, self._simulation.nodes, meanings, patches)
+        listener = Listener(reader._operations.connection.engine._core, self._simulation.nodes, meanings, patches)
         try:
             call = await self._time("read", meanings.key.read(reader))
             ended_us = self._simulation.world.now_us

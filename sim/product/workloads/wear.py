@@ -66,7 +66,7 @@ class _Key:
     async def _replace(self, client: Client, number: int) -> None:
         """Write a sibling whose value is its number, followed by the numbers of all its ancestors."""
         values, context = await self._read_siblings(client)
-        client._operations.engine.core.renew_nonce()  # As if the program had started again.
+        client._operations.engine._core.renew_nonce()  # As if the program had started again.
         replaced = {value[0] for value in values}
         self._leaving |= replaced
         await client.siblings(self.name).write([number, *sorted(set[int]().union(*values))], context)

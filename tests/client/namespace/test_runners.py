@@ -33,7 +33,7 @@ class Script:
 
 
 def scripted(client: Client, monkeypatch: pytest.MonkeyPatch, script: Script, **options: Any) -> Client:
-    core = type(client._engine.core)
+    core = type(client._engine._core)
     monkeypatch.setattr(core, "read", lambda _, slot, token, **named: script.begin(slot, token))
     monkeypatch.setattr(core, "write", lambda _, slot, *rest, **named: script.begin(slot, rest[3]))
     return client.namespace(**options)

@@ -26,7 +26,7 @@ async def most_under_way(client: Client, call: asyncio.Task[None]) -> int:
     """Return the largest number of writes that the client had under way until the call ended."""
     most = 0
     while not call.done():
-        most = max(most, len(client._engine.core._in_flight))
+        most = max(most, len(client._engine._core._in_flight))
         await asyncio.sleep(0)
     await call
     return most
@@ -67,7 +67,7 @@ async def test_exact_writes_are_under_way_a_few_at_a_time(
     items = {f"k{i}": b"v" for i in range(20)}
     call = asyncio.create_task(client.set_many(items))
     while not call.done():
-        assert len(client._engine.core._exact._waiting) <= 4
+        assert len(client._engine._core._exact._waiting) <= 4
         await asyncio.sleep(0)
     await call
     assert await client.get_many(items) == items

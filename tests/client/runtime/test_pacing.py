@@ -188,7 +188,7 @@ def test_stopping_cancels_the_timer(has_ended: bool) -> None:
 
 async def test_tasks_that_ask_at_different_times_come_to_share_their_batches(client: Client) -> None:
     await asyncio.gather(*(client.set(f"k{i}", b"v") for i in range(16)))
-    core, batches = client._engine.core, 0
+    core, batches = client._engine._core, 0
     client._engine._reads._hold_s = 5.0  # Otherwise the wait could end too early on a slow machine.
     flush_reads = core.flush_reads
 

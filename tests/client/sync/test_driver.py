@@ -150,7 +150,7 @@ def _interrupt_writes(cache: SyncClient, seeds: range) -> None:
         with pytest.raises(KeyboardInterrupt), _at_line(random.Random(seed).randrange(150, 1500), interrupt):  # noqa: PT012
             for _ in range(10):
                 cache.set("struck", b"interrupted")
-        assert not used.is_current or used.engine.core.is_idle, "a driver goes on with the rest of an interrupted call"
+        assert not used.is_current or used.engine._core.is_idle, "a driver goes on with the rest of an interrupted call"
         cache.set("struck", b"%d" % seed)
         assert cache.get("struck", strict=True) == b"%d" % seed
 
@@ -314,7 +314,7 @@ async def test_the_lies_that_the_driver_catches_reach_the_clients_testimony(pati
             cache.set("k", b"v")
             assert cache.get("k") == b"v"
             assert engine._witness is not None
-            return bool(engine.core.lies or engine._witness._has_unreported)
+            return bool(engine._core.lies or engine._witness._has_unreported)
 
         await asyncio.to_thread(_until, is_accused)
         assert cache.counts["lies_rejected"]

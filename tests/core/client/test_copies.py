@@ -13,8 +13,10 @@ from quorumcache.core.client.copies import COPY_BYTES, Copies, Copy
 from quorumcache.core.client.epoch_change import move_to_epoch
 from quorumcache.core.client.outcome import Confirmed, Failed, Found, Missed, Outcome
 from quorumcache.core.config import NamespaceInfo
+from quorumcache.core.messages import CONFIRM_PROTOCOL
 from quorumcache.core.model import PUT, SALT_BYTES, encode_header, slot_of, stamp_of, value_hash_of
 from quorumcache.core.node.store.feed import CHANGED_SLOTS_MAX, EXAMINED_HEADERS_MAX, KEPT_MAX, Feed
+from sim.world.protocols import set_speakers
 from tests.support.cluster import Cluster, configuration_of, key_of, slot
 
 
@@ -25,7 +27,7 @@ class Reader:
         self.cluster = cluster or Cluster()
         self.writer, self.client = self.cluster.client(), self.cluster.client("w2")
         self.core = self.client.core
-        self.core.confirming = set(self.cluster.nodes)
+        set_speakers(self.core, CONFIRM_PROTOCOL, set(self.cluster.nodes))
         self.core.ranking.first = lambda group: group.members  # type: ignore[method-assign]  # Node 3 answers last.
         self.copies = Copies(100, 1 << 20)
         self._tokens = itertools.count()
@@ -202,7 +204,7 @@ def test_rule_9_every_token_gets_an_outcome_without_a_quorum(end: str, is_sent: 
 
 def test_rule_10_old_nodes_are_asked_for_every_digest() -> None:
     reader = Reader()
-    reader.core.confirming = {0}
+    set_speakers(reader.core, CONFIRM_PROTOCOL, {0})
     reader.warm("a")
     reader.begin("a")
     for node, request in reader.client.take():

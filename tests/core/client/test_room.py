@@ -10,7 +10,9 @@ from quorumcache.core import messages as m
 from quorumcache.core.client.outcome import Decided, Failed, Outcome, Room
 from quorumcache.core.client.room import RoomQuestion
 from quorumcache.core.config import NamespaceInfo
+from quorumcache.core.messages import SILENCE_PROTOCOL
 from quorumcache.core.node.state import NodeLimits
+from sim.world.protocols import set_speakers
 from tests.support.cluster import Client, Cluster
 from tests.support.exact import ask, delete, exact_configuration, put
 
@@ -26,7 +28,7 @@ def new_client(*, test_quota: int = 0, locks_quota: int = 0, stored_bytes_max: i
         if stored_bytes_max:
             node.leave_values_to_storage()
     client = cluster.client()
-    client.core.telling_silence.update(range(4))
+    set_speakers(client.core, SILENCE_PROTOCOL, range(4))
     return client
 
 
@@ -88,7 +90,8 @@ def test_there_is_no_room_without_a_quorum_or_in_a_plain_namespace() -> None:
     assert isinstance(outcome_of(client, b"test"), Failed)
     client.cluster.down = {0, 1}
     assert isinstance(outcome_of(client), Failed)
-    client.cluster.down, client.core.telling_silence = set(), {0, 1}
+    client.cluster.down = set()
+    set_speakers(client.core, SILENCE_PROTOCOL, {0, 1})
     assert isinstance(outcome_of(client), Failed)
     assert "AskRoom" in client.cluster.nodes[0].request_counts
     assert client.cluster.nodes[3].request_counts["AskRoom"] == 2  # A node of an earlier protocol is not asked.

@@ -238,7 +238,7 @@ def test_a_denied_header_stays_denied_in_the_next_epoch() -> None:
     order(world, closed)
     world.advance(100_000)
     person = Person(world, "w1", closed)
-    person.core.upgraded.clear()  # Only then does the vote have the value.
+    person.core.protocols.clear()  # Only then does the vote have the value.
     asked = without(world, (m.VoteAll,), range(1))
     outcome = ask(person, add(b"denied"))
     assert isinstance(outcome, Failed)

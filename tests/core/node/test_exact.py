@@ -179,7 +179,7 @@ def test_a_header_denied_for_its_lifetime_stays_denied() -> None:
     spaces = (NamespaceInfo("test"), NamespaceInfo("locks", "exact", ttl_s_max=10))
     cluster = Cluster(configuration=configuration_of(1, namespaces=spaces, shards=1))
     client = cluster.client()
-    client.core.upgraded.clear()  # Only then does the vote have the value.
+    client.core.protocols.clear()  # Only then does the vote have the value.
     token = ask(client, put(b"v", 12_000_000))
     _, proposed = _sent(client, m.VoteAll)[0]
     assert isinstance(proposed, m.VoteAll)

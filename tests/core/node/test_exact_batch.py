@@ -15,10 +15,12 @@ from quorumcache.core import merkle
 from quorumcache.core import messages as m
 from quorumcache.core.client.exact.draft import Changer
 from quorumcache.core.client.outcome import UNAVAILABLE, Decided, Failed, Unchanged
+from quorumcache.core.messages.exact import TOGETHER_PROTOCOL
 from quorumcache.core.model import Entry, Grant, Malformed, digest_of, header_slot, header_stamp
 from quorumcache.core.proofs.ballots import SignedTogether
 from quorumcache.core.proofs.certificate import Verifier, exact_grant_string, intent_string, vote_string
 from quorumcache.wire.keys import verify
+from sim.world.protocols import set_speakers
 from sim.world.split_requests import asked_in, told_in
 from tests.support.cluster import START_US, Client, Cluster, key_of
 from tests.support.exact import COMMITS, LOCKS, VOTES, Hand, add, ask, delete, exact_configuration, lock_slot, plus, put
@@ -214,7 +216,7 @@ def test_votes_need_no_values_but_locks_do() -> None:
 def test_values_travel_once_unless_a_node_is_old(upgraded: set[int], with_votes: int) -> None:
     cluster = cluster_of()
     client = cluster.client()
-    client.core.upgraded = upgraded
+    set_speakers(client.core, TOGETHER_PROTOCOL, upgraded)
     for i in range(FEW):
         ask(client, put(b"v"), f"k{i}")
     counts = {}
@@ -499,7 +501,7 @@ def test_too_many_changes_are_split_into_requests_that_every_node_takes(
 ) -> None:
     cluster = cluster_of()
     client = cluster.client()
-    client.core.upgraded = upgraded
+    set_speakers(client.core, TOGETHER_PROTOCOL, upgraded)
     tokens = [ask(client, put(b"v"), f"k{i}") for i in range(m.TOGETHER_COUNT_MAX + 3)]
     sizes = [len(request.slots) for node, request in client.take() if node == 0 and isinstance(request, m.Read)]
     assert sizes == expected

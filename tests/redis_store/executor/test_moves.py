@@ -21,7 +21,8 @@ from quorumcache.core.client.outcome import UNAVAILABLE, Failed, Found, Missed
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.core.model import DELETE
 from quorumcache.core.types.base import generation_of
-from quorumcache.driver.pipeline import WriteSlot, run_pipeline
+from quorumcache.driver.pipeline import run_pipeline
+from quorumcache.driver.runtime.requests import WriteSlot
 from quorumcache.errors import OutcomeUnknown, QuorumCacheError, Unavailable
 from quorumcache.gateway.redis.commands.plain.generic import delete_keys
 from quorumcache.gateway.redis.commands.plain.strings import write_strings

@@ -16,7 +16,7 @@ from quorumcache.core.client.outcome import Missed, is_gone
 from quorumcache.core.client.transaction import resolve
 from quorumcache.core.config import NamespaceInfo, amend
 from quorumcache.core.messages.exact import CommitAll
-from quorumcache.driver.pipeline import ReadSlot
+from quorumcache.driver.runtime.requests import ReadSlot
 from quorumcache.redis_store.errors import Fault
 from quorumcache.redis_store.executor import checks, commits, loader, store
 from quorumcache.redis_store.executor.sweeper import Sweeper

@@ -23,7 +23,7 @@ def may_be_silent(context: Context, group: Group) -> bool:
     if len(context.maybe_silent) <= context.configuration.f:
         return False
     members = context.maybe_silent.intersection(group.members)
-    return len(members) > context.configuration.f and not members.isdisjoint(context.telling_silence)
+    return len(members) > context.configuration.f and bool(context.speakers(members, m.SILENCE_PROTOCOL))
 
 
 class SilenceCheck(Operation):
@@ -57,8 +57,8 @@ class SilenceCheck(Operation):
     def _ask(self, nodes: tuple[int, ...]) -> None:
         """Ask `nodes`. A node of an earlier protocol gets a ping, and its pong counts as no silence."""
         context, digest = self._context, self._context.configuration.digest
-        context.send(tuple(n for n in nodes if n in context.telling_silence), m.AskSilence(self._id, digest))
-        context.send(tuple(n for n in nodes if n not in context.telling_silence), m.Ping(self._id, digest))
+        context.send(context.speakers(nodes, m.SILENCE_PROTOCOL), m.AskSilence(self._id, digest))
+        context.send(tuple(n for n in nodes if not context.speaks(n, m.SILENCE_PROTOCOL)), m.Ping(self._id, digest))
 
     def receive(self, request_id: int, node: int, reply: m.Reply, now_us: int) -> None:
         """Take a node's answer, and end the items whose result is clear."""
@@ -73,7 +73,7 @@ class SilenceCheck(Operation):
                 context.maybe_silent.discard(node)
         elif isinstance(reply, m.Pong):
             tally.answer(node, m.SilenceReply(reply.id, reply.clock_us, b"", 0), now_us)
-            if node not in context.telling_silence:
+            if not context.speaks(node, m.SILENCE_PROTOCOL):
                 context.maybe_silent.discard(node)
         if tally.result() == LOST:
             self._fail_all(rejection(tally), now_us)

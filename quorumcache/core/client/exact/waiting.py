@@ -23,6 +23,7 @@ from quorumcache.core.messages.turns import (
     LEAVE,
     LOOK,
     TICKET_RANDOM_BYTES,
+    TURNS_PROTOCOL,
     WAITING,
 )
 from quorumcache.core.model import digest_of, header_stamp
@@ -46,7 +47,7 @@ _POLL_DOUBLINGS_MAX: Final = 6
 def has_line(context: Context, slot: bytes) -> bool:
     """Return whether enough nodes of the slot's group keep lines."""
     members = context.configuration.group_of(slot).members
-    return len(context.tickets.nodes.intersection(members)) >= context.configuration.q
+    return len(context.speakers(members, TURNS_PROTOCOL)) >= context.configuration.q
 
 
 def new_ticket(context: Context, slot: bytes, wish: int, now_us: int, work_us: int = 0) -> Ticket:
@@ -115,7 +116,7 @@ class Waiting(Operation):
         #: Node -> the slot's header in its last answer, and when that came first.
         self._changes: dict[int, tuple[bytes, int]] = {}
         self._ended = ended
-        ticket.nodes = tuple(n for n in configuration.group_of(ticket.slot).members if n in context.tickets.nodes)
+        ticket.nodes = context.speakers(configuration.group_of(ticket.slot).members, TURNS_PROTOCOL)
         context.tickets.note_waiting(ticket)
         head = context.new_id(self, m.HELD_IDS), configuration.digest
         self._request = m.AskTurn(*head, ticket.slot, ticket.name, ticket.wish, ticket.since_us, ticket.turn_us)

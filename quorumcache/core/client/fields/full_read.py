@@ -179,7 +179,7 @@ class FullKeyRead(Operation):
         if self._wanted is not None:
             context.send(nodes, m.ReadFull(request_id, digest, [self._slot, *self._wanted]))
             return
-        told = tuple(node for node in nodes if node in context.proving) if self._hints else ()
+        told = context.speakers(nodes, m.SIGNED_READ_PROTOCOL) if self._hints else ()
         if told:
             context.send(told, m.Difference(request_id, digest, self._slot, self._hints.known(request_id, told[0])))
         context.send(tuple(node for node in nodes if node not in told), m.Outline(request_id, digest, self._slot))

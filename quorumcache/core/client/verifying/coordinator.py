@@ -69,7 +69,7 @@ class VerifyingCoordinator(Coordinator):
         signed = m.ReadSigned(request.id, request.configuration, request.slots, low, high, known)
         for node in nodes:
             self._value_reads.setdefault(request.id, {})[node] = request
-            super().send((node,), signed if node in self.proving else request)
+            super().send((node,), signed if self.speaks(node, m.SIGNED_READ_PROTOCOL) else request)
 
     def forget(self, request_id: int) -> None:
         """See `Context.forget`."""

@@ -7,7 +7,8 @@ import random
 from typing import Final
 
 from quorumcache.core.model import DELETE
-from quorumcache.driver.pipeline import ReadSlot, WriteSlot, run_pipeline
+from quorumcache.driver.pipeline import run_pipeline
+from quorumcache.driver.runtime.requests import ReadSlot
 from quorumcache.gateway.redis.commands.picking import cursor_of, scan_options
 from quorumcache.gateway.redis.execution.jobs import run_function
 from quorumcache.gateway.redis.execution.table import (
@@ -147,7 +148,7 @@ async def flush(call: Call) -> object:
                     await asyncio.gather(*(_delete(call, part, key) for key in keys))
                 else:
                     slots = [space.base_slot(part.stored_key(key)) for key in keys]
-                    check_written(await run_pipeline(space, [WriteSlot(space, slot, DELETE) for slot in slots]))
+                    check_written(await run_pipeline(space, [space.write_request(slot, DELETE) for slot in slots]))
         call.session.gateway.notifications.committed([(database.number, b"", b"flushdb", call.session.id)], {})
     return OK
 

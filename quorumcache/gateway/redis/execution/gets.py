@@ -230,7 +230,7 @@ class RunningGets:
     def _take_reads(self, rest: dict[int, Outcome | None]) -> int:
         """Take the short strings that were read, and add the other outcomes to `rest`. Return all values' bytes."""
         gateway, probed, size = self._session.gateway, self._probed, 0
-        copies, core = gateway.copies, gateway.operations.engine.core
+        copies, keep = gateway.copies, gateway.operations.engine.knowledge.keep_copy
         for number, outcome in zip(self._missing, self._outcomes, strict=True):
             slot = self._slots[number]
             if type(outcome) is Found:
@@ -239,11 +239,11 @@ class RunningGets:
                 if not outcome.salted.startswith(b"\xc1", SALT_BYTES):
                     value = self._others[number] = outcome.salted[SALT_BYTES:]
                     if len(value) <= LARGE_VALUE_BYTES and copies.wants(slot, outcome):
-                        copies.keep(core, slot, outcome, b"$%d\r\n%b\r\n" % (len(value), value), len(value))
+                        keep(copies, slot, outcome, b"$%d\r\n%b\r\n" % (len(value), value), len(value))
                     continue
             elif type(outcome) is Missed:
                 if copies.wants(slot, outcome):
-                    copies.keep(core, slot, outcome, b"", 0)
+                    keep(copies, slot, outcome, b"", 0)
                 if probed and probed.done() and are_all_absent(gateway.operations, [outcome, *probed.result()]):
                     continue  # The reply is None already.
             rest[number] = outcome

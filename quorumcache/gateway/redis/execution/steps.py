@@ -12,7 +12,8 @@ from typing import Any, Final, Protocol
 
 from quorumcache.core.client.outcome import Outcome
 from quorumcache.driver.namespace.operations import Operations
-from quorumcache.driver.pipeline import Operation, ReadSlot, begin_pipeline, run_pipeline
+from quorumcache.driver.pipeline import Operation, begin_pipeline, run_pipeline
+from quorumcache.driver.runtime.requests import ReadSlot
 from quorumcache.errors import QuorumCacheError
 from quorumcache.gateway.redis.execution.lookups import steps_of
 from quorumcache.gateway.redis.execution.ordering import Numbered, turns_of

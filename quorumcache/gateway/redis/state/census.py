@@ -18,7 +18,8 @@ from typing import Final, Generic, NamedTuple, TypeVar
 from quorumcache.core.client.outcome import Found
 from quorumcache.core.config import Configuration
 from quorumcache.core.model import header_expires_at
-from quorumcache.driver.pipeline import ReadSlot, run_pipeline
+from quorumcache.driver.pipeline import run_pipeline
+from quorumcache.driver.runtime.requests import ReadSlot
 from quorumcache.errors import QuorumCacheError, Unavailable
 from quorumcache.net.statuses import number_of, survey
 from quorumcache.redis_store.database import STRING, Database

@@ -46,7 +46,7 @@ def test_a_wrong_guess_costs_no_round_trip_and_is_not_repeated(cluster: Cluster)
 
 def test_no_early_vote_goes_to_a_group_that_needs_the_values(cluster: Cluster) -> None:
     client = cluster.client()
-    client.core.upgraded.remove(3)
+    client.core.protocols.pop(3)
     increment(client, "a")
     assert {type(request) for _, request in client.take()} == {m.Read}
 

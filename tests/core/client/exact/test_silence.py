@@ -8,6 +8,8 @@ import pytest
 
 from quorumcache.core import messages as m
 from quorumcache.core.client.outcome import UNAVAILABLE, Decided, Failed
+from quorumcache.core.messages import SILENCE_PROTOCOL
+from sim.world.protocols import set_speakers
 from tests.support.exact import exact_configuration, lock_slot, plus
 from tests.support.exact_epochs import ask, begin, everything, value, without
 from tests.support.membership import Person, World, harmless, order
@@ -20,7 +22,7 @@ def connected(world: World, *, silent: int = 0, old: int = 0) -> Person:
     for info in FIRST.nodes[:silent]:
         world.start(info.key, FIRST, started_us=world.now_us).node.silent_until_us = world.now_us + 18_000_000
     person = Person(world)
-    person.core.telling_silence = set(range(old, 4))
+    set_speakers(person.core, SILENCE_PROTOCOL, set(range(old, 4)))
     for node in range(4):
         person.core.reachable(node, True)
     return person

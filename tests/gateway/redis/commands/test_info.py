@@ -81,7 +81,7 @@ async def test_a_testimony_has_the_programs_misses_and_not_the_gateways(client: 
         witness = Witness(engine.key, engine.statistics, engine._http, 0)
         await r.set("new", 1)
         await r.mget("new", "new", "none")
-        figures = witness._last_minute(engine.core)
+        figures = witness._last_minute(engine._core)
     assert engine.statistics.outcomes["missed"] > 1
     assert (figures.counts["hits"], figures.counts["misses"], figures.counts["missed"]) == (2, 1, 0)
     assert figures.calls["mget"] == sum(figures.durations["mget"].counts) == 1

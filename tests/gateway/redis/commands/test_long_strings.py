@@ -12,7 +12,7 @@ from redis.asyncio import Redis
 from quorumcache.client import Client
 from quorumcache.core.config import NamespaceInfo, amend, to_toml
 from quorumcache.core.model import DELETE
-from quorumcache.driver.pipeline import WriteSlot, run_pipeline
+from quorumcache.driver.pipeline import run_pipeline
 from quorumcache.driver.values.envelope import ROOT_KINDS
 from quorumcache.files.key_files import write_key_file
 from quorumcache.gateway.redis import RedisGateway
@@ -181,7 +181,7 @@ async def test_get_follows_a_string_that_changes_and_misses_one_that_lost_a_page
         monkeypatch.setattr(plain, "_read_long_string", lambda call, slot, _: read_long_string(call, slot, outdated))
         assert await r.get("changing") == new
         page = (await pages_below(database, await read_record(database, slot)) or [])[0]
-        await run_pipeline(database.strings, [WriteSlot(database.strings, page, DELETE)])
+        await run_pipeline(database.strings, [database.strings.write_request(page, DELETE)])
         assert await r.get("changing") is None
 
 

@@ -26,9 +26,9 @@ from quorumcache.core.client.outcome import (
     Outcome,
     Written,
 )
-from quorumcache.driver.pipeline import ReadSlot
 from quorumcache.driver.runtime.bulk import Receiver
 from quorumcache.driver.runtime.outcomes import error_of
+from quorumcache.driver.runtime.requests import ReadSlot
 from quorumcache.errors import Misuse, QuorumCacheError
 from quorumcache.gateway.redis import Settings
 from quorumcache.gateway.redis.commands.plain.strings import write_strings

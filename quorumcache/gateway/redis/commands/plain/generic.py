@@ -6,7 +6,6 @@ from collections.abc import Sequence
 
 from quorumcache.core.client.outcome import Missed
 from quorumcache.core.model import DELETE, PUT, header_expires_at
-from quorumcache.driver.pipeline import WriteSlot
 from quorumcache.gateway.redis.commands.generic import conditions_of, expiry_reply
 from quorumcache.gateway.redis.execution.table import Call, plain
 from quorumcache.gateway.redis.protocol.numbers import deadline_ms
@@ -24,7 +23,7 @@ def delete_keys(database: Database, keys: Sequence[bytes]) -> Steps:
     """Delete keys. Return how many existed when they were read."""
     wanted = list(dict.fromkeys(keys))
     seen = yield from database.look_up(wanted)
-    writes = [WriteSlot(space, slot, DELETE) for each in seen for space, slot in each.slots]
+    writes = [space.write_request(slot, DELETE) for each in seen for space, slot in each.slots]
     outcomes = []
     if database.adopts and (hidden := [write for write in writes if write.space is not database.strings]):
         # Fields go first, because they would reappear if only their root went.
@@ -78,7 +77,7 @@ def expire(call: Call) -> Steps:
     if at_ms <= database.now_ms:
         return (yield from delete_keys(database, [key]))
     # Nodes accept a new expiry time only for a hash or set that still exists, so no compare-and-set is needed.
-    outcomes = yield [WriteSlot(space, slot, PUT, b"", database.expires_at_us(at_ms)) for space, slot in seen.slots]
+    outcomes = yield [space.write_request(slot, PUT, b"", database.expires_at_us(at_ms)) for space, slot in seen.slots]
     written = [outcome for outcome in outcomes if not isinstance(outcome, Missed)]
     check_written(written)
     return min(1, len(written))

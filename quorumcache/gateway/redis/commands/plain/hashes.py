@@ -9,7 +9,7 @@ import random
 
 from quorumcache.core.model import DELETE
 from quorumcache.core.types.ranges import COUNT, Range
-from quorumcache.driver.pipeline import ReadSlot, WriteSlot
+from quorumcache.driver.runtime.requests import ReadSlot
 from quorumcache.gateway.redis.commands.hashes import random_count, random_reply
 from quorumcache.gateway.redis.commands.picking import SCANNED_MIN, random_positions, scan_options
 from quorumcache.gateway.redis.commands.strings import pairs_of
@@ -102,7 +102,7 @@ def remove_names(call: Call, kind: str, names: list[bytes]) -> Steps:
     before = yield from read_names(database, kind, key, wanted)
     space = database.collections[kind]
     outcomes = yield [
-        WriteSlot(space, database.name_slot(kind, key, name), DELETE)
+        space.write_request(database.name_slot(kind, key, name), DELETE)
         for name, entry in zip(wanted, before, strict=True)
         if entry is not None
     ]

@@ -6,7 +6,8 @@ from typing import Final
 
 from quorumcache.core.client.outcome import Found, Missed, Outcome
 from quorumcache.core.model import DELETE, SALT_BYTES
-from quorumcache.driver.pipeline import ReadSlot, WriteSlot
+from quorumcache.driver.pipeline import Operation
+from quorumcache.driver.runtime.requests import ReadSlot
 from quorumcache.gateway.redis.commands.strings import (
     REPLY_BYTES_MAX,
     SET_FLAGS,
@@ -92,13 +93,13 @@ def _read_long_string(call: Call, slot: bytes, outcome: Outcome) -> Steps:
 def write_strings(call: Call, items: dict[bytes, bytes], at_ms: int | None) -> Steps:
     """Set keys, whatever their present values. `at_ms` is when they expire, or None for never."""
     database, deadlines = call.database, call.deadlines or {}
-    parts: list[ReadSlot | WriteSlot] = []
+    parts: list[Operation] = []
     for key, value in items.items():
         when_ms = deadlines.get(key, at_ms)
         if when_ms is None:
             expires_at_us = database.default_expiry_us()
         elif when_ms <= database.now_ms:
-            parts.append(WriteSlot(database.strings, database.string_slot(key), DELETE))
+            parts.append(database.strings.write_request(database.string_slot(key), DELETE))
             continue
         else:
             expires_at_us = database.expires_at_us(when_ms)

@@ -1,0 +1,264 @@
+"""Turns keys into slots, values into stored bytes and times to live into expiries. It sends nothing."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from functools import cache
+from typing import Any, Final, NamedTuple
+
+from quorumcache.core.client.expiry import Expiry, Lifetime, expiry_at
+from quorumcache.core.client.outcome import Found
+from quorumcache.core.config import Configuration, NamespaceInfo
+from quorumcache.core.config.model import EXACT
+from quorumcache.core.model import KEY_BYTES_MAX, SALT_BYTES, TIME_US_MAX, VALUE_BYTES_MAX, header_stamp
+from quorumcache.core.types import FIELD_TYPES
+from quorumcache.driver.namespace.paging import Joined, is_root
+from quorumcache.driver.namespace.tracing import Trace
+from quorumcache.driver.runtime.connection import Connection
+from quorumcache.driver.values import envelope
+from quorumcache.driver.values.arguments import Duration, Key, key_bytes, seconds_of
+from quorumcache.driver.values.encryption import Encryption, encryption_for
+from quorumcache.driver.values.envelope import STALE_VALUE, Stale
+from quorumcache.driver.values.keyring import Keyring
+from quorumcache.driver.values.serializers import Serializer, serializer_of
+from quorumcache.errors import InvalidKey, InvalidValue, Misuse
+
+#: The longest time to live whose end fits into a header, for any write before the year 10,000.
+_LIFETIME_US_MAX: Final = TIME_US_MAX - 253_402_300_800_000_000
+
+
+class Settings(NamedTuple):
+    """The settings in which clients over one connection can differ. `Client.namespace` explains them."""
+
+    name: str | None
+    serializer: str | Serializer
+    strict: bool
+    ttl: Duration | None = None
+    timeout: Duration | None = None
+    attempts: int = 1
+    trace: Trace | None = None
+
+
+class Encoding:
+    """The keys, values and times of one namespace. It needs `connection` only for the configuration and the time."""
+
+    def __init__(
+        self, connection: Connection, keyring: Keyring | None, settings: Settings, unpaged_bytes_max: int
+    ) -> None:
+        """Raises Misuse for an invalid setting. A value above `unpaged_bytes_max` needs pages."""
+        # Set this first: pickling a client then fails on the connection, whose error explains why.
+        self.connection = connection
+        self.settings = settings
+        self._unpaged_bytes_max = unpaged_bytes_max
+        info = _namespace_in(self.configuration, settings.name)
+        self.namespace = info.name
+        self.type = info.type
+        self.is_exact = info.type == EXACT
+        self.is_primary = info.mode == "primary"
+        self._prefix = bytes((len(info.name.encode()),)) + info.name.encode()
+        self.serializer = serializer_of(settings.serializer)
+        self._encryption = encryption_for(self.configuration, info.name, keyring)
+        self._seal = self._encryption.seal if self._encryption is not None else None
+        self.is_encrypted = self._encryption is not None
+        self.hides_keys = self._encryption is not None and self._encryption.hides_keys
+        self._read_limits()
+
+    @property
+    def configuration(self) -> Configuration:
+        """The configuration of the client's current epoch."""
+        return self.connection.engine.configuration
+
+    @property
+    def writer(self) -> bytes | None:
+        """The public key that the client writes with, or None if it only reads."""
+        return self.connection.engine.knowledge.writer
+
+    # --- keys ---
+
+    def slot(self, key: Key) -> bytes:
+        """Return the slot of a plain key. Raises InvalidKey, and Misuse if this namespace's keys have fields."""
+        if self.type in FIELD_TYPES:
+            raise Misuse(
+                f"the namespace {self.namespace!r} is of type {self.type}: use "
+                f"client.{FIELD_TYPES[self.type].handle_method}(key), or a namespace of registers"
+            )
+        return self.base_slot(key)
+
+    def plain_slots(self, keys: list[bytes]) -> list[bytes]:
+        """Do `slot` for each of `keys`, but faster. The caller has checked their lengths."""
+        if self.hides_keys or self.type in FIELD_TYPES:
+            return [self.slot(key) for key in keys]
+        heads = _slot_heads(self._prefix)
+        return [heads[len(key)] + key + b"\0\0" for key in keys]
+
+    def exact_slot(self, key: Key) -> bytes:
+        """Return the slot of `key` for a compare-and-set. Raises Misuse unless the namespace is exact."""
+        self.check_exact("add, cas, incr, append, update, locks and other kinds of compare-and-set")
+        return self.slot(key)
+
+    def check_exact(self, calls: str) -> None:
+        """Raise Misuse unless the namespace is exact. `calls` names the calls that need that."""
+        if self.is_exact:
+            return
+        name = next((info.name for info in self.configuration.namespaces if info.type == EXACT), None)
+        remedy = f'use client.namespace("{name}")' if name else "have the cluster's administrators add one"
+        raise Misuse(
+            f"the namespace {self.namespace!r} is of type {self.type}, but {calls} are for namespaces of "
+            f'type "exact": {remedy}'
+        )
+
+    def base_slot(self, key: Key) -> bytes:
+        """Return the slot of `key` itself, without a field, in a namespace of any type. Raises InvalidKey."""
+        data = key if type(key) is bytes else key_bytes(key)
+        length = len(data)
+        if not 0 < length <= KEY_BYTES_MAX:
+            raise InvalidKey(f"a key of {length} bytes; keys have 1 to {KEY_BYTES_MAX} bytes")
+        if self._encryption is not None:
+            data = self._encryption.name_of(data)
+            length = len(data)
+        return b"%b%b%b\0\0" % (self._prefix, length.to_bytes(2, "big"), data)
+
+    # --- values ---
+
+    def decode(self, read: tuple[bytes, Found]) -> Any | Stale:
+        """Return the value for a pair of slot and outcome, or STALE_VALUE if the value has expired."""
+        slot, found = read
+        return self.value_of(found.salted[SALT_BYTES:] if self._encryption is None else self.bytes_of(slot, found))
+
+    def value_of(self, data: bytes) -> Any | Stale:
+        """Do the same as `decode` for stored bytes that are not encrypted."""
+        if data[:1] != b"\xc1":
+            return self.serializer.loads(data)
+        stored = envelope.parse_value(data)
+        if stored.fresh_until_us and self.cluster_us() >= stored.fresh_until_us:
+            return STALE_VALUE
+        return None if stored.data is None else self.serializer.loads(stored.data)
+
+    def bytes_of(self, slot: bytes, found: Found) -> bytes:
+        """Return the decrypted bytes that a read found, including any envelope. Raises CannotOpen."""
+        return self.decrypt(slot, found.header, found.salted)
+
+    def decrypt(self, slot: bytes, header: bytes, salted: bytes) -> bytes:
+        """Return the value in `salted` without its salt, decrypted if necessary. Raises CannotOpen."""
+        value = salted[SALT_BYTES:]
+        if self._encryption is None or type(salted) is Joined or is_root(salted):
+            return value
+        return self._encryption.open(slot, header_stamp(header), value)
+
+    def encode(self, value: Any) -> bytes:
+        """Return the bytes to store for the value of a plain key. Raises InvalidValue."""
+        return envelope.escape(self.serialize(value))
+
+    def serialize(self, value: Any) -> bytes:
+        """Return the serializer's bytes for `value`. Raises InvalidValue, also if the value is too large."""
+        data = self.serialize_any_size(value)
+        self.check_size(len(data), self.value_bytes_max)
+        return data
+
+    def check_size(self, size: int, most: int) -> None:
+        """Raise InvalidValue if a value of `size` bytes is above the limit `most`."""
+        if size > most:
+            raise InvalidValue(f"a value of {size} bytes; the namespace {self.namespace!r} takes at most {most}")
+
+    def serialize_any_size(self, value: Any) -> bytes:
+        """Return the serializer's bytes for `value`, without checking their length."""
+        data = self.serializer.dumps(value)
+        if type(data) is not bytes:
+            # For example json.dumps. Without this check, the whole batch would fail when it is sent.
+            raise InvalidValue(
+                f"the serializer returned a {type(data).__name__}, where bytes are expected: let it encode its result, "
+                'or use a built-in one, such as serializer="json"'
+            )
+        return data
+
+    @property
+    def value_bytes_max(self) -> int:
+        """The size limit of a serialized value in the current epoch."""
+        if self._limited_by is not self.connection.engine.configuration:
+            self._read_limits()
+        return self._value_bytes_max
+
+    @property
+    def own_bytes_max(self) -> int:
+        """The same as `value_bytes_max`, or the limit of this client's writer if that is lower."""
+        if self._limited_by is not self.connection.engine.configuration:
+            self._read_limits()
+        return self._own_bytes_max
+
+    def _read_limits(self) -> None:
+        """Take the namespace's limits from the configuration of the current epoch. There, 0 means no limit."""
+        self._limited_by = self.configuration
+        info = self._limited_by.namespace(self._prefix[1:])
+        size_max, self._ttl_s_max = (0, 0) if info is None else (info.value_bytes_max, info.ttl_s_max)
+        more = Encryption.bytes_more if self._encryption is not None else 0
+        self._value_bytes_max = min(size_max or VALUE_BYTES_MAX, VALUE_BYTES_MAX) - more
+        self._entry_bytes_max = min(self._unpaged_bytes_max, VALUE_BYTES_MAX - more)
+        writer = self._limited_by.writer_by_key(self.writer or b"")
+        own_max = 0 if writer is None else writer.limits.value_bytes_max
+        self._own_bytes_max = min(self._value_bytes_max, (own_max or VALUE_BYTES_MAX) - more)
+
+    @property
+    def is_size_lowered(self) -> bool:
+        """Whether an administrator has lowered the size limit of the namespace or the writer."""
+        return self.own_bytes_max + self.is_encrypted * Encryption.bytes_more < VALUE_BYTES_MAX
+
+    def _seal_for(self, value: bytes) -> Callable[[bytes, bytes, bytes], bytes] | None:
+        """Return the function that encrypts `value`. A root stays readable, because backups follow it to its pages."""
+        return None if envelope.is_long_string(value) else self._seal
+
+    # --- times ---
+
+    def expiry(self, ttl: Duration | None) -> Expiry:
+        """Return the expiry of a value that lives for `ttl` from its write. Raises InvalidValue."""
+        lifetime_us = self.lifetime_us(ttl)
+        return Lifetime(lifetime_us) if lifetime_us else 0
+
+    def expires_at(self, ttl: Duration | None) -> int:
+        """Return the cluster time at which `ttl` ends if it begins now, or 0. The client must be connected."""
+        return expiry_at(self.expiry(ttl), self.cluster_us())
+
+    def lifetime_us(self, ttl: Duration | None) -> int:
+        """Return the time to live in microseconds; 0 stands for no end. Raises InvalidValue."""
+        if ttl is None:
+            ttl = self.settings.ttl
+        ttl_s = math.inf if ttl is None else seconds_of(ttl, "ttl")
+        if self._limited_by is not self.connection.engine.configuration:
+            self._read_limits()
+        limit = self._ttl_s_max
+        if limit and ttl_s > limit:
+            given = "no ttl" if ttl_s == math.inf else f"a ttl of {ttl_s:g} s"
+            raise InvalidValue(
+                f"{given}; the namespace {self.namespace!r} takes only values that live {limit} s at most"
+            )
+        if ttl_s == math.inf:
+            return 0
+        if ttl_s * 1e6 > _LIFETIME_US_MAX:
+            raise InvalidValue(f"a ttl of {ttl_s:g} s is too long; use None for a value that never expires")
+        return math.ceil(ttl_s * 1e6)
+
+    def left_s(self, expires_at_us: int) -> float | None:
+        """Return the seconds until `expires_at_us`: `math.inf` for never, and None if that time has passed."""
+        if not expires_at_us:
+            return math.inf
+        left_s = (expires_at_us - self.cluster_us()) / 1e6
+        return left_s if left_s > 0 else None
+
+    def cluster_us(self) -> int:
+        """Return the cluster time in microseconds since 1970."""
+        return self.connection.engine.knowledge.cluster_us()
+
+
+@cache
+def _slot_heads(prefix: bytes) -> list[bytes]:
+    """Return the bytes before the key in a slot of one namespace, for each length of a key."""
+    return [prefix + length.to_bytes(2, "big") for length in range(KEY_BYTES_MAX + 1)]
+
+
+def _namespace_in(configuration: Configuration, name: str | None) -> NamespaceInfo:
+    """Return the namespace called `name`, or the first one if `name` is None. Raises Misuse."""
+    for info in configuration.namespaces:
+        if name in (None, info.name):
+            return info
+    names = ", ".join(info.name for info in configuration.namespaces)
+    raise Misuse(f"the cluster has no namespace {name!r}; it has {names or 'none'}")
