@@ -41,12 +41,17 @@ class _Place:
         self._first: asyncio.Lock | None = first
         self._ticket: Ticket | None = None
         self._timer: asyncio.TimerHandle | None = None
+        self._length_us_max = WORK_OP_TIMES_MAX * operations.configuration.op_time_us
         #: When a turn for work ends in spite of renewals. Each wait puts that off.
-        self._end_us = now_us() + WORK_OP_TIMES_MAX * operations.configuration.op_time_us
+        self._end_us = now_us() + self._length_us_max
+        if wish == FOR_WORK:
+            self._renew_later()
 
-    def has_turn_for(self, work_s: float) -> bool:
-        """Return whether the turn runs, and can last for `work_s` more."""
-        return self._ticket is not None and now_us() < min(self._ticket.until_us, self._end_us - work_s * 1e6)
+    def lasts_for(self, work_s: float) -> bool:
+        """Return whether the place is still of use for an attempt that takes `work_s`."""
+        if self._ticket is None:
+            return self._first is not None
+        return now_us() < min(self._ticket.until_us, self._end_us - work_s * 1e6)
 
     async def wait(self, wait_s: float, work_s: float) -> None:
         """Wait until the nodes call, for `wait_s` at most."""
@@ -55,7 +60,9 @@ class _Place:
         engine = await self._operations.open()
         at_us = now_us()
         if engine.knowledge.has_line(self._slot):
-            self._ticket = self._ticket or engine.knowledge.new_ticket(self._slot, self._wish, round(work_s * 1e6))
+            if self._ticket is None:
+                self._ticket = engine.knowledge.new_ticket(self._slot, self._wish, round(work_s * 1e6))
+                self._end_us = at_us + self._length_us_max
             await engine.wait(AwaitTurn(self._ticket, math.ceil(min(at_us + wait_s * 1e6, NEVER_US))))
         if self._wish == FOR_WORK:
             self._end_us += now_us() - at_us
@@ -157,7 +164,7 @@ class Turn:
             return [slot]
         if slot not in places and len(places) >= _PLACES_MAX:
             self.leave()
-        running = [each for each, place in places.items() if place.has_turn_for(work_s)]
+        running = [each for each, place in places.items() if place.lasts_for(work_s)]
         # Ask again for `slot` in any case, because nodes may have called an earlier ticket too.
         slots = list(dropwhile(lambda each: each != slot and each in running, sorted({slot, *places})))
         for each in slots[slots[0] in running :]:

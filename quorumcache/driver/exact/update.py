@@ -13,7 +13,7 @@ from functools import partial
 from typing import Any, Final
 
 from quorumcache.core.client.exact.combined import Joining
-from quorumcache.core.client.exact.draft import Change
+from quorumcache.core.client.exact.draft import Change, GivingWay
 from quorumcache.core.client.expiry import expiry_at
 from quorumcache.core.client.outcome import Decided, Found, Unchanged
 from quorumcache.core.model import PUT
@@ -62,12 +62,13 @@ class Update:
     async def in_turn(self, elsewhere: Callable[[Any], Awaitable[Any]] | None = None) -> None:
         """Store the value. `elsewhere(value)` runs the function outside the event loop."""
         self._elsewhere = elsewhere
+        await self._operations.open()
         with Turn(self._operations) as turn:
             for attempt in range(UPDATE_TRIES):
-                if attempt or turn.is_expected(self._slot):
-                    async with self._operations.deadline("nothing was written, because others kept the key busy"):
-                        await turn.wait(self._slot)
-                if await self._read_and_replace():
+                needs_line = attempt or turn.is_expected(self._slot)
+                async with self._operations.deadline("nothing was written, because others kept the key busy"):
+                    await (turn.wait(self._slot) if needs_line else turn.enter(self._slot))
+                if await self._read_and_replace(gives_way=not needs_line):
                     return
         raise Unavailable(
             f"others changed the key {UPDATE_TRIES} times while its new value was computed, and nothing was written: "
@@ -99,7 +100,7 @@ class Update:
             return None
         return None if self._needs_turn else self._change(cluster_us)
 
-    async def _read_and_replace(self) -> bool:
+    async def _read_and_replace(self, *, gives_way: bool) -> bool:
         """Return False if another client has changed the key between the two."""
         operations, slot = self._operations, self._slot
         found = await operations.whole(slot, await operations.read(slot, full=True))
@@ -109,9 +110,11 @@ class Update:
         old = present(before, salted, operations.cluster_us())
         if self._data is None or old != self._old:
             self._keep(old, await self._compute(self._value_of(old)))
-        outcome = await change_value(
-            operations, slot, lambda header, _, cluster_us: self._change(cluster_us) if header == before else None
-        )
+
+        def if_same(header: bytes, _salted: bytes, cluster_us: int) -> Change | None:
+            return self._change(cluster_us) if header == before else None
+
+        outcome = await change_value(operations, slot, if_same, GivingWay if gives_way else lambda change: change)
         if not isinstance(outcome, Decided | Unchanged):
             raise error_of(outcome)
         self._data = None

@@ -63,6 +63,15 @@ class Unconditional(msgspec.Struct, frozen=True):
         return self.change(header, salted, cluster_us)
 
 
+class GivingWay(msgspec.Struct, frozen=True):
+    """A `Changer` that ends as `Unchanged` in place of waiting in line, after which its condition would fail."""
+
+    change: Changer
+
+    def __call__(self, header: bytes, salted: bytes, cluster_us: int) -> Change | None:
+        return self.change(header, salted, cluster_us)
+
+
 class Creating(msgspec.Struct, frozen=True):
     """A `Changer` that may be called as if the slot were absent, before the read has ended (early.py).
 

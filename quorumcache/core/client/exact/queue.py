@@ -15,7 +15,7 @@ from quorumcache.core import messages as m
 from quorumcache.core.client.context import Context
 from quorumcache.core.client.exact.batch import ExactBatch
 from quorumcache.core.client.exact.combined import ROW_MAX, Joining, Row
-from quorumcache.core.client.exact.draft import Asked, Changer, Item, Swap, Unconditional, signed_alone
+from quorumcache.core.client.exact.draft import Asked, Changer, GivingWay, Item, Swap, Unconditional, signed_alone
 from quorumcache.core.client.exact.early import EarlyVote
 from quorumcache.core.client.exact.last_entries import LastEntries
 from quorumcache.core.client.exact.silence import SilenceCheck, may_be_silent
@@ -284,7 +284,7 @@ class ExactQueue:
             leave(self._context, ticket, outcome)
 
     def _lines_up(self, item: Item, now_us: int) -> bool:
-        """Let an item wait for a turn, and return whether it does. Its proposal must be unable to win.
+        """Let an item wait for a turn or give way, and return whether it does. Its proposal must be unable to win.
 
         A change with a condition waits only if others do, because the rival has probably made it needless. But a
         distant client has no time to fight.
@@ -297,6 +297,9 @@ class ExactQueue:
         is_overdue = now_us >= item.due_us + (WAIT_OP_TIMES_MAX - 1) * self._context.configuration.op_time_us
         if is_overdue and item.slot in self._tickets:
             return False  # A rival that ignores the line could spoil each of its turns.
+        if type(item.change) is GivingWay:
+            self._ended_alone(item, Unchanged(b"", b""), now_us)
+            return True
         self._end_turn(item.slot)
         self._put_back(item, item.asked)
         self._wait(item.slot, now_us)

@@ -10,7 +10,7 @@ from typing import Any, Final, Protocol
 import msgspec
 
 from quorumcache.core.client.clock import ClusterClock
-from quorumcache.core.client.exact.draft import Change, Changer, Swap
+from quorumcache.core.client.exact.draft import Change, Changer, GivingWay, Swap
 from quorumcache.core.client.exact.last_entries import LastEntries
 from quorumcache.core.client.failures import CLOSED
 from quorumcache.core.client.outcome import (
@@ -148,8 +148,8 @@ class Transactions:
 
         All slots have to be of one exact namespace. The outcome is `Committed`, `Conflict` or `Failed`.
 
-        The values of the slots in `lifetimes_us` live for so long from their write. With `gives_way`, the turn of
-        another client's slow work is a conflict.
+        The values of the slots in `lifetimes_us` live for so long from their write. With `gives_way`, another
+        client's turn is a conflict.
         """
 
         def writes_at(cluster_us: int) -> Mapping[bytes, Change]:
@@ -167,7 +167,9 @@ class Transactions:
         if (failed := self._refusal(slots, writes)) is not None:
             self.host.finish([token], failed)
         elif len(slots) == 1 and writes:
-            self._commit_one(slots[0], expected.get(slots[0]), lambda at_us: writes_at(at_us)[slots[0]], token)
+            self._commit_one(
+                slots[0], expected.get(slots[0]), lambda at_us: writes_at(at_us)[slots[0]], token, gives_way
+            )
         else:
             job = self._add(run, [token], slots, list(writes))
             is_small = sum(len(change.value) for change in writes.values()) <= _RELEASED_BYTES_MAX
@@ -190,7 +192,9 @@ class Transactions:
                 return Failed(NO_PERMISSION, rights.missing(writer, role, namespace, key))
         return None
 
-    def _commit_one(self, slot: bytes, version: bytes | None, change_at: Callable[[int], Change], token: Any) -> None:
+    def _commit_one(
+        self, slot: bytes, version: bytes | None, change_at: Callable[[int], Change], token: Any, gives_way: bool
+    ) -> None:
         """Commit a transaction of one slot as a plain compare-and-set."""
 
         def if_expected(header: bytes, _salted: bytes, cluster_us: int) -> Change | None:
@@ -204,7 +208,8 @@ class Transactions:
                 outcome = Conflict({slot: seen.versioned()})
             self.host.finish([token], outcome)
 
-        self.host.exact(slot, if_expected, Callback(end, token))
+        change: Changer = GivingWay(if_expected) if gives_way and version is not None else if_expected
+        self.host.exact(slot, change, Callback(end, token))
 
     # --- called by the coordinator ---
 
