@@ -29,7 +29,7 @@ from quorumcache.core.messages import AnyReply
 from quorumcache.net import liveness
 from quorumcache.net.dial_line import line_to
 from quorumcache.net.pings import Pings, cut
-from quorumcache.net.tls import NodePin, WrongNodeKey, binding_to
+from quorumcache.net.tls import NodePin, WrongNodeKey, binding_to, pinned
 from quorumcache.wire import codec
 from quorumcache.wire.codec import Unreadable
 from quorumcache.wire.frame import FRAME_BYTES_MAX
@@ -358,8 +358,7 @@ class Link:
                     await self._hurried.wait()
 
     async def _open(self) -> _Session:
-        pin = NodePin(self.node) if self._configuration.tls else None
-        try:
+        with pinned(self.node, tls=self._configuration.tls, stays_open=True) as pin:
             websocket = await self._http.ws_connect(
                 f"{'https' if pin is not None else 'http'}://{self.node.address}/v1/session",
                 ssl=pin if pin is not None else True,
@@ -369,10 +368,6 @@ class Link:
                 autoping=False,
                 headers={PROTOCOLS_HEADER: OWN_PROTOCOLS},
             )
-        except BaseException:
-            if pin is not None:
-                pin.cut()
-            raise
         try:
             # `NodePin` has checked the key already. Check again, so that the session's safety does not depend on a hook
             # of a library alone.

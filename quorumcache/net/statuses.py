@@ -18,7 +18,7 @@ import aiohttp
 from quorumcache.core.config import Configuration, NodeInfo
 from quorumcache.net.link import words_of
 from quorumcache.net.peers import Http, open_http
-from quorumcache.net.tls import NodePin, WrongNodeKey
+from quorumcache.net.tls import WrongNodeKey, pinned
 
 STATUS_BYTES_MAX: Final = 1 << 20
 
@@ -64,25 +64,22 @@ async def ask_node(http: Http, configuration: Configuration, node: NodeInfo, tim
     """Return the report of one node."""
     if not node.address:
         return NodeReport(node, None, "the cluster file has no address for it")
-    pin = NodePin(node) if configuration.tls else None
     sent_ns = time.monotonic_ns()
     try:
-        async with asyncio.timeout(timeout_s):
-            url = f"{'https' if configuration.tls else 'http'}://{node.address}/v1/status"
-            async with http.get(url, ssl=pin or True, allow_redirects=False) as response:
-                code = response.status
-                body = await response.content.read(STATUS_BYTES_MAX)
-                while len(body) < STATUS_BYTES_MAX and (more := await response.content.read(STATUS_BYTES_MAX)):
-                    body += more
+        with pinned(node, tls=configuration.tls) as pin:
+            async with asyncio.timeout(timeout_s):
+                url = f"{'https' if configuration.tls else 'http'}://{node.address}/v1/status"
+                async with http.get(url, ssl=pin or True, allow_redirects=False) as response:
+                    code = response.status
+                    body = await response.content.read(STATUS_BYTES_MAX)
+                    while len(body) < STATUS_BYTES_MAX and (more := await response.content.read(STATUS_BYTES_MAX)):
+                        body += more
     except TimeoutError:
         return NodeReport(node, None, f"no answer within {timeout_s:g} s", is_late=True)
     except (aiohttp.ClientError, OSError, ValueError) as problem:
         other = problem.shown if isinstance(problem, WrongNodeKey) else b""
         words = words_of(problem, tls=configuration.tls) or type(problem).__name__
         return NodeReport(node, None, words, other=other)
-    finally:
-        if pin is not None:
-            pin.cut()
     round_trip_us = (time.monotonic_ns() - sent_ns) // 1000
     try:
         status = json.loads(body) if code == 200 else None

@@ -22,7 +22,7 @@ from quorumcache.core.model import Malformed
 from quorumcache.core.testimony import CLIENT_TESTIMONIES_MAX, TESTIMONY_BYTES_MAX
 from quorumcache.net.http_server import error
 from quorumcache.net.peers import Http, open_http
-from quorumcache.net.tls import NodePin
+from quorumcache.net.tls import pinned
 
 TESTIMONIES_PATH: Final = "/v1/testimonies"
 POST_S_MAX: Final = 2.0
@@ -69,21 +69,18 @@ async def _exchange(
     url = f"{'https' if configuration.tls else 'http'}://{node.address}{TESTIMONIES_PATH}"
     method, headers = ("GET", {}) if signed is None else ("POST", {"Testimony": base64.b64encode(signed).decode()})
     headers["Connection"] = "close"  # The node would close it anyway, before the next testimony could use it.
-    pin = NodePin(node) if configuration.tls else None
     try:
-        async with (
-            asyncio.timeout(timeout_s),
-            http.request(method, url, headers=headers, ssl=pin or True, auto_decompress=False) as response,
-        ):
-            response.raise_for_status()
-            if signed is not None:
-                return []
-            size = min(response.content_length or 0, _LISTED_MAX * (TESTIMONY_BYTES_MAX + 8))
-            listed: list[bytes] = _list_decoder.decode(await response.content.readexactly(size))
-            return listed
+        with pinned(node, tls=configuration.tls) as pin:
+            async with (
+                asyncio.timeout(timeout_s),
+                http.request(method, url, headers=headers, ssl=pin or True, auto_decompress=False) as response,
+            ):
+                response.raise_for_status()
+                if signed is not None:
+                    return []
+                size = min(response.content_length or 0, _LISTED_MAX * (TESTIMONY_BYTES_MAX + 8))
+                listed: list[bytes] = _list_decoder.decode(await response.content.readexactly(size))
+                return listed
     except (aiohttp.ClientError, OSError, EOFError, ValueError, msgspec.DecodeError) as fault:
         _log.debug("%s %s failed: %r", method, url, fault)
         return []
-    finally:
-        if pin is not None:
-            pin.cut()

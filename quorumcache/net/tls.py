@@ -14,6 +14,8 @@ import datetime
 import os
 import ssl
 import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
 from hashlib import blake2b
 from pathlib import Path
 from typing import Any, Final
@@ -84,6 +86,21 @@ class NodePin(aiohttp.Fingerprint):
         transport, self._transport = self._transport, None
         if transport is not None:
             transport.abort()
+
+
+@contextmanager
+def pinned(node: NodeInfo, *, tls: bool, stays_open: bool = False) -> Iterator[NodePin | None]:
+    """Yield the pin for a request, or None without TLS. Cut its connection at the end.
+
+    With `stays_open`, cut it only after an exception.
+    """
+    pin, is_kept = NodePin(node) if tls else None, False
+    try:
+        yield pin
+        is_kept = stays_open
+    finally:
+        if pin is not None and not is_kept:
+            pin.cut()
 
 
 def binding_to(node: NodeInfo, ssl_object: Any) -> bytes:

@@ -28,10 +28,10 @@ class Audits(_OfLoad):
     name, needs = "audit", ("audit",)
 
 
-class FencedWrites(_OfLoad):
-    """A fenced write loses against each write that began after its computation."""
+class Fills(_OfLoad):
+    """A fill loses against each write that began after its computation."""
 
-    name, needs = "fenced writes", ("leases",)
+    name, needs = "fills", ("leases",)
 
 
 class Silence(_OfLoad):
@@ -70,4 +70,4 @@ class ConfirmedCopies(_OfLoad):
     name, needs = "copies", ("copies",)
 
 
-OF_LOADS: Final = (Watches, Audits, FencedWrites, Silence, Increments, Evictions, Rights, Drafts, ConfirmedCopies)
+OF_LOADS: Final = (Watches, Audits, Fills, Silence, Increments, Evictions, Rights, Drafts, ConfirmedCopies)

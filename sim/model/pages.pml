@@ -64,7 +64,7 @@ inline unmark() {
     if :: marker -> header = 10 * marker + 1; marker = 0 :: else fi
 }
 
-inline fence(stamp) {
+inline rewrite(stamp) {
     finish();
     marker = 0;
     header = stamp;
@@ -158,22 +158,22 @@ end:
 
 #define NAMED(c) (root.id == (c) -> root.pages : 0)
 
-inline fence_owner(c, stamp) {
-#ifndef NO_FENCE_OF_OWNER
+inline rewrite_owner(c, stamp) {
+#ifndef NO_REWRITE_OF_OWNER
     owner[c] = (owner[c] && owner[c] != EMPTY_RECORD -> stamp : owner[c])
 #else
     skip
 #endif
 }
 
-inline fence_root(c, stamp) {
-#ifdef NO_FENCE_OF_ROOT
+inline rewrite_root(c, stamp) {
+#ifdef NO_REWRITE_OF_ROOT
     unmark();
-#elif defined(NO_FENCE_OF_EMPTY_SLOT)
+#elif defined(NO_REWRITE_OF_EMPTY_SLOT)
     unmark();
-    if :: root.pages -> fence(stamp) :: else fi;
+    if :: root.pages -> rewrite(stamp) :: else fi;
 #else
-    fence(stamp);
+    rewrite(stamp);
 #endif
     listed = listed & ~NAMED(c);
     unused = !NAMED(c)
@@ -181,19 +181,19 @@ inline fence_root(c, stamp) {
 
 /* Rules 4 and 6, for collection c. Time stops no gateway, so "listed twice" and "two sweeps" are one step each. */
 inline sweep(c, stamp) {
-#ifndef NO_LIST_BEFORE_FENCE
+#ifndef NO_LIST_BEFORE_REWRITE
     atomic { listed = stored[c] }
 #endif
     if
     :: owner[c] && owner[c] != EMPTY_RECORD ->
 #ifdef NO_OWNER_BEFORE_ROOT
-        atomic { fence_root(c, stamp) }
-        atomic { fence_owner(c, stamp) }
+        atomic { rewrite_root(c, stamp) }
+        atomic { rewrite_owner(c, stamp) }
 #else
-        atomic { fence_owner(c, stamp) }
-        atomic { fence_root(c, stamp) }
+        atomic { rewrite_owner(c, stamp) }
+        atomic { rewrite_root(c, stamp) }
 #endif
-#ifdef NO_LIST_BEFORE_FENCE
+#ifdef NO_LIST_BEFORE_REWRITE
         atomic { listed = stored[c] & ~NAMED(c) }
 #endif
     :: else ->

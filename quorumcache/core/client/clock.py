@@ -50,7 +50,8 @@ class ClusterClock:
         before = self._offsets.get(node)
         if before is not None and -500 < offset - before < 500:
             return  # This runs for each reply, and half a millisecond does not matter.
-        if before is None and self._inherited_us is not None and offset < self._inherited_us - 2 * self._late_us:
+        is_far_behind = self._inherited_us is not None and offset < self._inherited_us - 2 * self._late_us
+        if before is None and is_far_behind:
             before = self._inherited_us  # No correct clock is that far behind the median.
         if before is not None and offset < before - self._late_us:
             since_us, since_id = self._doubts.get(node, (now_us, 0))

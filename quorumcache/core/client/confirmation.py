@@ -157,7 +157,8 @@ class Confirmation(Operation):
                 (equal if digests[32 * i : 32 * i + 32] == copy.digest else denied).append(copy)
             self._dissent[node] = denied[0]
         if type(request) is m.Confirm and type(reply) is m.ConfirmReply:
-            if len(asked) < len(self._wanted) and (reply.lost or reply.changed):
+            has_news = reply.lost or reply.changed
+            if len(asked) < len(self._wanted) and has_news:
                 denied += self._changed_in(reply, set(asked))
             self._copies.follow(self._context, node, request, reply, equal)
         return denied

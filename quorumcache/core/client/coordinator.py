@@ -351,13 +351,12 @@ class Coordinator(Context):
         timers = self._timers
         while timers and (timers[0][2].finished or timers[0][0] != timers[0][2].scheduled_us):
             heapq.heappop(timers)
-        first = timers[0][0] if timers else None
-        if self._delayed and (first is None or self._delayed[0][0] < first):
-            first = self._delayed[0][0]
-        for other_us in (self.epoch_watcher.deadline_us, self.transactions.deadline_us):
-            if other_us is not None and (first is None or other_us < first):
-                first = other_us
-        return first
+        first_us = timers[0][0] if timers else NEVER_US
+        delayed_us = self._delayed[0][0] if self._delayed else None
+        for other_us in (delayed_us, self.epoch_watcher.deadline_us, self.transactions.deadline_us):
+            if other_us is not None and other_us < first_us:
+                first_us = other_us
+        return first_us if timers or first_us < NEVER_US else None
 
     @property
     def is_idle(self) -> bool:
@@ -427,7 +426,9 @@ class Coordinator(Context):
         If `outcome` is a transaction's mark, the driver's tokens get the slot's value instead, once that is known.
         """
         mark = outcome if type(outcome) is Found and header_is_mark(outcome.header) else None
-        if mark is None and type(outcome) is not Failed and len(tokens) == 1 and type(tokens[0]) not in _OWN_TOKENS:
+        is_final_result = mark is None and type(outcome) is not Failed
+        is_for_one_caller = len(tokens) == 1 and type(tokens[0]) not in _OWN_TOKENS
+        if is_final_result and is_for_one_caller:
             self.done.append((tokens[0], outcome))  # The most common case needs none of the steps below.
             return
         outer = []
@@ -505,7 +506,8 @@ class Coordinator(Context):
         group = self.configuration.group_of(slot)
         operation = FullKeyRead(self, group, base_slot_of(slot), wanted, finish, started_us, now_us, here or WHOLE)
         operation.tokens = tokens
-        if divides and here is not None and here.first < here.last and not self.type_of(slot).replaces:
+        has_several_buckets = here is not None and here.first < here.last
+        if divides and has_several_buckets and not self.type_of(slot).replaces:
             operation.divide = divide
         self.schedule(operation)
         return operation
@@ -586,7 +588,8 @@ class Coordinator(Context):
         size = 0
         for unit in units:
             cost = unit[0].size() if len(unit) == 1 else sum(map(PendingWrite.size, unit))
-            if batch and (len(batch) + len(unit) > BATCH_COUNT_MAX or size + cost > m.BATCH_BYTES_MAX):
+            is_too_much = len(batch) + len(unit) > BATCH_COUNT_MAX or size + cost > m.BATCH_BYTES_MAX
+            if batch and is_too_much:
                 batches.append(self._schedule_write(group, batch, now_us))
                 batch, size = [], 0
             batch += unit

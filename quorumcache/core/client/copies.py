@@ -84,7 +84,8 @@ class Cursor:
     def is_continued_by(self, request: m.Confirm, reply: m.ConfirmReply) -> bool:
         """Return whether `reply` lists all changes from this cursor to its own. Replies may come in any order."""
         is_same_feed = self.feed == request.feed == reply.feed
-        return is_same_feed and not reply.lost and request.after <= self.after <= reply.following
+        has_no_gap = not reply.lost and request.after <= self.after <= reply.following
+        return is_same_feed and has_no_gap
 
 
 class Copies:
@@ -125,7 +126,9 @@ class Copies:
 
     def wants(self, slot: bytes, outcome: Outcome) -> bool:
         """Note the outcome of an ordinary read, and return whether a copy of it is likely to be used."""
-        if self._credit <= 0 or not self._count_max or (type(outcome) is not Found and type(outcome) is not Missed):
+        keeps_none = self._credit <= 0 or not self._count_max
+        has_no_result = type(outcome) is not Found and type(outcome) is not Missed
+        if keeps_none or has_no_result:
             return False
         if self._free_count:
             return True

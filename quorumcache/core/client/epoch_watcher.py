@@ -70,7 +70,8 @@ class EpochWatcher:
         if looking is None or now_us < looking.deadline_us:
             return
         is_enough = looking.is_answered or self._rounds == 0
-        if is_enough and not looking.sealed and not self.lacks_history and looking.has_asked:
+        awaits_no_epoch = not looking.sealed and not self.lacks_history
+        if is_enough and awaits_no_epoch and looking.has_asked:
             self._looking, self._rest_until_us = None, now_us + REST_US
             return
         if self._rounds:

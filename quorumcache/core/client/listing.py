@@ -152,7 +152,9 @@ class ScanPart(Operation):
         ]
         waits = tally.silent_count() > 0 and not is_over
         count = self._request.count
-        if waits and (len(doubtful) * _DOUBTS_PART > count or (end != _END and 2 * len(places) < count)):
+        stops_early = end != _END and 2 * len(places) < count
+        is_poor = len(doubtful) * _DOUBTS_PART > count or stops_early
+        if waits and is_poor:
             return
         context.counts["keys_doubted"] += len(doubtful)
         if context.verifies:

@@ -87,7 +87,8 @@ class Overtaken(Operation):
             and len(reply.codes) == 1
         ):
             # EVICTED never confirms a field, because the node has dropped the whole key.
-            if reply.codes[0] == m.OK or (reply.codes[0] == m.EVICTED and not self._is_field):
+            is_covered_by_floor = reply.codes[0] == m.EVICTED and not self._is_field
+            if reply.codes[0] == m.OK or is_covered_by_floor:
                 if tally.answer(node, None, now_us):
                     self._end(True, now_us)
             elif reply.codes[0] in (m.REVOKED, m.OTHER, m.EVICTED, m.NO_BASE):
@@ -100,7 +101,8 @@ class Overtaken(Operation):
         entry = answer.entry
         if entry is None or entry.stamp < self._above or not context.check_entry(node, entry, self._slot):
             return False
-        if context.is_orphan(entry) or (self._is_keyed and not self._may_precede(generation_of(entry.header))):
+        is_of_wrong_generation = self._is_keyed and not self._may_precede(generation_of(entry.header))
+        if context.is_orphan(entry) or is_of_wrong_generation:
             return False
         self._commit_all(entry)
         return True

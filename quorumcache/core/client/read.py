@@ -332,7 +332,8 @@ class ReadBatch(Operation):
         wanted: dict[int, list[int]] = {}
         hopeless = []
         for i, state in enumerate(self._states):
-            if state != _AGREED or (i in under_way and not is_late):
+            is_still_expected = i in under_way and not is_late
+            if state != _AGREED or is_still_expected:
                 continue
             asked = [node for node, (low, high) in self._asked.items() if low <= i < high]
             if i not in self._tried:
@@ -381,7 +382,8 @@ class ReadBatch(Operation):
 
     def _receive_fetch(self, request_id: int, node: int, reply: m.Reply, now_us: int) -> None:
         asked, positions, asked_us = self._fetches.get(request_id, (-1, [], 0))
-        if node != asked or (type(reply) is m.Reject and reply.code == m.OVERLOADED):
+        is_overloaded = type(reply) is m.Reject and reply.code == m.OVERLOADED
+        if node != asked or is_overloaded:
             return  # An overloaded node counts as a slow one.
         del self._fetches[request_id]
         self._context.forget(request_id)

@@ -99,7 +99,8 @@ def should_resend_later(refusals: dict[int, m.Refusal], hoped: int, q: int, ahea
     codes = [refusal.code for refusal in refusals.values()]
     if all(code in NOT_NOW for code in codes):
         return True
-    return ahead_us >= 0 and m.AHEAD in codes and hoped + codes.count(m.AHEAD) >= q
+    is_credibly_ahead = ahead_us >= 0 and m.AHEAD in codes
+    return is_credibly_ahead and hoped + codes.count(m.AHEAD) >= q
 
 
 def backoff_us(tries: int, configuration: Configuration) -> int:

@@ -170,7 +170,8 @@ class Watching:
             if node not in places:
                 continue
             is_new = places[node] == FROM_NOW
-            breaks_off = reply.lost or (is_new and self._has_begun)
+            joins_late = is_new and self._has_begun
+            breaks_off = reply.lost or joins_late
             if breaks_off or not (is_new or self._take_headers(node, reply, now_us)):
                 # The watch may have missed a change at this node. Other nodes may store that write up to op_time later,
                 # so the uncovered period lasts until then.

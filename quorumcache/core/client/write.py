@@ -235,7 +235,8 @@ class WriteBatch(Operation):
         ahead_us = stamp_time(stamp) - context.clock.time_us(now_us)
         hoped = granted + self._tally.silent_count()
         # Further stamps would use up a field's open promises, before a late node can make up for a denial.
-        if write.metadata and write.attempt >= _DENIED_ATTEMPTS_MAX and hoped >= configuration.q:
+        is_denied_often = write.metadata and write.attempt >= _DENIED_ATTEMPTS_MAX
+        if is_denied_often and hoped >= configuration.q:
             is_busy |= len(judgement.denials) == len(refusals)
         # Estimate how far ahead the stamp was when it was sent. Add the round trip twice: once for the time that has
         # passed, and once for the error of cluster time.
@@ -283,7 +284,8 @@ class WriteBatch(Operation):
         """
         tally = self._tally
         sealed = sum(reject.code == m.SEALED for reject in tally.rejects.values())
-        if not sealed or hoped + sealed < tally.needed or now_us >= tally.grace_end_us:
+        would_not_help = not sealed or hoped + sealed < tally.needed
+        if would_not_help or now_us >= tally.grace_end_us:
             return False
         return max(floors, default=0) > self._context.clock.time_us(now_us)
 
@@ -519,7 +521,8 @@ class WriteBatch(Operation):
         self._schedule(now_us)
 
     def _may_pass(self, i: int, refusal: m.Refusal) -> bool:
-        return refusal.code in NOT_NOW or (refusal.code == m.DENIED and self._writes[i].attempt >= _DENIED_ATTEMPTS_MAX)
+        is_repeated_denial = refusal.code == m.DENIED and self._writes[i].attempt >= _DENIED_ATTEMPTS_MAX
+        return refusal.code in NOT_NOW or is_repeated_denial
 
     def _resend(self, now_us: int) -> None:
         context = self._context

@@ -92,7 +92,8 @@ class WriteQueue:
             self.deny(token, "this client has no writer's key")
             return
         write: PendingWrite
-        if keyed and not (kind == DELETE and is_base_slot(slot)):
+        deletes_key = kind == DELETE and is_base_slot(slot)
+        if keyed and not deletes_key:
             write = FieldWrite(slot, kind, value, expires_at_us, metadata, [token], base_expires_at_us)
         else:
             assert not callable(metadata), "only fields have a generation"
@@ -167,7 +168,8 @@ class WriteQueue:
                 self.finish(write.tokens, GAVE_WAY)
                 return
             before.tokens += write.tokens
-            if before.kind == DELETE and self.is_keyed(write.slot) and is_base_slot(write.slot):
+            is_of_base = self.is_keyed(write.slot) and is_base_slot(write.slot)
+            if before.kind == DELETE and is_of_base:
                 return  # A later time to live does not undo the deletion of a key. It is ordered before the deletion.
             write.tokens = before.tokens
             write.was_sent |= before.may_take_effect

@@ -27,6 +27,11 @@ def is_dropped(configuration: Configuration, raw: bytes) -> bool:
     return header_is_delete(raw) if is_base_slot(slot) else isinstance(kind, Counter)
 
 
+def header_as_read(raw: bytes, revoked: Collection[bytes]) -> bytes:
+    """Return a tombstone in place of a revoked writer's field, and otherwise `raw` itself."""
+    return tombstone_of(raw) if raw[WRITER_AT] in revoked else raw
+
+
 def without_writers(fields: Iterable[FieldEntry], revoked: Collection[bytes]) -> list[FieldEntry]:
     """Return `fields` with tombstones for those of the `revoked` writers, and without their shares in a checkpoint."""
     return [_without_writers(entry, revoked) for entry in fields] if revoked else list(fields)
@@ -36,4 +41,4 @@ def _without_writers(entry: FieldEntry, revoked: Collection[bytes]) -> FieldEntr
     raw = entry[0]
     if is_checkpoint(raw):
         return without_shares(entry, revoked) if has_totals(raw) else entry
-    return (tombstone_of(raw), b"") if raw[WRITER_AT] in revoked else entry
+    return entry if (shown := header_as_read(raw, revoked)) is raw else (shown, b"")

@@ -42,4 +42,4 @@ class LeaseLoad(Load):
         # The rule assumes that the rival's clock is at most max_skew behind, and that it knows the entry read.
         is_later = isinstance(newer, Written) and not newer.overtaken and stamp_time(newer.stamp) > earliest_us
         if is_later and isinstance(found, Found) and found.salted[SALT_BYTES:] == value:
-            cluster.fail("fenced writes", f"{value!r} has replaced a write that began after its computation")
+            cluster.fail("fills", f"{value!r} has replaced a write that began after its computation")

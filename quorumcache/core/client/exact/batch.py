@@ -114,7 +114,8 @@ class ExactBatch(Operation):
         elif not self._vote_without_read(now_us):
             slots = [item.slot for item in items]
             self._begin(_READ_PHASE, m.Read(context.new_id(self), context.configuration.digest, slots), now_us)
-            if context.expects_absent and context.is_upgraded(group) and all(item.is_creating for item in items):
+            may_vote_early = context.expects_absent and context.is_upgraded(group)
+            if may_vote_early and all(item.is_creating for item in items):
                 drafts = self._drafts_after([(b"", b"")] * len(items), now_us)
                 self._early = EarlyVote(context, group, drafts, now_us) if drafts else None
 
@@ -215,7 +216,9 @@ class ExactBatch(Operation):
             return
         answers = list(tally.answers.values())
         most = max(answers, key=answers.count)
-        if everybody or (self._value_node in tally.answers and most and tally.result_for(answers.count(most)) == WON):
+        has_equal_quorum = most and tally.result_for(answers.count(most)) == WON
+        is_settled = self._value_node in tally.answers and has_equal_quorum
+        if everybody or is_settled:
             self._propose(now_us)
 
     def _settled(self) -> tuple[list[Item], list[Item], list[bytes]]:
@@ -293,7 +296,8 @@ class ExactBatch(Operation):
         if are_creating := all(item.is_creating for item in self._items):
             context.expects_absent = are_absent
         if (early := self._early) is not None:
-            if are_absent and are_creating and not early.finished:
+            was_guess_right = are_absent and are_creating
+            if was_guess_right and not early.finished:
                 context.forget(self._request.id)
                 self._take_over(early, now_us)
                 return
@@ -388,7 +392,8 @@ class ExactBatch(Operation):
             (self._lock if self._phase == _VOTE_PHASE else self._commit)(now_us)
             return
         everybody = self._count(node, codes, now_us)
-        if everybody or (tally.result() == WON and tally.result_for(len(self._signatures)) == LOST):
+        is_refused = tally.result() == WON and tally.result_for(len(self._signatures)) == LOST
+        if everybody or is_refused:
             self._restart_without_refused(now_us)
 
     def _restart_without_refused(self, now_us: int) -> None:

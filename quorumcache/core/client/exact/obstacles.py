@@ -79,7 +79,8 @@ class Obstacles:
             return True
         if replaced and entry.stamp <= header_stamp(replaced):
             return False
-        if entry.header not in self._forgotten and (self.blocker is None or entry.stamp > self.blocker.stamp):
+        is_latest = self.blocker is None or entry.stamp > self.blocker.stamp
+        if entry.header not in self._forgotten and is_latest:
             self.blocker = entry
         return True
 

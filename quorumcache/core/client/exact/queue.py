@@ -341,7 +341,7 @@ class ExactQueue:
         for item in starting:
             is_apart = bool(self._apart_us) and self._is_apart(item.slot, now_us)
             # Only the vote of a batch respects the line.
-            if is_apart and (type(item.change) is Swap or not has_line(self._context, item.slot)):
+            if is_apart and not self._respects_line(item):
                 started.append(self._write(item, now_us))
             else:
                 group = self._context.configuration.group_of(item.slot)
@@ -359,6 +359,9 @@ class ExactQueue:
                 context.schedule(batch)
                 started.append(batch)
         return started
+
+    def _respects_line(self, item: Item) -> bool:
+        return type(item.change) is not Swap and has_line(self._context, item.slot)
 
     def _is_apart(self, slot: bytes, now_us: int) -> bool:
         until_us = self._apart_us.get(slot, 0)
@@ -380,7 +383,8 @@ class ExactQueue:
                 return
         if is_contended and item.is_guess:
             self._last.note_rival(now_us)
-        if item.refusal and item.is_secret and self._lines_up(item, now_us):
+        can_drop_proposal = item.refusal and item.is_secret
+        if can_drop_proposal and self._lines_up(item, now_us):
             return
         if is_contended:
             if len(self._apart_us) >= _APART_MAX:
@@ -408,7 +412,9 @@ class ExactQueue:
         change = item.change
         if self._tickets:
             self._end_turn(item.slot, outcome)
-        if (item.is_guess or isinstance(change, Row)) and isinstance(outcome, Failed) and outcome.kind == NO_PERMISSION:
+        is_denied = isinstance(outcome, Failed) and outcome.kind == NO_PERMISSION
+        may_pass_alone = item.is_guess or isinstance(change, Row)
+        if may_pass_alone and is_denied:
             # The nodes denied the proposal, so it had no effect. Perhaps the client skipped the read, and computed the
             # value from an outdated entry. Or only one change of the row is forbidden. So run each change alone, after
             # a read.
@@ -416,7 +422,8 @@ class ExactQueue:
             self._put_back(item, apart)
             self._next(item.slot, now_us)
             return
-        if isinstance(outcome, Unchanged) and header_is_mark(outcome.header) and type(change) is not Swap:
+        has_met_mark = isinstance(outcome, Unchanged) and header_is_mark(outcome.header)
+        if has_met_mark and type(change) is not Swap:
             self._put_back(item, item.asked)
             self._unmark(item.slot, partial(self._resume, item.slot))
             return
@@ -425,7 +432,8 @@ class ExactQueue:
         outcomes = change.outcomes(outcome) if isinstance(change, Row) else [outcome]
         for token, told in zip(item.tokens, outcomes, strict=True):
             self._finish(item.slot, [token], told)
-        if self._waiting[item.slot] and not isinstance(outcome, Failed) and type(change) is not Swap:
+        was_served = not isinstance(outcome, Failed) and type(change) is not Swap
+        if self._waiting[item.slot] and was_served:
             self._heard_us[item.slot] = now_us
             if isinstance(outcome, Unchanged):
                 self._share_read(item, outcome, now_us)

@@ -37,7 +37,8 @@ def verdict_of(mine: bytes, before: bytes, settled: bytes, ballot_us: int, gap_u
         return WON
     if before and _name(before) in names:
         return LOST  # The line shows that another header followed `before`.
-    if before and header_stamp(before) < header_stamp(settled) and names[-1][1] <= header_time(mine):
+    is_after_before = before and header_stamp(before) < header_stamp(settled)
+    if is_after_before and names[-1][1] <= header_time(mine):
         # The line reaches back to the time of `mine`. If `mine` had won, the line would name it.
         return LOST
     if not lineage.is_whole:
@@ -50,7 +51,8 @@ def verdict_of(mine: bytes, before: bytes, settled: bytes, ballot_us: int, gap_u
     # If the times rule out both cases, `mine` has lost.
     first_us, mine_us = names[-1][1], header_time(mine)
     decided_us = first_us if lineage.line else max(first_us, ballot_us)
-    return LOST if first_us - mine_us <= gap_us and (before or mine_us - decided_us <= gap_us) else FORGOTTEN
+    cannot_win_later = before or mine_us - decided_us <= gap_us
+    return LOST if first_us - mine_us <= gap_us and cannot_win_later else FORGOTTEN
 
 
 def _name(header: bytes) -> tuple[bytes, int]:

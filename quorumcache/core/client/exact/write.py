@@ -376,7 +376,8 @@ class ExactWrite(Operation):
         assert mine is not None
         assert context.writer is not None
         is_locked = locked is not None and locked.ballot >= self._ballot
-        if self._waits_for_clock and obstacles.above <= self._ballot and not is_locked:
+        was_only_ahead = self._waits_for_clock and obstacles.above <= self._ballot
+        if was_only_ahead and not is_locked:
             self._vote(self._ballot, now_us)
             return
         self._proposal = mine
@@ -521,7 +522,8 @@ class ExactWrite(Operation):
             return True
         assert self._mine is not None
         is_first = stamp_time(self._ballot) == header_time(self._mine.header) + 1
-        return self._attempts == 1 and self._phase == _VOTE_PHASE and is_first
+        is_first_vote = self._attempts == 1 and self._phase == _VOTE_PHASE
+        return is_first_vote and is_first
 
     def _next(self, now_us: int) -> None:
         """Choose the next step after a ballot that failed."""
@@ -553,14 +555,17 @@ class ExactWrite(Operation):
             return
         full_count = self._answers_with(m.FULL)
         is_room_coming = full_count > 0 and self._report_full(full_count)
-        if self._phase == _VOTE_PHASE and full_count >= q and not is_room_coming:
+        stays_full = full_count >= q and not is_room_coming
+        if self._phase == _VOTE_PHASE and stays_full:
             # Nodes evict nothing from exact namespaces. Room only appears when entries expire, so waiting is useless.
             self._give_up(now_us, None)
             return
         my_time_us = header_time(self._mine.header)
         too_low = sum(floor_us >= my_time_us for floor_us in self._floors.values())
         has_seen_lock = self._obstacles.locked is not None or self._obstacles.misleading
-        if self._proposal is self._mine and not self._replaced and not has_seen_lock and too_low >= q:
+        is_own_creation = self._proposal is self._mine and not self._replaced
+        is_below_floors = not has_seen_lock and too_low >= q
+        if is_own_creation and is_below_floors:
             # f+1 correct nodes have no entry and a floor above the header. So the header can never be decided.
             self._floor_us = max(self._floor_us, sorted(self._floors.values())[-1 - self._context.configuration.f])
             self._is_sent, self._item.has_dropped = False, True

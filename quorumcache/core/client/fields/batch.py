@@ -291,7 +291,8 @@ class FieldBatch(WriteBatch):
         """Also claim the lead of a race, and repeat the commits that nodes could not confirm yet."""
         if 0 < self._again_us <= now_us:
             self._polls_count += 1
-            if self._leads and self._id < m.LEADING_IDS and ASKED in self._states:
+            has_unclaimed_lead = self._leads and self._id < m.LEADING_IDS
+            if has_unclaimed_lead and ASKED in self._states:
                 self._claim_lead()
         if now_us >= self._recommit_us:
             self._recommit_us = NEVER_US

@@ -387,7 +387,8 @@ class Comparison:
         before = view.buckets
         view.take_buckets(chosen, fields)
         # A single page shows the key at one moment. Several pages do so only if they still match the outline.
-        return not (listing.after and view.sums != before and self._context.type_of(self._slot).replaces)
+        has_changed_between_pages = listing.after and view.sums != before
+        return not (has_changed_between_pages and self._context.type_of(self._slot).replaces)
 
 
 def unanimous(views: Collection[View], q: int) -> View | None:

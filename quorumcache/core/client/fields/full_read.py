@@ -369,7 +369,8 @@ class FullKeyRead(Operation):
         """Verify a field and add it to `view`. It has to be in `slot`, or anywhere in the key if `slot` is None."""
         entry = verify_once(self._pool, self._context.verifier, entry, self._slot)
         here = header_slot(entry.header)
-        if here == self._slot or (slot is not None and here != slot):
+        is_other_field = slot is not None and here != slot
+        if here == self._slot or is_other_field:
             raise Malformed("an entry of another slot")
         if generation_of(entry.header) != view.generation:
             raise Malformed("a field of another generation than its base")
@@ -612,7 +613,8 @@ class FullKeyRead(Operation):
             size = 0
             for entry in entries:
                 size += len(entry.header) + len(entry.salted) + 1024
-                if part and (size > m.BATCH_BYTES_MAX // 2 or len(part) >= WRITE_BACK_MAX):
+                is_part_full = size > m.BATCH_BYTES_MAX // 2 or len(part) >= WRITE_BACK_MAX
+                if part and is_part_full:
                     self._commit(part, others)
                     part, size = [], 0
                 part.append(entry)
@@ -668,7 +670,8 @@ class FullKeyRead(Operation):
             # answer, and make the client ask for ever.
             view = self._tally.answers.get(node)
             has_shown_it = view is not None and view.rank >= rank_of(self._target.header)
-            if reply.codes[0] in (m.OK, m.OTHER) and first and not has_shown_it:
+            is_news = first and not has_shown_it
+            if reply.codes[0] in (m.OK, m.OTHER) and is_news:
                 self._ask_again(node)
             return True
         for digest, code in zip(digests, reply.codes, strict=True):

@@ -338,7 +338,8 @@ class Generations:
         return is_unseen_field and _is_concurrent_end(write, tombstone) and self._end_with(write, tombstone)
 
     def _end_with(self, write: FieldWrite, generation: bytes) -> bool:
-        if not write.stamp or write.bound_us is None or stamp_time(generation) < write.bound_us:
+        is_not_concurrent = write.bound_us is None or stamp_time(generation) < write.bound_us
+        if not write.stamp or is_not_concurrent:
             return False
         self._context.counts["writes_overtaken"] += 1
         self._context.finish_write(write, Written(write.stamp, overtaken=True, generation=generation))
@@ -383,7 +384,8 @@ class Generations:
         rest: list[FieldWrite] = []
         for write in writes:
             size += write.size()
-            if len(unit) > _WITH_BASE_MAX or (size > _WITH_BASE_BYTES_MAX and len(unit) > 1):
+            is_too_large = size > _WITH_BASE_BYTES_MAX and len(unit) > 1
+            if len(unit) > _WITH_BASE_MAX or is_too_large:
                 rest.append(write)
             else:
                 write.creates = base

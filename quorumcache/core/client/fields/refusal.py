@@ -56,7 +56,8 @@ def generation_conflict_in(
     shown: dict[bytes, int] = {}
     for node, refusal in _without_hearsay(verifier, refusals, f).items():
         if refusal.code != m.GENERATION:
-            if refusal.code == m.STALE and slot == base_slot and refusal.proof is not None:
+            is_stale_base = refusal.code == m.STALE and slot == base_slot
+            if is_stale_base and refusal.proof is not None:
                 _count_shown_base(verifier, refusal.proof, slot, shown, conflict, f)
             continue
         if refusal.proof is None:
@@ -71,9 +72,9 @@ def generation_conflict_in(
             here = generation_of(base.raw)
             ends = base.kind == DELETE or base.expires_at_us > 0
             # Valid reasons: a later generation, the end of this one, or a possibly live one that blocks a new base.
-            if base.slot != base_slot or not (
-                here > generation or (here == generation and ends) or (begins and base.kind != DELETE)
-            ):
+            ends_generation = here == generation and ends
+            outlives_creation = begins and base.kind != DELETE
+            if base.slot != base_slot or not (here > generation or ends_generation or outlives_creation):
                 raise Malformed("the proof is not of a base that conflicts with the header")
         except Malformed:
             conflict.liars.append(node)
@@ -116,7 +117,8 @@ def _count_shown_base(
     conflict.bases.append(proof.header)
     shown[proof.header] = shown.get(proof.header, 0) + 1
     best = conflict.shown
-    if shown[proof.header] > f and (best is None or rank_of(best.header) <= rank_of(proof.header)):
+    is_highest = best is None or rank_of(best.header) <= rank_of(proof.header)
+    if shown[proof.header] > f and is_highest:
         conflict.shown = proof
 
 

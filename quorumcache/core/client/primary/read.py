@@ -102,7 +102,8 @@ class GetBatch(InOrder):
     def _take(self, node: int, part: list[bytes], reply: m.GetReply, now_us: int) -> None:
         context = self._context
         verifier, configuration = context.verifier, context.configuration
-        if reply.answered > len(part) or (part and not reply.answered):
+        answers_none = part and not reply.answered
+        if reply.answered > len(part) or answers_none:
             raise Malformed("an answer for more slots than were asked for, or for none")
         asked = set(part[: reply.answered])
         found: dict[bytes, tuple[bytes, Entry]] = {}

@@ -67,7 +67,8 @@ class PrimaryRouter:
             part: list[PendingWrite] = []
             size = 0
             for write in writes:
-                if part and (len(part) == BATCH_COUNT_MAX or size + len(write.value) > m.BATCH_BYTES_MAX):
+                is_part_full = len(part) == BATCH_COUNT_MAX or size + len(write.value) > m.BATCH_BYTES_MAX
+                if part and is_part_full:
                     context.schedule(PutBatch(context, order, ack, part, now_us))
                     part, size = [], 0
                 part.append(write)

@@ -60,7 +60,8 @@ class Commit:
             outcome = yield from self._attempt(recent, actor.recent_us)
             # A swap of a long outdated entry cannot tell that it has lost, and fails instead.
             is_unavailable = isinstance(outcome, Failed) and outcome.kind == UNAVAILABLE
-            if outcome != Conflict({}) and not (is_unavailable and actor.spent_us < actor.configuration.op_time_us):
+            may_try_again = is_unavailable and actor.spent_us < actor.configuration.op_time_us
+            if outcome != Conflict({}) and not may_try_again:
                 return outcome
             actor.outcome = None
         return (yield from self._attempt((yield from read_resolved(actor, slots)), 0))

@@ -164,7 +164,8 @@ def _peek(actor: Actor, identity: Identity, slots: list[bytes]) -> Program[dict[
     seen = yield from actor.read(slots)
     peeked = {}
     for slot, mark in marks_of(identity, seen).items():
-        content = mark.new if mark.is_committed or (decision is not None and decision.is_committed) else mark.old
+        is_committed = decision is not None and decision.is_committed
+        content = mark.new if mark.is_committed or is_committed else mark.old
         peeked[slot] = _standing_for(actor, seen[slot], content)
     return peeked
 

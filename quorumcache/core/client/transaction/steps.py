@@ -43,7 +43,8 @@ class Swaps(msgspec.Struct, frozen=True):
         wave: dict[bytes, Swap] = {}
         size = 0
         for slot, swap in self.by_slot.items():
-            if wave and (len(wave) == WAVE_SWAPS_MAX or size + len(swap.change.value) > WAVE_BYTES_MAX):
+            is_wave_full = len(wave) == WAVE_SWAPS_MAX or size + len(swap.change.value) > WAVE_BYTES_MAX
+            if wave and is_wave_full:
                 yield Swaps(wave)
                 wave, size = {}, 0
             wave[slot] = swap

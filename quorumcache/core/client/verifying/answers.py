@@ -28,7 +28,7 @@ class Unproven(Exception):
 
 
 class _Table:
-    """Maps bytes to bytes. If it is full, it forgets its older half, and calls `on_drop` with each of these rows."""
+    """A dict with a bounded size. If it is full, it forgets its older half, and calls `on_drop` with each of these rows."""
 
     def __init__(self, on_drop: Callable[[bytes, bytes], None] = lambda key, value: None) -> None:
         self._on_drop = on_drop
@@ -60,31 +60,29 @@ class Answers:
 
     def __init__(self, verifier: AuthorVerifier) -> None:
         self._verifier = verifier
-        #: A checked header -> its slot.
-        self._headers = _Table(lambda raw, slot: self.forget(slot))
-        #: A slot that was read -> the digest of the last checked answer. A key with fields adds a hash of that answer.
-        self._last = _Table()
-        #: The leaves of a batch -> their root.
-        self._roots = _Table()
+        self._slot_by_checked_header = _Table(lambda raw, slot: self.forget(slot))
+        #: The digest of the last checked answer. A key with fields adds a hash of that answer.
+        self._answer_by_slot = _Table()
+        self._root_by_leaves = _Table()
 
     def known(self, slots: list[bytes]) -> bytes:
         """Return `ReadSigned.known` for `slots`."""
-        found = [*map(self._last.rows.get, slots, repeat(ABSENT_DIGEST))]
+        found = [*map(self._answer_by_slot.rows.get, slots, repeat(ABSENT_DIGEST))]
         joined = b"".join(found)
         return joined if len(joined) == 32 * len(slots) else b"".join([each[:32] for each in found])
 
     def are_checked(self, slots: list[bytes], headers: list[bytes]) -> bool:
         """Return whether each of `headers` has been checked, and belongs into its slot."""
-        return [*map(self._headers.rows.get, headers)] == slots
+        return [*map(self._slot_by_checked_header.rows.get, headers)] == slots
 
     def check_plain(self, slot: bytes, raw: bytes, intents: Intents) -> None:
         """Check the header of a key without fields. The read compares the value with it."""
-        self._last.put(slot, self._check(slot, raw, intents) or digest_of(raw))
+        self._answer_by_slot.put(slot, self._check(slot, raw, intents) or digest_of(raw))
 
     def check_key(self, slot: bytes, digest: bytes, base: bytes, packed: bytes, intents: Intents) -> None:
         """Check the answer about a key with fields, one field or a range."""
         answer = digest + blake2b(digest_of(base) + packed, digest_size=32).digest()
-        if self._last.rows.get(slot) == answer:
+        if self._answer_by_slot.rows.get(slot) == answer:
             return
         if (contents := contents_in(digest, slot, base, packed, 0, self._verifier.revoked)) is None:
             raise Unproven  # A node that is unsure of a key names another digest.
@@ -96,19 +94,20 @@ class Answers:
         for raw, _ in unpack(packed) if contents[0] else ():  # Revoked fields too have the headers that were signed.
             self._check(field := slot_in(raw), raw, intents)
             is_asked = field == slot if here is None else here.first <= bucket_of(field) <= here.last
-            is_of_key = field != base_slot == base_slot_of(field) and generation_of(raw) == generation
-            if not (is_asked and is_of_key):
+            is_of_key = field != base_slot and base_slot_of(field) == base_slot
+            is_of_generation = is_of_key and generation_of(raw) == generation
+            if not (is_asked and is_of_generation):
                 raise Malformed("a field of another key, generation or range")
-        self._last.put(slot, answer)
+        self._answer_by_slot.put(slot, answer)
 
     def forget(self, slot: bytes) -> None:
         """Let the next read of `slot` ask for intents."""
-        if (last := self._last.rows.get(slot)) is not None:
-            self._last.put(slot, bytes(len(last)))
+        if (last := self._answer_by_slot.rows.get(slot)) is not None:
+            self._answer_by_slot.put(slot, bytes(len(last)))
 
     def _check(self, slot: bytes, raw: bytes, intents: Intents) -> bytes:
         """Check one header. Return its digest, or empty bytes if it was checked before."""
-        if self._headers.rows.get(raw) == slot:
+        if self._slot_by_checked_header.rows.get(raw) == slot:
             return b""
         header = parse_header(raw)
         if header.slot != slot:
@@ -119,7 +118,7 @@ class Answers:
             raise Malformed("an intent of a configuration that is not known or no longer counts")
         self._verifier.check_author(header, then)
         self._check_signature(header, then, self._root_of(intent, intents.batches), intent.signature)
-        self._headers.put(raw, slot)
+        self._slot_by_checked_header.put(raw, slot)
         return header.digest
 
     def _root_of(self, intent: m.Intent, batches: list[bytes]) -> bytes:
@@ -130,8 +129,8 @@ class Answers:
         leaves = batches[intent.tree] if intent.tree < len(batches) else b""
         if len(leaves) != 32 * intent.count or not leaves.startswith(intent.digest, 32 * intent.position):
             raise Malformed("a header that is not in its place of the batch")
-        if (root := self._roots.rows.get(leaves)) is None:
-            self._roots.put(leaves, root := merkle.root_of(leaves))
+        if (root := self._root_by_leaves.rows.get(leaves)) is None:
+            self._root_by_leaves.put(leaves, root := merkle.root_of(leaves))
         return root
 
     def _check_signature(self, header: Header, then: Configuration, root: bytes, signature: bytes) -> None:

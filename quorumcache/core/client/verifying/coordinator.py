@@ -98,7 +98,8 @@ class VerifyingCoordinator(Coordinator):
             return m.ReadReply(reply.id, reply.clock_us, b"", [])
         answers, has_keyed = self._answers, self.has_keyed(slots)
         digests, intents = reply.digests, Intents(reply)
-        if not (intents.by_digest or has_keyed) and answers.are_checked(slots, values[::2]):
+        needs_checks = intents.by_digest or has_keyed
+        if not needs_checks and answers.are_checked(slots, values[::2]):
             return m.ReadReply(reply.id, reply.clock_us, digests, values)
         proven: list[bytes] = []
         for i, (slot, raw, value) in enumerate(zip(slots, values[::2], values[1::2], strict=True), request.values_from):

@@ -27,7 +27,6 @@ from quorumcache.core.types.base import (
     KEY_SIZE_MAX,
     generation_of,
     metadata_of,
-    tombstone_of,
 )
 from quorumcache.core.types.checkpoints import (
     Checkpoint,
@@ -43,6 +42,7 @@ from quorumcache.core.types.digests import (
     pack,
 )
 from quorumcache.core.types.ranges import EXPIRIES_MARK, Range, digest_of_sums
+from quorumcache.core.types.revoked import header_as_read
 
 
 class Key:
@@ -142,7 +142,7 @@ class Key:
 
     def one_as_read(self, raw: bytes) -> bytes:
         """Do the same as `as_read` for one header."""
-        return tombstone_of(raw) if raw[WRITER_AT] in self.revoked else raw
+        return header_as_read(raw, self.revoked)
 
     def revoke(self, revoked: frozenset[bytes]) -> None:
         """Take the new set of `revoked` writers, and count the fields again if that changes any."""
