@@ -27,6 +27,8 @@ from quorumcache.core.round_trips import HedgeBudget, RoundTrips
 from quorumcache.core.testimony import FORGED_ENTRY, INVALID_REPLY, WITHHELD_VALUE
 
 _EVIDENCE_MAX: Final = 1000
+#: Rivals without a line may need so many round trips until each knows its outcome.
+_FIGHT_ROUNDS: Final = 40
 
 
 class Context(WriteQueue):
@@ -92,6 +94,11 @@ class Context(WriteQueue):
             "keys_doubted": 0,
             "denied": 0,
         }
+
+    @property
+    def is_distant(self) -> bool:
+        """Whether op_time may be too short for a compare-and-set that meets rivals outside a line."""
+        return _FIGHT_ROUNDS * self.round_us > self.configuration.op_time_us
 
     def speaks(self, node: int, protocol: int) -> bool:
         """Return whether `node` understands the messages that came with this version of the protocol."""

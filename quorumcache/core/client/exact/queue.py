@@ -39,8 +39,6 @@ _LOST_PART: Final = 8
 #: remembers at most `_APART_MAX` such slots.
 _APART_PART: Final = 4
 _APART_MAX: Final = 4096
-#: Rivals without a line may need so many round trips until each knows its outcome.
-_FIGHT_ROUNDS: Final = 40
 
 
 class ExactQueue:
@@ -289,8 +287,8 @@ class ExactQueue:
         A change with a condition waits only if others do, because the rival has probably made it needless. But a
         distant client has no time to fight.
         """
-        is_distant = _FIGHT_ROUNDS * self._context.round_us > self._context.configuration.op_time_us
-        is_wanted = item.refusal == m.OUT_OF_TURN or is_distant or isinstance(item.asked[0][0], Unconditional)
+        avoids_fights = self._context.is_distant or isinstance(item.asked[0][0], Unconditional)
+        is_wanted = item.refusal == m.OUT_OF_TURN or avoids_fights
         is_allowed = item.may_wait and not item.has_dropped and type(item.change) is not Swap
         if not (is_wanted and is_allowed and self._may_wait(item.slot, item.asked[0][0], now_us)):
             return False

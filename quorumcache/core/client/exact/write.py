@@ -16,6 +16,7 @@ from quorumcache.core.client.exact.draft import (
     Change,
     Item,
     Proposal,
+    Swap,
     change_of,
     draft,
     first_ballot_us,
@@ -181,6 +182,9 @@ class ExactWrite(Operation):
             self._give_up(now_us, failed)
             return
         self._context.note_round(now_us - self.began_us)
+        if self._context.is_distant and type(self._change) is not Swap:
+            # The nodes answer, so only rivals and the distance use up the time.
+            self.end_us = min(now_us, self._item.end_us) + self._context.configuration.op_time_us
         self._floor_us = max(self._floor_us, floor_us)
         if self._mine is not None:
             self._judge(entry, now_us)

@@ -28,7 +28,7 @@ class Unproven(Exception):
 
 
 class _Table:
-    """A dict with a bounded size. If it is full, it forgets its older half, and calls `on_drop` with each of these rows."""
+    """A bounded dict. If it is full, it forgets its older half, and calls `on_drop` with each of these rows."""
 
     def __init__(self, on_drop: Callable[[bytes, bytes], None] = lambda key, value: None) -> None:
         self._on_drop = on_drop
