@@ -23,14 +23,14 @@ def delete_keys(database: Database, keys: Sequence[bytes]) -> Steps:
     """Delete keys. Return how many existed when they were read."""
     wanted = list(dict.fromkeys(keys))
     seen = yield from database.look_up(wanted)
-    writes = [space.write_request(slot, DELETE) for each in seen for space, slot in each.slots]
+    places = [place for each in seen for place in each.slots]
     outcomes = []
-    if database.adopts and (hidden := [write for write in writes if write.space is not database.strings]):
+    if database.adopts and (hidden := [(space, slot) for space, slot in places if space is not database.strings]):
         # Fields go first, because they would reappear if only their root went.
-        outcomes = yield hidden
+        outcomes = yield [space.write_request(slot, DELETE) for space, slot in hidden]
         check_written(outcomes)
-        writes = [write for write in writes if write.space is database.strings]
-    check_written(outcomes + (yield writes))
+        places = [(space, slot) for space, slot in places if space is database.strings]
+    check_written(outcomes + (yield [space.write_request(slot, DELETE) for space, slot in places]))
     return sum(each.kind is not None for each in seen)
 
 
