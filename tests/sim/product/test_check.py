@@ -237,3 +237,17 @@ def test_code_that_blocks_for_ever_is_interrupted(monkeypatch: pytest.MonkeyPatc
 def test_a_bad_argument_gets_a_clear_error(options, words: str) -> None:
     with pytest.raises(sim.BadSetting, match=words):
         sim.check(**{"program": repeated_incr, **options})
+
+
+def test_a_program_whose_calls_come_faster_than_they_end_is_refused_for_overload() -> None:
+    async def flood(cluster):
+        cache, calls = await cluster.client(), []
+        await asyncio.sleep(1)
+        for _ in range(12):
+            calls += [asyncio.ensure_future(cache.get(f"page:{len(calls) + number}")) for number in range(250)]
+            await asyncio.sleep(0.1)
+        return {str(error) for error in await asyncio.gather(*calls, return_exceptions=True) if error}
+
+    (errors,) = sim.check(flood, [0], timeline="at 1 s pause n0; at 1 s pause n1; at 2.5 s heal")
+    assert errors
+    assert all("overloaded" in error for error in errors)
