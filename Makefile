@@ -109,6 +109,8 @@ notebooks-save: $(READY)  ## Execute the notebooks and save them with their outp
 sim: $(READY)  ## Run seeds of both simulators; make sim ARGS="--help" for more.
 	$(PY) -m sim $(or $(ARGS),seeds --count 300 --jobs 2)
 	$(if $(ARGS),,$(PY) -m sim.product seeds --count 100)
+	$(if $(ARGS),,$(PY) -m sim.product seeds --workload day --count 30)
+	$(if $(ARGS),,$(PY) -m sim.product seeds --workload recipes --count 10)
 
 likely-seeds: $(READY)  ## Find again the seeds that the tests try first for each mutant.
 	$(PY) -m tests.sim.likely_seeds --jobs 2 $(ARGS)

@@ -12,6 +12,7 @@ from quorumcache.core.config import Configuration, NamespaceInfo, NodeInfo, Sign
 from quorumcache.core.config.amend import successor_of
 from quorumcache.core.model import Sign
 from quorumcache.core.node.state import NodeLimits
+from quorumcache.core.node.upkeep.anti_entropy import AntiEntropy
 from quorumcache.net.epoch_change import move
 from quorumcache.node.joining import wait_to_join
 from quorumcache.testing.byzantine import LIES, Behaviour
@@ -42,7 +43,7 @@ class Cluster:
     """A running cluster with a namespace of each common type. `quota_bytes` limits the exact one.
 
     With a `slowness`, the nodes' work takes that many times its real time, and `op_time` is the real one.
-    Otherwise their work takes no time.
+    Otherwise their work takes no time. `has_real_times` gives them the real `op_time` and pace of anti-entropy.
     """
 
     def __init__(
@@ -53,12 +54,14 @@ class Cluster:
         quota_bytes: int = 0,
         more: Sequence[NamespaceInfo] = (),
         slowness: int = 0,
+        has_real_times: bool = False,
     ) -> None:
         self.stage = stage
         self.slowness = slowness
+        self._has_real_times = has_real_times
         if slowness:
             simulate_turns(stage.patches, slowness)
-        op_time_us = Configuration.op_time_us if slowness else OP_TIME_US
+        op_time_us = Configuration.op_time_us if slowness or has_real_times else OP_TIME_US
         self._draw = stage.world.random(f"cluster {name}")
         node_keys = [FastKey(f"{name} {number}") for number in range(_NODES)]
         configuration = Configuration(
@@ -183,6 +186,8 @@ class Cluster:
         if isinstance(process, FiniteProcess):
             process.slowness = self.slowness
             return FiniteNode(machine, process, stage.network, self._draw)
+        if self._has_real_times:
+            return NodeProgram(machine, process, stage.network, self._draw, AntiEntropy)
         return NodeProgram(machine, process, stage.network, self._draw)
 
     async def _lie(self, machine: Machine) -> None:

@@ -110,17 +110,21 @@ def _process_id() -> int:
 def _clocks(world: World) -> _Module:
     def wall_ns() -> int:
         process = asyncio._get_running_loop()
-        return (world.now_us + (process.offset_us if isinstance(process, Process) else 0)) * 1000
+        return (world.now_us + (process.offset_us + process.ahead_us if isinstance(process, Process) else 0)) * 1000
+
+    def monotonic_us() -> int:
+        process = asyncio._get_running_loop()
+        return world.now_us - START_US + (process.ahead_us if isinstance(process, Process) else 0)
 
     def monotonic_ns(_clock: int = 0) -> int:
-        return (world.now_us - START_US) * 1000
+        return monotonic_us() * 1000
 
     def working_ns() -> int:
         process = asyncio._get_running_loop()
-        return monotonic_ns() + (process.spent_us * 1000 if isinstance(process, Process) else 0)
+        return (world.now_us - START_US + (process.spent_us if isinstance(process, Process) else 0)) * 1000
 
     def monotonic_s() -> float:
-        return (world.now_us - START_US) / 1e6
+        return monotonic_us() / 1e6
 
     return _Module(
         time,

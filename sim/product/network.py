@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable
+from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any, Final, Self
 from urllib.parse import urlsplit
@@ -41,6 +42,10 @@ class Network:
         self._partitions: list[tuple[int, Callable[[str, str], bool]]] = []
         self._plan = plan
         self._random = world.random("network")
+
+    def set_latency(self, latency_us: int) -> None:
+        """Replace the plan's mean time of a message."""
+        self._plan = replace(self._plan, latency_us=latency_us)
 
     def partition(self, duration_us: int, separates: Callable[[str, str], bool]) -> None:
         """Block both directions between two processes if `separates` holds for their names in any order."""

@@ -22,6 +22,19 @@ PEAK_VARIANTS: Final = ("crowd", "quiet", "quiet-writer", "slow-node", "lying-no
 #: The subjects of most calls in the workload `whole`, and the commands of its administrator.
 FOCUSES: Final = ("plain", "exact", "large", "loaders", "collections", "locks")
 ADMIN_COMMANDS: Final = ("nothing", "settings", "nodes", "rotation", "revocation", "rights", "namespaces", "backup")
+#: The calls of the workload `day`, and the recipes of the manual.
+_IN_TURNS: Final = ("changes", "calculations", "expiries", "transactions", "locks", "mixed")
+ACTIVITIES: Final = (*_IN_TURNS, "plain", "bulk", "loaders", "watches", "collections")
+RECIPES: Final = ("limiter", "presence", "metering")
+#: Some calls get a time limit, or are cancelled once, or in a *scope* that cancels each further wait too.
+IMPATIENCES: Final = ("none", "timeout", "cancel", "scope")
+#: These bound the cost of a day: the tasks of all clients, and the sums of their work and of one round trip of each.
+_TASKS_MAX: Final = 320
+_COSTLY_TASKS_MAX: Final = {"bulk": 8, "watches": 64, "calculations": 16}
+_WORK_S_MAX: Final = 100
+_TRIPS_MS_MAX: Final = 26_000
+#: More clients share these sums, because each connection costs processor time while it waits.
+_CLIENTS_CHEAP: Final = 12
 #: The values of each setting that is no number.
 PLAN_CHOICES: Final = {
     "node_fault": ("correct", "lying", "wiped"),
@@ -30,6 +43,10 @@ PLAN_CHOICES: Final = {
     "peak_variant": PEAK_VARIANTS,
     "focus": FOCUSES,
     "admin_command": ADMIN_COMMANDS,
+    "activity": ACTIVITIES,
+    "recipe": RECIPES,
+    "impatience": IMPATIENCES,
+    "task_start": ("lazy", "eager"),
 }
 
 
@@ -81,6 +98,22 @@ class Plan:
     admin_command: str = "nothing"
     #: Nodes keep ended exact entries for an absent peer until they are this full. With 0, they never do.
     roomy_percent: int = 50
+    #: For the workloads `day` and `recipes`: one of ACTIVITIES, of RECIPES and of IMPATIENCES.
+    activity: str = "mixed"
+    recipe: str = "limiter"
+    impatience: str = "none"
+    round_trip_ms: float = 2
+    #: The clients, the tasks of each, and the keys of each kind that they share.
+    client_count: int = 2
+    task_count: int = 2
+    key_count: int = 1
+    #: All tasks begin within this time.
+    arrival_s: float = 0
+    #: The time of the program's own code in a call, and the time to live of its values.
+    work_s: float = 0
+    ttl_s: float = 1
+    #: "eager" tasks take their first step when they are created, and "lazy" ones in the loop's next turn.
+    task_start: str = "lazy"
 
     def duration_us(self, draw: random.Random) -> int:
         """Return the length of a fault: half of them are longer than a sweep, and the others have any magnitude."""
@@ -130,4 +163,31 @@ def plan_of(seed: int) -> Plan:
         admin_command=draw.choice((*ADMIN_COMMANDS, "nothing", "nothing")),
         roomy_percent=draw.choice((50, 0)),
     )
-    return replace(plan, node_fault_s=3) if plan.long_chance else plan
+    return _with_day(replace(plan, node_fault_s=3) if plan.long_chance else plan, draw)
+
+
+def _with_day(plan: Plan, draw: random.Random) -> Plan:
+    activity = draw.choice((*ACTIVITIES, "changes", "locks"))
+    round_trip_ms = draw.choice((0.2, 2, 2, 20, 20, 80, 200, 400, 700))
+    tasks_max = _COSTLY_TASKS_MAX.get(activity, _TASKS_MAX)
+    client_count = draw.choice((1, 1, 2, 3, 6, 16, 32, 64))
+    share = min(1, _CLIENTS_CHEAP / client_count)
+    if activity in _IN_TURNS:
+        tasks_max = min(tasks_max, int(share * _TRIPS_MS_MAX / round_trip_ms))
+    client_count = min(client_count, tasks_max)
+    task_count = min(draw.choice((1, 1, 1, 3, 20, 300, 300) if share == 1 else (1, 1, 1, 3)), tasks_max // client_count)
+    return replace(
+        plan,
+        activity=activity,
+        recipe=draw.choice((*RECIPES, "limiter")),
+        impatience=draw.choice((*IMPATIENCES, "none")),
+        round_trip_ms=round_trip_ms,
+        client_count=client_count,
+        task_count=task_count,
+        # A calculation blocks all calls of its process, so it does delay other keys.
+        key_count=1 if activity == "calculations" else draw.choice((1, 1, 1, 3, 1000)),
+        arrival_s=draw.choice((0, 0.1, 3)),
+        work_s=min(draw.choice((0, 0.02, 0.45, 1.5, 3)), round(share * _WORK_S_MAX / (client_count * task_count), 2)),
+        ttl_s=draw.choice((0.3, 1, 2, 10)),
+        task_start=draw.choice(("eager", *["lazy"] * 7)),
+    )

@@ -44,8 +44,10 @@ class Process(asyncio.AbstractEventLoop):
         self.offset_us = offset_us
         self.is_dead = self.is_paused = False
         self.paused_until_us = 0
-        #: The time that the running callback has taken so far. Only a `FiniteProcess` spends any.
+        #: The time that the running callback has taken so far. Most kinds of processes spend none.
         self.spent_us = 0
+        #: The part of that time which all clocks of the process show.
+        self.ahead_us = 0
         #: Each message from or to this process takes this much longer.
         self.distance_us = 0
         #: Called when the process is killed, as the system closes its sockets.
@@ -124,7 +126,7 @@ class Process(asyncio.AbstractEventLoop):
     # --- the event loop ---
 
     def time(self) -> float:
-        return (self.world.now_us - START_US) / 1e6
+        return (self.world.now_us + self.ahead_us - START_US) / 1e6
 
     def call_soon(self, callback: Callable[..., object], *args: Any, context: Context | None = None) -> asyncio.Handle:  # type: ignore[override]
         handle = asyncio.Handle(callback, args, self, context)

@@ -13,6 +13,7 @@ from sim.product.workloads import (
     cheat,
     collections,
     commands,
+    day,
     disks,
     expiries,
     former,
@@ -26,6 +27,7 @@ from sim.product.workloads import (
     peaks,
     plain,
     queues,
+    recipes,
     revocation,
     roots,
     skew,
@@ -71,17 +73,23 @@ WORKLOADS: Final[dict[str, Callable[[Stage], Coroutine[Any, Any, None]]]] = {
     "peaks": peaks.run,
     "takeover": takeover.run,
     "windows": windows.run,
+    "day": day.run,
+    "recipes": recipes.run,
     "whole": whole.run,
     **dict.fromkeys(PARTS_OF_WHOLE, whole.run),
 }
+#: These workloads have no faults, and run only if they are named.
+WITHOUT_FAULTS: Final = ("day", "recipes")
 #: These workloads keep the product's real limits.
-WITH_REAL_LIMITS: Final = ("peaks",)
+WITH_REAL_LIMITS: Final = ("peaks", *WITHOUT_FAULTS)
 #: One seed in so many runs another workload than `whole`. They take turns, and the costly ones get fewer turns.
 _OTHER_EVERY: Final = 5
 _COSTLY: Final = ("full", "peaks")
 #: These reach rules of the core that `whole` rarely does.
 _OF_CORE: Final = ("wear", "former", "skew", "wear", "disks", "wear")
-_REST: Final = [name for name, run in WORKLOADS.items() if run is not whole.run and name not in _COSTLY + _OF_CORE]
+_REST: Final = [
+    name for name, run in WORKLOADS.items() if run is not whole.run and name not in _COSTLY + _OF_CORE + WITHOUT_FAULTS
+]
 _TURNS: Final = [*(*_OF_CORE, *_REST) * 4, *_COSTLY]
 
 

@@ -15,7 +15,7 @@ from sim.product.__main__ import main
 from sim.product.hunt import hunt
 from sim.product.mutants import PRODUCT_MUTANTS
 from sim.product.runner import run_seed
-from sim.product.workloads import WORKLOADS
+from sim.product.workloads import WITHOUT_FAULTS, WORKLOADS
 
 CHECKERS = {
     "whole": {"model", "results"},
@@ -46,6 +46,8 @@ CHECKERS = {
     "windows": {"new-keys", "needless-checkpoints"},
     "disks": {"old-disks"},
     "peaks": {"below-capacity", "successes", "known-outcomes", "recovery", "refusals"},
+    "day": {"no-failure", "time-to-live", "round-trips", "true-outcomes", "nothing-held"},
+    "recipes": {"purpose"},
     "strings": {"linearizable", "pages-whole", "pages-freed"},
 }
 LIKELY_SEEDS = tomllib.loads(Path(__file__).with_name("likely_seeds.toml").read_text())
@@ -60,7 +62,8 @@ def test_a_seed_passes_and_its_checkers_give_a_verdict(workload: str) -> None:
     assert not result.violations, result.replay
     own = CHECKERS.get(workload, CHECKERS["whole"])
     assert result.verdicts - result.undecided >= own | {"no-crash", "progress", "writable"}
-    assert any(result.counts[fault] for fault in ("kills", "pauses", "peaks", "takeovers"))
+    has_faults = any(result.counts[fault] for fault in ("kills", "pauses", "peaks", "takeovers"))
+    assert has_faults == (workload not in WITHOUT_FAULTS)
     assert engine.time is time
 
 

@@ -18,7 +18,7 @@ from quorumcache.client.loaders.cached import CachedFunction
 from sim.product.runner import run_seed
 from sim.product.whole.model import FOR_EVER, Life, Span, Step, Value, unexplained
 from sim.product.whole.turn import MISSING, has
-from sim.product.workloads import PARTS_OF_WHOLE, WORKLOADS, workload_of
+from sim.product.workloads import PARTS_OF_WHOLE, WITHOUT_FAULTS, WORKLOADS, workload_of
 
 HANDLES = (CounterHandle, SetHandle, MapHandle, SiblingsHandle)
 PUBLIC = (Client, Lock, NearCache, Transaction, Watch, CachedFunction, *HANDLES)
@@ -64,7 +64,7 @@ def test_seeds_use_each_public_method_and_give_each_option_another_value(monkeyp
 
 def test_seeds_choose_each_workload_and_mostly_whole() -> None:
     names = list(map(workload_of, range(1000)))
-    assert set(names) == WORKLOADS.keys() - PARTS_OF_WHOLE
+    assert set(names) == WORKLOADS.keys() - PARTS_OF_WHOLE - set(WITHOUT_FAULTS)
     assert names.count("whole") > 100 * names.count("peaks")
 
 

@@ -1,0 +1,101 @@
+"""A healthy cluster with real time limits, its clients, and the record of the writes that reach its nodes."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import Awaitable, Callable, Iterable
+from dataclasses import dataclass
+from typing import Any, Final, TypeVar
+
+from quorumcache.client import Client
+from quorumcache.core import messages as m
+from quorumcache.core.config import NamespaceInfo
+from quorumcache.core.model import header_expires_at, header_is_delete, header_is_mark, header_slot
+from quorumcache.errors import Unavailable
+from sim.product.cluster import Cluster
+from sim.product.day.loops import ProgramProcess
+from sim.product.day.promises import Write
+from sim.product.nodes import NodeProgram
+from sim.product.stage import Stage
+from sim.world.clock import START_US
+
+T = TypeVar("T")
+
+#: All slots of a call have its key in their names, in this form.
+_KEY: Final = re.compile(rb"<[a-z0-9 ]+>")
+#: The share of a round trip that varies, and the time for which a client may gather a batch.
+_JITTER: Final = 0.1
+_BATCH_S: Final = 0.005
+
+
+@dataclass(frozen=True)
+class Server:
+    """A process of the program, with its connected client."""
+
+    process: ProgramProcess
+    cache: Client
+
+
+class Site:
+    """The cluster and the servers of one day."""
+
+    def __init__(self, stage: Stage) -> None:
+        self.stage, self.plan = stage, stage.plan
+        self.draw = stage.world.random("day")
+        self.now_s = stage.director.time
+        #: The time that the checkers allow for one round trip.
+        self.trip_s = (1 + _JITTER) * self.plan.round_trip_ms / 1000 + _BATCH_S
+        self.writes: list[Write] = []
+        self._one_way_us = round(self.plan.round_trip_ms * 500)
+        stage.network.set_latency(round(_JITTER * self._one_way_us))
+        self._cluster = Cluster(stage, more=[NamespaceInfo("siblings", type="siblings")], has_real_times=True)
+        stage.patches.wrap(NodeProgram, "_answer", self._noting_writes)
+
+    async def connect(self, count: int, name: str = "client") -> list[Server]:
+        """Start `count` servers. Return none after a violation."""
+        try:
+            return await asyncio.gather(*(self._connect(f"{name} {number}") for number in range(count)))
+        except Unavailable as error:
+            self.judge("no-failure", [f"a client cannot connect: {error!r}"])
+            return []
+
+    async def run(self, server: Server, work: Callable[..., Awaitable[T]], *arguments: object) -> T:
+        """Return `await work(*arguments)`, which runs in a new task of `server`."""
+        return await self.stage.run_in(server.process, lambda: work(*arguments))
+
+    def judge(self, checker: str, problems: Iterable[str]) -> None:
+        """Give a verdict that names the first of `problems`."""
+        first, *more = list(problems) or [""]
+        self.stage.report.verdict(checker, f"{first} (and {len(more)} more)" if more else first)
+
+    async def _connect(self, name: str) -> Server:
+        process = self.stage.process(name, kind=ProgramProcess)
+        assert isinstance(process, ProgramProcess)
+        process.distance_us = round((1 - _JITTER) * self._one_way_us)
+        process.is_eager = self.plan.task_start == "eager"
+        client = await self.stage.run_in(process, lambda: self._cluster.client().__aenter__())
+        return Server(process, client.namespace(serializer="json"))
+
+    def _noting_writes(self, answer: Callable[..., list[bytes]]) -> Callable[..., list[bytes]]:
+        def note_and_answer(node: NodeProgram, session: Any, requests: list[m.AnyRequest]) -> list[bytes]:
+            if isinstance(sender := session[0].peer.process, ProgramProcess):
+                for request in requests:
+                    self._note(sender.name, request)
+            return answer(node, session, requests)
+
+        return note_and_answer
+
+    def _note(self, client: str, request: m.AnyRequest) -> None:
+        if isinstance(request, m.Vote | m.Lock):
+            headers = [request.header]
+        elif isinstance(request, m.Prepare | m.VoteAll | m.LockAll):
+            headers = request.headers
+        else:
+            return
+        is_secret = isinstance(request, m.VoteAll) and not request.salted
+        for header in headers:
+            if key := _KEY.search(header_slot(header)):
+                expires_us = 0 if header_is_delete(header) or header_is_mark(header) else header_expires_at(header)
+                expires_s = (expires_us - START_US) / 1e6 if expires_us else None
+                self.writes.append(Write(client, key[0].decode(), self.now_s(), expires_s, is_secret))
