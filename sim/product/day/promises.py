@@ -140,4 +140,4 @@ def wrong_sum(calls: Sequence[Call], total: int) -> Iterator[str]:
     done = sum(call.error is None and call.ended_s < math.inf for call in calls)
     refused = sum(isinstance(call.error, Unavailable) for call in calls)
     if not done <= total <= len(calls) - refused:
-        yield f"{calls[0].key} is {total} after {len(calls)} calls, of which {done} succeeded and {refused} were refused"
+        yield f"{calls[0].key} is {total} after {len(calls)} calls: {done} succeeded and {refused} were refused"

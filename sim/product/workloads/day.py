@@ -131,7 +131,7 @@ class _Day:
         """Return the locks that are still held or renewed. A turn that is still held makes the last calls late."""
         site, since_s = self._site, self._site.now_s()
         data = tuple(self._keys("sum", "log", "quota", "aside"))
-        held = [key async for key in inspector.cache.namespace("exact").keys() if not str(key).startswith(data)]
+        held = [key async for key in inspector.cache.namespace("exact").keys("") if not str(key).startswith(data)]
         await asyncio.gather(*(self._call(inspector, incr, key) for key in self._keys("sum")[:3]))
         await asyncio.sleep(self._lease_s)
         locks = self._keys("lock", "lease")

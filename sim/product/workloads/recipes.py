@@ -35,7 +35,7 @@ async def run(stage: Stage) -> None:
 
 def _recipe(name: str) -> Any:
     names: dict[str, Any] = {}
-    exec("\n".join(re.findall(r"```python\n(.*?)```", PAGE.read_text(encoding="utf-8"), re.DOTALL)), names)  # noqa: S102
+    exec("\n".join(re.findall(r"```python\n(.*?)```", PAGE.read_text(encoding="utf-8"), re.DOTALL)), names)
     return names[name]
 
 
