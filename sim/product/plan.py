@@ -168,7 +168,7 @@ def plan_of(seed: int) -> Plan:
 
 def _with_day(plan: Plan, draw: random.Random) -> Plan:
     activity = draw.choice((*ACTIVITIES, "changes", "locks"))
-    round_trip_ms = draw.choice((0.2, 2, 2, 20, 20, 80, 200, 400, 700))
+    round_trip_ms = draw.choice((0.2, 2, 2, 20, 20, 80, 200, 400, 700 if activity == "bulk" else 400))
     tasks_max = _COSTLY_TASKS_MAX.get(activity, _TASKS_MAX)
     client_count = draw.choice((1, 1, 2, 3, 6, 16, 32, 64))
     share = min(1, _CLIENTS_CHEAP / client_count)
