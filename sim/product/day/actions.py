@@ -67,8 +67,8 @@ class Action:
     kind: str
     trips: int
     namespace: str = "default"
-    #: Whether it runs the program's own code, and the time for which it pauses besides.
-    works: bool = False
+    #: How often it runs the program's own code, and the time for which it pauses besides.
+    runs: int = 0
     pause_s: float = 0
     places: int = 1
 
@@ -89,8 +89,8 @@ def _action(activity: str, kind: str, trips: int, **options: Any) -> Callable[[R
     return add
 
 
-def _exact(activity: str, kind: str, trips: int, *, works: bool = False, keys: int = 1) -> Callable[[Run], Action]:
-    return _action(activity, kind, trips, namespace="exact", works=works, places=keys * _COSTLY)
+def _exact(activity: str, kind: str, trips: int, *, runs: int = 0, keys: int = 1) -> Callable[[Run], Action]:
+    return _action(activity, kind, trips, namespace="exact", runs=runs, places=keys * _COSTLY)
 
 
 def _expect(result: object, expected: object) -> None:
@@ -152,12 +152,12 @@ async def _large_value(use: Use) -> None:
 # --- loaders and watches ---
 
 
-@_action("loaders", "result", 2 * READ + 2 * WRITE, works=True)
+@_action("loaders", "result", 2 * READ + 2 * WRITE, runs=1)
 async def _cached(use: Use) -> None:
     _expect(await use.cache.cached(ttl=use.ttl_s, key=lambda _: use.key)(use.work)(7), 7)
 
 
-@_action("loaders", "own", 3 * READ + 2 * WRITE, works=True)
+@_action("loaders", "own", 3 * READ + 2 * WRITE, runs=1)
 async def _get_or_set(use: Use) -> None:
     loaded_s = use.site.now_s() + use.work_s
     await use.cache.get_or_set(use.key, lambda: use.work(7), use.ttl_s, cache_timeout="1m", on_unavailable="raise")
@@ -167,7 +167,7 @@ async def _get_or_set(use: Use) -> None:
         use.site.judge("time-to-live", [f"the result in {use.key} has {left_s:.3f} s left of {use.ttl_s:.3f} s"])
 
 
-@_action("loaders", "report", 3 * READ + 2 * WRITE + 2 * CHANGE, works=True, pause_s=0.25, places=_COSTLY)
+@_action("loaders", "report", 3 * READ + 2 * WRITE + 2 * CHANGE, runs=1, pause_s=0.25, places=_COSTLY)
 async def _load_under_lock(use: Use) -> None:
     _expect(await use.cache.get_or_set(use.key, lambda: use.work(7), use.ttl_s, lock="exact"), 7)
 
@@ -224,7 +224,7 @@ async def incr(use: Use) -> None:
     await use.cache.incr(use.key)
 
 
-@_exact("changes", "sum", CHANGE, works=True)
+@_exact("changes", "sum", CHANGE, runs=1)
 async def _update(use: Use) -> None:
     async def add_one(count: int | None) -> Any:
         return await use.work((count or 0) + 1)
@@ -237,7 +237,7 @@ async def _append(use: Use) -> None:
     await use.cache.namespace(serializer="bytes").append(use.key, b".")
 
 
-@_exact("calculations", "sum", CHANGE, works=True)
+@_exact("calculations", "sum", CHANGE, runs=1)
 async def _blocking_update(use: Use) -> None:
     def add_one(count: int | None) -> int:
         use.process.calculate(use.work_s)
@@ -266,7 +266,8 @@ async def _brief_cas(use: Use) -> None:
     await use.cache.cas(use.key, 1, 2, ttl=use.ttl_s)
 
 
-@_exact("expiries", "quota", CHANGE, works=True)
+# The function runs again if the value has expired meanwhile.
+@_exact("expiries", "quota", 2 * CHANGE, runs=2)
 async def _brief_update(use: Use) -> None:
     async def reset(_count: int | None) -> Any:
         return await use.work(1)
@@ -274,7 +275,7 @@ async def _brief_update(use: Use) -> None:
     await use.cache.update(use.key, reset, ttl=use.ttl_s)
 
 
-@_exact("transactions", "sum", CHANGE + 1, works=True)
+@_exact("transactions", "sum", CHANGE + 1, runs=1)
 async def _transact(use: Use) -> None:
     async def book(transaction: Transaction) -> None:
         transaction.set(use.key, await use.work(await transaction.get(use.key, 0) + 1))
@@ -282,7 +283,7 @@ async def _transact(use: Use) -> None:
     await use.cache.transact(book)
 
 
-@_exact("transactions", "sum", COMMIT, works=True, keys=2)
+@_exact("transactions", "sum", COMMIT, runs=1, keys=2)
 async def _transact_with_receipt(use: Use) -> None:
     async def book(transaction: Transaction) -> None:
         transaction.set(f"{use.key} receipt", await use.work(await transaction.incr(use.key)))
@@ -293,26 +294,26 @@ async def _transact_with_receipt(use: Use) -> None:
 # --- locks: a "lock" outlasts the run unless it is released, and a "lease" needs renewals ---
 
 
-@_exact("locks", "lock", 2 * CHANGE, works=True)
+@_exact("locks", "lock", 2 * CHANGE, runs=1)
 async def _lock(use: Use) -> None:
     async with use.lock(renew=False):
         await use.work()
 
 
-@_exact("locks", "lock", 3 * CHANGE, works=True)
+@_exact("locks", "lock", 3 * CHANGE, runs=1)
 async def _extended_lock(use: Use) -> None:
     async with use.lock(renew=False) as lock:
-        await use.work()
+        _expect(await lock.wait_lost(use.work_s), False)
         await lock.extend()
 
 
-@_exact("locks", "lease", 3 * CHANGE, works=True)
+@_exact("locks", "lease", 3 * CHANGE, runs=1)
 async def _renewed_lock(use: Use) -> None:
     async with use.lock(renew=True):
         await use.work()
 
 
-@_exact("locks", "lease", 3 * CHANGE, works=True)
+@_exact("locks", "lease", 3 * CHANGE, runs=1)
 async def _hasty_release(use: Use) -> None:
     await (lock := use.lock(renew=True)).acquire()
     try:

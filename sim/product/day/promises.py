@@ -46,14 +46,14 @@ class Call:
 
 @dataclass(frozen=True)
 class Write:
-    """A header that has reached a node."""
+    """A step of a write that has reached a node."""
 
     client: str
     key: str
     at_s: float
     #: Its expiry, or None.
     expires_s: float | None = None
-    #: Nobody else can finish a write whose value is still secret.
+    #: Whether it is only the read or the first vote of an attempt. No node has its value, so the client may drop it.
     is_secret: bool = False
 
 
@@ -87,9 +87,10 @@ def delays(calls: Sequence[Call], trip_s: float, now_s: float) -> Iterator[str]:
             continue
         others = [x for x in calls if x is not call and x.began_s < call.ended_s and x.ended_s > call.began_s]
         allowed_s = call.alone_s(trip_s) + _full_windows_count(call, others) * call.trips * trip_s
-        ahead = _ahead_of(call, calls, allowed_s, trip_s) if call.takes_turns else []
+        ahead = _ahead_of(call, calls, allowed_s, trip_s)
         if ahead:  # The first attempt may be lost, so the call needs a turn too.
-            allowed_s += sum(each.alone_s(trip_s) + LINE_TRIPS * trip_s for each in (*ahead, call))
+            turns = [*ahead, call] if call.takes_turns else [call]
+            allowed_s += sum(each.alone_s(trip_s) + LINE_TRIPS * trip_s for each in turns)
         if took_s > allowed_s:
             verb = "takes" if call.ended_s <= now_s else "still waits after"
             yield f"{call} {verb} {took_s:.3f} s, and may take {allowed_s:.3f} s with {len(ahead)} calls ahead"
@@ -127,8 +128,9 @@ def false_doubts(calls: Sequence[Call], writes: Sequence[Write], trip_s: float) 
         sent[write.client, write.key].append(write)
 
     def explains(write: Write, call: Call) -> bool:
-        since_s = max(call.began_s, call.ended_s - trip_s) if write.is_secret else call.began_s
-        return since_s <= write.at_s <= call.ended_s + call.alone_s(trip_s)
+        if write.is_secret:
+            return abs(write.at_s - call.ended_s) <= trip_s
+        return call.began_s <= write.at_s <= call.ended_s + call.alone_s(trip_s)
 
     for call in calls:
         if isinstance(call.error, OutcomeUnknown) and not any(explains(x, call) for x in sent[call.client, call.key]):

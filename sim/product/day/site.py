@@ -87,6 +87,9 @@ class Site:
         return note_and_answer
 
     def _note(self, client: str, request: m.AnyRequest) -> None:
+        if isinstance(request, m.Read | m.ReadFull):
+            keys = dict.fromkeys(key[0].decode() for key in map(_KEY.search, request.slots) if key)
+            self.writes += [Write(client, key, self.now_s(), is_secret=True) for key in keys]
         if isinstance(request, m.Vote | m.Lock):
             headers = [request.header]
         elif isinstance(request, m.Prepare | m.VoteAll | m.LockAll):

@@ -59,7 +59,8 @@ class _Day:
         """Let all tasks make their calls. Return when these have ended, or are stuck."""
         site, pause_s = self._site, self._site.trip_s
         tasks = [x.process.create_task(self._task(x)) for x in servers for _ in range(self._plan.task_count)]
-        while not all(task.done() for task in tasks) and site.now_s() < self._progress_s + _STALL_S:
+        stall_s = _STALL_S + self._is_blocking * self._plan.task_count * self._plan.work_s
+        while not all(task.done() for task in tasks) and site.now_s() < self._progress_s + stall_s:
             await asyncio.sleep(pause_s := min(1.5 * pause_s, _BYSTANDER_S_MAX))
             if not self._is_blocking:
                 action, key = self._draw.choice((incr, plain_set)), f"<aside {len(self._calls)}>"
@@ -92,8 +93,8 @@ class _Day:
 
     async def _call(self, server: Server, action: Action, key: str, impatience: str = "none") -> None:
         site, process, report = self._site, server.process, self._site.stage.report
-        work_s = self._plan.work_s * action.works
-        call = Call(action.name, process.name, key, process.time(), action.trips, work_s + action.pause_s)
+        work_s = self._plan.work_s
+        call = Call(action.name, process.name, key, process.time(), action.trips, action.runs * work_s + action.pause_s)
         call.takes_turns, call.places = action.namespace == "exact" or action.kind == "report", action.places
         if impatience == "timeout":
             call.limit_s = log_uniform(self._draw, 0.1, 10) * call.alone_s(site.trip_s)
@@ -135,7 +136,7 @@ class _Day:
         await asyncio.gather(*(self._call(inspector, incr, key) for key in self._keys("sum")[:3]))
         await asyncio.sleep(self._lease_s)
         locks = self._keys("lock", "lease")
-        late = [write for write in site.writes if write.at_s > since_s and write.key in locks]
+        late = [write for write in site.writes if write.at_s > since_s and write.key in locks and not write.is_secret]
         return [
             *(f"{key!s} is still held after all calls have ended" for key in held),
             *(f"{write.client} still writes {write.key} at {write.at_s:.3f} s" for write in late),
