@@ -20,6 +20,8 @@ WRITE: Final = 3
 CHANGE: Final = 5
 FIELD: Final = 8
 COMMIT: Final = 14
+#: A read of an exact key, and then its change.
+UPDATE: Final = 1 + CHANGE
 #: A compare-and-set or a field takes so many places in the window.
 _COSTLY: Final = 4
 _BULK_KEYS: Final = 1000
@@ -224,7 +226,7 @@ async def incr(use: Use) -> None:
     await use.cache.incr(use.key)
 
 
-@_exact("changes", "sum", CHANGE, runs=1)
+@_exact("changes", "sum", UPDATE, runs=1)
 async def _update(use: Use) -> None:
     async def add_one(count: int | None) -> Any:
         return await use.work((count or 0) + 1)
@@ -237,7 +239,7 @@ async def _append(use: Use) -> None:
     await use.cache.namespace(serializer="bytes").append(use.key, b".")
 
 
-@_exact("calculations", "sum", CHANGE, runs=1)
+@_exact("calculations", "sum", UPDATE, runs=1)
 async def _blocking_update(use: Use) -> None:
     def add_one(count: int | None) -> int:
         use.process.calculate(use.work_s)
@@ -267,7 +269,7 @@ async def _brief_cas(use: Use) -> None:
 
 
 # The function runs again if the value has expired meanwhile.
-@_exact("expiries", "quota", 2 * CHANGE, runs=2)
+@_exact("expiries", "quota", 2 * UPDATE, runs=2)
 async def _brief_update(use: Use) -> None:
     async def reset(_count: int | None) -> Any:
         return await use.work(1)
@@ -275,7 +277,7 @@ async def _brief_update(use: Use) -> None:
     await use.cache.update(use.key, reset, ttl=use.ttl_s)
 
 
-@_exact("transactions", "sum", CHANGE + 1, runs=1)
+@_exact("transactions", "sum", UPDATE, runs=1)
 async def _transact(use: Use) -> None:
     async def book(transaction: Transaction) -> None:
         transaction.set(use.key, await use.work(await transaction.get(use.key, 0) + 1))

@@ -8,8 +8,8 @@ from typing import Any
 from quorumcache.core.client.expiry import expiry_at
 from quorumcache.driver.exact.locks import Lock
 from quorumcache.driver.exact.transaction import WAIT_S, Retries
-from quorumcache.driver.namespace import runners
 from quorumcache.driver.namespace.operations import Operations
+from quorumcache.driver.runtime import engine
 from quorumcache.driver.runtime.window import Window
 from sim.mutants.base import Catalogue, Patches
 
@@ -37,7 +37,7 @@ def _waiters_fill_window(patches: Patches) -> None:
 
 @add("17, turns: a timeout in line is an unknown outcome", activity="expiries", impatience="timeout")
 def _unsent_write_unknown(patches: Patches) -> None:
-    patches.set(runners, "_had_no_effect", lambda outcome: False)
+    patches.set(engine, "note_queued", lambda token, is_queued: None)
 
 
 @add("17, locks: a cancelled call leaves its lock", activity="locks", impatience="scope", key_count=1000)
