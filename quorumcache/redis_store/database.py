@@ -13,6 +13,7 @@ from dataclasses import dataclass, replace
 from typing import Any, Final, NamedTuple, TypeGuard
 
 from quorumcache.core.client.exact.draft import Change
+from quorumcache.core.client.expiry import Expiry, expiry_at
 from quorumcache.core.client.outcome import Found, Outcome, Written
 from quorumcache.core.client.transaction.marks import change_to
 from quorumcache.core.config.rights import DELETE_ROLE, WRITE
@@ -345,6 +346,10 @@ class Database:
             raise fault_of(error) from None
         return at_ms * 1000
 
+    def check_expiry(self, expiry: Expiry) -> None:
+        """Raise Fault if the namespace does not allow this time to live."""
+        self.expires_at_us(expiry_at(expiry, self.strings.cluster_us()) // 1000)
+
     @property
     def now_ms(self) -> int:
         """The cluster time, in milliseconds since 1970."""
@@ -367,13 +372,13 @@ class Database:
         limits_s = (namespace.ttl_s_max if namespace else 0, writer.limits.ttl_s_max if writer else 0)
         return min((space.cluster_us() + limit_s * 1_000_000 for limit_s in limits_s if limit_s), default=0)
 
-    def put_string(self, key: bytes, value: bytes, expires_at_us: int) -> Operation:
+    def put_string(self, key: bytes, value: bytes, expiry: Expiry) -> Operation:
         """Return the write of a string. Raises Fault if the key or the value is invalid."""
         try:
             data = self.strings.encode(value)
         except QuorumCacheError as error:
             raise fault_of(error) from None
-        return self.strings.write_request(self.string_slot(key), PUT, data, expires_at_us)
+        return self.strings.write_request(self.string_slot(key), PUT, data, expiry)
 
     def put_name(self, kind: str, key: bytes, name: bytes, value: bytes) -> Operation:
         """Return the write of a field or member. Raises Fault if the key, the name or the value is invalid."""

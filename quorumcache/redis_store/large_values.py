@@ -18,6 +18,7 @@ from weakref import ref
 
 from quorumcache.core.client.clock import STAMP_STEP_US
 from quorumcache.core.client.exact.draft import Change, Swap
+from quorumcache.core.client.expiry import Expiry, Lifetime, expiry_at
 from quorumcache.core.client.outcome import Decided, Found, Missed, Outcome, Unchanged, Written
 from quorumcache.core.client.pending_write import StampRange
 from quorumcache.core.config.rights import DELETE_ROLE, WRITE
@@ -99,7 +100,7 @@ class LargeValues:
         raise Unavailable(f"others replaced the large value {ROOT_TRIES} times while it was read: try again")
 
     async def write(
-        self, space: Operations, slot: bytes, stored: bytes, expires_at_us: int, only_if: bytes | LeaseCheck | None
+        self, space: Operations, slot: bytes, stored: bytes, expires_at_us: Expiry, only_if: bytes | LeaseCheck | None
     ) -> Outcome:
         await space.open()
         self._keep_sweeping(space)
@@ -171,10 +172,14 @@ def _sweep_later(weak: ref[LargeValues], name: str, engine: Engine, pause_s: flo
 class _Write:
     """One write of a large value. Its methods raise OutcomeUnknown only if the root may have been written."""
 
-    def __init__(self, space: Operations, layout: Layout, expires_at_us: int) -> None:
+    def __init__(self, space: Operations, layout: Layout, expiry: Expiry) -> None:
         self._space = space
         self._layout = layout
-        self._expires_at_us = expires_at_us
+        self._expiry = expiry
+        # A gateway changes the expiry time of an exact root alone, so its pages have to outlive that time.
+        latest_us = Database(0, space, None, None, shared=False).latest_expiry_us()
+        #: The expiry time of the pages. A plain root has the same.
+        self._expires_at_us = latest_us if space.is_exact else expiry_at(expiry, space.cluster_us())
         self._end_us = space.cluster_us() + large_sweep.staging_us()
         self._salt = root_salt(losses_of(space.configuration), SETTLED)
         self._owner_stamp = b""
@@ -185,10 +190,7 @@ class _Write:
 
     async def stage(self, contents: list[bytes]) -> None:
         """Write the owner record and the pages."""
-        space, layout = self._space, self._layout
-        # A gateway changes the expiry time of an exact root alone, so its pages have to outlive that time.
-        latest_us = Database(0, space, None, None, shared=False).latest_expiry_us()
-        expires_at_us = latest_us if space.is_exact else self._expires_at_us
+        space, layout, expires_at_us = self._space, self._layout, self._expires_at_us
         with _before_root():
             owner = await space.write(layout.owner, PUT, layout.owner_record(is_exact=space.is_exact), expires_at_us)
             if type(owner) is not Written:
@@ -271,12 +273,15 @@ class _Write:
         read, the swap of that header comes before the sweep or fails.
         """
         space, layout = self._space, self._layout
-        change = Change(PUT, layout.root, self._expires_at_us, self._salt)
         for attempt in range(1, ROOT_TRIES + 1):
             with _before_root():
                 if (header := await self._header_to_replace(only_if)) is None:
                     return _NOT_WRITTEN
             await self._check_owner()
+            expires_at_us = expiry_at(self._expiry, space.cluster_us())
+            if isinstance(self._expiry, Lifetime) and self._expires_at_us:
+                expires_at_us = min(expires_at_us, self._expires_at_us)  # The root must not outlive its pages.
+            change = Change(PUT, layout.root, expires_at_us, self._salt)
             raise_if_failed(outcome := await space.compare_and_set(layout.slot, Swap(header, change)))
             if type(outcome) is Decided:
                 return Written(header_stamp(outcome.header))

@@ -232,3 +232,18 @@ async def test_real_sizes_work_in_python_and_over_http() -> None:
         assert hash(await client.get("k")) == hash(value)
         with pytest.raises(InvalidValue, match="at most 67108864"):
             await client.set("k", bytes((64 << 20) + 1))
+
+
+async def test_the_lifetime_of_an_exact_value_begins_with_its_root(
+    cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    client, write_pages = await client_of(cluster, "exact"), large_values.write_pages
+
+    async def slowly(*arguments: Any) -> int:
+        await asyncio.sleep(3)
+        return await write_pages(*arguments)
+
+    monkeypatch.setattr(large_values, "write_pages", slowly)
+    space = client._operations
+    await space.paging.write(space, space.base_slot(b"k"), space.encode(FIRST), space.expiry(2), None)
+    assert 1 < (await client.ttl("k") or 0) <= 2

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Final
 
 from quorumcache.gateway.redis.execution.table import Call
-from quorumcache.gateway.redis.protocol.numbers import DEADLINES, deadline_ms
+from quorumcache.gateway.redis.protocol.numbers import DEADLINES, deadline_ms, expiry_of
 from quorumcache.redis_store.errors import Fault
 
 #: With one of these options, SET depends on the present value.
@@ -34,12 +34,14 @@ def fold(calls: list[tuple[int, Call]]) -> tuple[list[tuple[int, Call]], list[tu
             place = last.get((database.number, key))
             if place is not None and _is_plain(kept[place][1]):
                 leader, write = kept[place]
+                now_ms = database.now_ms
                 try:
-                    at_ms = deadline_ms(command.name, call.arguments[2], database.now_ms)
+                    at_ms = deadline_ms(command.name, call.arguments[2], now_ms)
                 except Fault:
                     at_ms = 0
-                if at_ms > database.now_ms:
-                    kept[place] = (leader, write._replace(deadlines={**(write.deadlines or {}), key: at_ms}))
+                if at_ms > now_ms:
+                    expiry = expiry_of(at_ms, now_ms, since_epoch=DEADLINES[command.name][1])
+                    kept[place] = (leader, write._replace(deadlines={**(write.deadlines or {}), key: expiry}))
                     followers.append((number, leader))
                     continue
         for key in command.keys_of(call.arguments):

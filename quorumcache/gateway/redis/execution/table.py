@@ -7,6 +7,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Any, Final, NamedTuple
 
+from quorumcache.core.client.expiry import Expiry
 from quorumcache.core.client.outcome import Outcome
 from quorumcache.gateway.redis.state.session import Session
 from quorumcache.redis_store.database import Database, needs_exact, needs_exact_fields
@@ -21,9 +22,8 @@ class Call(NamedTuple):
     arguments: list[bytes]
     session: Session
     database: Database
-    #: Key -> its expiry time in milliseconds since 1970, if an EXPIRE was merged into this write
-    #: (set_then_expire.py).
-    deadlines: dict[bytes, int] | None = None
+    #: Key -> its expiry, if an EXPIRE was merged into this write (set_then_expire.py).
+    deadlines: dict[bytes, Expiry] | None = None
     #: The outcome of a GET's read, if gets.py has made that read already.
     outcome: Outcome | None = None
 

@@ -7,6 +7,7 @@ import re
 from decimal import Decimal
 from typing import Final
 
+from quorumcache.core.client.expiry import Expiry, Lifetime
 from quorumcache.redis_store.errors import NOT_A_FLOAT, NOT_AN_INTEGER, Fault
 
 #: Commands that set an expiry time: name -> (milliseconds in a unit, whether the time counts since 1970).
@@ -100,6 +101,11 @@ def lifetime_ms(command: str, word: bytes, now_ms: int, unit_ms: int, since_epoc
     if integer(word) <= 0:
         raise Fault(f"ERR invalid expire time in '{command}' command")
     return _at_ms(command, word, now_ms, unit_ms, since_epoch)
+
+
+def expiry_of(at_ms: int, now_ms: int, since_epoch: bool) -> Expiry:
+    """Return the expiry for a write that may wait. Unless the client gave `at_ms` itself, it moves with the write."""
+    return at_ms * 1000 if since_epoch or at_ms == LATEST_MS else Lifetime((at_ms - now_ms) * 1000)
 
 
 def _at_ms(command: str, word: bytes, now_ms: int, unit_ms: int, since_epoch: bool) -> int:

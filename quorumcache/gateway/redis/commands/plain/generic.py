@@ -8,7 +8,7 @@ from quorumcache.core.client.outcome import Missed
 from quorumcache.core.model import DELETE, PUT, header_expires_at
 from quorumcache.gateway.redis.commands.generic import conditions_of, expiry_reply
 from quorumcache.gateway.redis.execution.table import Call, plain
-from quorumcache.gateway.redis.protocol.numbers import deadline_ms
+from quorumcache.gateway.redis.protocol.numbers import DEADLINES, deadline_ms, expiry_of
 from quorumcache.redis_store.database import (
     STRING,
     Database,
@@ -65,19 +65,20 @@ def ttl(call: Call) -> Steps:
 @plain("expire", "pexpire", "expireat", "pexpireat")
 def expire(call: Call) -> Steps:
     _, key, word, *options = call.arguments
-    database, name = call.database, call.command.name
-    conditions, at_ms = conditions_of(options), deadline_ms(name, word, database.now_ms)
+    database, name, now_ms = call.database, call.command.name, call.database.now_ms
+    conditions, at_ms = conditions_of(options), deadline_ms(name, word, now_ms)
     (seen,) = yield from database.look_up([key])
     if seen.kind is None:
         return 0
-    if seen.kind == STRING and (conditions or at_ms > database.now_ms):
+    if seen.kind == STRING and (conditions or at_ms > now_ms):
         raise needs_exact(f"{name.upper()} {'with a condition' if conditions else 'of an existing string'}")
     if conditions:
         raise needs_exact_fields(f"{name.upper()} of a hash or set with a condition")
-    if at_ms <= database.now_ms:
+    if at_ms <= now_ms:
         return (yield from delete_keys(database, [key]))
+    database.check_expiry(expiry := expiry_of(at_ms, now_ms, since_epoch=DEADLINES[name][1]))
     # Nodes accept a new expiry time only for a hash or set that still exists, so no compare-and-set is needed.
-    outcomes = yield [space.write_request(slot, PUT, b"", database.expires_at_us(at_ms)) for space, slot in seen.slots]
+    outcomes = yield [space.write_request(slot, PUT, b"", expiry) for space, slot in seen.slots]
     written = [outcome for outcome in outcomes if not isinstance(outcome, Missed)]
     check_written(written)
     return min(1, len(written))

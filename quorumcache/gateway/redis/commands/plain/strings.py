@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from quorumcache.core.client.expiry import Expiry
 from quorumcache.core.client.outcome import Found, Missed, Outcome
 from quorumcache.core.model import DELETE, SALT_BYTES
 from quorumcache.driver.pipeline import Operation
@@ -20,7 +21,7 @@ from quorumcache.gateway.redis.commands.strings import (
 from quorumcache.gateway.redis.execution.jobs import REPLIES_BYTES_MAX, TOO_MUCH
 from quorumcache.gateway.redis.execution.table import Call, plain
 from quorumcache.gateway.redis.protocol.encoding import OK
-from quorumcache.gateway.redis.protocol.numbers import integer, option_ms
+from quorumcache.gateway.redis.protocol.numbers import OPTIONS, expiry_of, integer, option_ms
 from quorumcache.redis_store.database import STRING, Steps, check_written, needs_exact
 from quorumcache.redis_store.errors import WRONG_TYPE, Fault
 from quorumcache.redis_store.executor.store import record_of
@@ -90,20 +91,20 @@ def _read_long_string(call: Call, slot: bytes, outcome: Outcome) -> Steps:
     raise Fault("UNAVAILABLE the string changed again and again while it was read. Try again")
 
 
-def write_strings(call: Call, items: dict[bytes, bytes], at_ms: int | None) -> Steps:
-    """Set keys, whatever their present values. `at_ms` is when they expire, or None for never."""
+def write_strings(call: Call, items: dict[bytes, bytes], expiry: Expiry | None) -> Steps:
+    """Set keys, whatever their present values. `expiry` is when they expire, or None for never."""
     database, deadlines = call.database, call.deadlines or {}
     parts: list[Operation] = []
     for key, value in items.items():
-        when_ms = deadlines.get(key, at_ms)
-        if when_ms is None:
-            expires_at_us = database.default_expiry_us()
-        elif when_ms <= database.now_ms:
+        when = deadlines.get(key, expiry)
+        if when is None:
+            when = database.default_expiry_us()
+        elif isinstance(when, int) and when // 1000 <= database.now_ms:
             parts.append(database.strings.write_request(database.string_slot(key), DELETE))
             continue
         else:
-            expires_at_us = database.expires_at_us(when_ms)
-        parts.append(database.put_string(key, value, expires_at_us))
+            database.check_expiry(when)
+        parts.append(database.put_string(key, value, when))
     probes = [probe for key in items for probe in database.probes(key)]
     if database.adopts:
         # Fields go first, because they would reappear when a string ends that only hides them.
@@ -161,17 +162,19 @@ def getex(call: Call) -> Steps:
 @plain("set")
 def set_(call: Call) -> Steps:
     _, key, value, *words = call.arguments
-    flags, expiry = options_of(words, SET_FLAGS)
-    at_ms = option_ms("set", *expiry, call.database.now_ms) if expiry else None
+    flags, option = options_of(words, SET_FLAGS)
+    now_ms = call.database.now_ms
+    expiry = expiry_of(option_ms("set", *option, now_ms), now_ms, since_epoch=OPTIONS[option[0]][1]) if option else None
     if flags:
         raise needs_exact(f"SET with {flags[0].decode()}")
-    return (yield from write_strings(call, {key: value}, at_ms))
+    return (yield from write_strings(call, {key: value}, expiry))
 
 
 @plain("setex", "psetex")
 def setex(call: Call) -> Steps:
     _, key, _, value = call.arguments
-    return (yield from write_strings(call, {key: value}, setex_ms(call, call.database.now_ms)))
+    now_ms = call.database.now_ms
+    return (yield from write_strings(call, {key: value}, expiry_of(setex_ms(call, now_ms), now_ms, since_epoch=False)))
 
 
 @plain("mset")

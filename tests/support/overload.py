@@ -1,0 +1,20 @@
+"""Overload without load."""
+
+from collections.abc import Callable
+
+from quorumcache.client import Client
+from quorumcache.driver.runtime.window import COUNT_MAX
+
+
+def jam(client: Client, *, delay_s: float = 0.3) -> Callable[[], None]:
+    """Fill the window, as nodes with this delay would. Return the function that frees it."""
+    window = client._engine.window
+    window.fit(delay_s, 1)
+    vars(window)["fit"] = lambda delay_s, used: None
+    window.enter(COUNT_MAX)
+
+    def free() -> None:
+        del vars(window)["fit"]
+        window.leave(COUNT_MAX)
+
+    return free
