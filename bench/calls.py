@@ -35,6 +35,7 @@ LARGE_VALUE: Final = random.randbytes(1_200_000)
 HTTP_CONNECTIONS: Final = 6
 UNSENT_BYTES_MAX: Final = 64 << 10
 _ERRORS: Final[dict[bytes, type[QuorumCacheError]]] = {
+    b"-LOADING": Unavailable,
     b"-UNAVAILABLE": Unavailable,
     b"-OUTCOMEUNKNOWN": OutcomeUnknown,
     b"503": Unavailable,

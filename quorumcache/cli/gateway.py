@@ -129,6 +129,12 @@ def gateway(
     strict: Annotated[
         bool, typer.Option("--strict", help="Answer with an error instead of a miss that too few nodes confirm.")
     ] = False,
+    no_loading: Annotated[
+        bool,
+        typer.Option(
+            "--no-loading", help="Do not put LOADING before the error UNAVAILABLE. Libraries then do not try again."
+        ),
+    ] = False,
     data_keys: DataKeysOption = None,
     timeout: TimeoutOption = 10.0,
     metrics_listen: MetricsListenOption = None,
@@ -165,6 +171,7 @@ def gateway(
             connections_max=connections_max,
             scripts=not no_scripts,
             script_s_max=script_timeout,
+            says_loading=not no_loading,
         )
         if sys.platform == "win32" and (processes > 1 or unix_socket is not None):
             raise Misuse("--processes and --unix-socket do not work on Windows")

@@ -26,7 +26,7 @@ _LAST_S: Final = 1.5
 
 
 class Error(str):
-    """An error reply."""
+    """An error reply, without the LOADING before UNAVAILABLE. Both words promise that nothing was written."""
 
     __slots__ = ()
 
@@ -193,7 +193,7 @@ def reply_in(stream: BytesIO) -> Any:
         raise EOFError
     kind, text = line[:1], line[1:-2]
     if kind in b"+-":
-        return text if kind == b"+" else Error(text.decode(errors="backslashreplace"))
+        return text if kind == b"+" else Error(text.removeprefix(b"LOADING ").decode(errors="backslashreplace"))
     number = int(text)
     if kind == b":" or number < 0:
         return number if kind == b":" else None

@@ -28,6 +28,8 @@ _AHEAD_BYTES_MAX: Final = 256 << 10
 _LARGE_REQUESTS_BYTES: Final = 64 << 10
 #: The limit for a request before the client has authenticated.
 _STRANGER_BYTES_MAX: Final = 16 << 10
+#: Before a connection says LOADING, it waits this long for further requests of the same pipeline.
+_REST_OF_PIPELINE_S: Final = 0.1
 
 
 class Connection(asyncio.Protocol):
@@ -44,6 +46,8 @@ class Connection(asyncio.Protocol):
         self._is_held = False
         self._is_paused = False
         self._wants_end = False
+        #: Whether a command may have had an effect since the client last had the replies to all its requests.
+        self._may_have_written = False
         self._pushes: list[bytes] = []
         self._pushed_bytes = 0
         #: The size of the last replies. They do not count towards `output_bytes_max`, which limits pushed messages.
@@ -194,6 +198,7 @@ class Connection(asyncio.Protocol):
             if self._wants_end and (not batch or (self._batches.may_block and session.queue is None)):
                 break
             if not batch:
+                self._may_have_written = self._may_have_written and self._has_more_requests()
                 self._send_pushes()
                 self._resume_reading()
                 return True
@@ -223,16 +228,33 @@ class Connection(asyncio.Protocol):
         self._is_held = False
         self._go_on()
 
+    def _has_more_requests(self) -> bool:
+        return self._is_paused or self._batches.has_more()
+
+    def _may_say_loading(self) -> bool:
+        """Return whether the client may send its whole pipeline again (protocol/unavailable.py)."""
+        return self._gateway.settings.says_loading and not self._may_have_written and not self._has_more_requests()
+
     def _answer(self, bug: Exception | None) -> None:
+        """Take the end of the running requests."""
+        if (dispatch := self._dispatch) is None:
+            return
+        self.session.memory.end()
+        self._may_have_written |= dispatch.may_have_written
+        if dispatch.has_unavailable and self._may_say_loading():
+            self._gateway.loop.call_later(_REST_OF_PIPELINE_S, lambda: self._send_replies(bug, self._may_say_loading()))
+        else:
+            self._send_replies(bug, says_loading=False)
+
+    def _send_replies(self, bug: Exception | None, says_loading: bool) -> None:
         """Send the replies to the running requests, and go on with the next ones."""
         dispatch, self._dispatch = self._dispatch, None
         if dispatch is None:
             return
-        self.session.memory.end()
         try:
             if bug is not None:
                 raise bug
-            self._reply(dispatch.encoded())
+            self._reply(dispatch.encoded(says_loading))
         except Exception as error:  # noqa: BLE001 - a bug must not leave a client waiting
             self._fail(error)
         self._go_on()

@@ -80,7 +80,7 @@ class RedisGateway(SharedState):
         for connection in list(self.connections):
             connection.abort()
         await asyncio.sleep(0)
-        await asyncio.gather(self.keyspace.stop(), self.memory.stop())
+        await asyncio.gather(self.keyspace.stop(), self.memory.stop(), self.pipelines.stop())
         await self.executor.stop()
         await self.notifications.stop()
         self.deadlines.stop()

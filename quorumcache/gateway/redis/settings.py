@@ -59,6 +59,8 @@ class Settings:
     scripts: bool = True
     #: The memory for copies of the strings that GET has read. Nodes confirm a copy before each use. 0 for no copies.
     copies_bytes_max: int = 64 << 20
+    #: If False, the error UNAVAILABLE never begins with LOADING, after which libraries try again.
+    says_loading: bool = True
 
     def __post_init__(self) -> None:
         if self.maxmemory_policy not in POLICIES:

@@ -12,28 +12,13 @@ from quorumcache.client.metrics import client_metrics
 from quorumcache.core.testimony import open_testimony
 from quorumcache.driver.runtime import witness
 from quorumcache.driver.runtime.line import CALM_S
-from quorumcache.driver.runtime.window import COUNT_MAX, REST_S_MAX, Window
+from quorumcache.driver.runtime.window import REST_S_MAX, Window
 from quorumcache.errors import OutcomeUnknown, Unavailable
-from quorumcache.testing import LocalCluster
 from quorumcache.wire.keys import verify
-from tests.support.redis_gateway import WITH_EXACT, Raw, serving, words
+from tests.support.overload import jam
 
 Call = Callable[[Client, str], Coroutine[Any, Any, object]]
 LARGE = bytes(1_100_000)
-
-
-def jam(client: Client, *, delay_s: float = 0.3) -> Callable[[], None]:
-    """Fill the window, as nodes with this delay would. Return the function that frees it."""
-    window = client._engine.window
-    window.fit(delay_s, 1)
-    vars(window)["fit"] = lambda delay_s, used: None
-    window.enter(COUNT_MAX)
-
-    def free() -> None:
-        del vars(window)["fit"]
-        window.leave(COUNT_MAX)
-
-    return free
 
 
 async def keep_calling(client: Client, call: Call, count: int = 20) -> list[asyncio.Task[object]]:
@@ -172,21 +157,3 @@ async def test_only_a_lasting_long_delay_makes_a_client_rest() -> None:
         window.end([("token", None)])
     assert not window.take()
     await asyncio.wait_for(window.wait(), REST_S_MAX + 0.1)
-
-
-async def test_a_gateway_refuses_whole_transactions_and_still_answers_ping() -> None:
-    async with LocalCluster(tls=False, namespaces=WITH_EXACT) as cluster:
-        async with serving(client := await cluster.client()) as gateway:
-            first, second, free = await Raw.open(gateway.port), await Raw.open(gateway.port), jam(client)
-            await first.ask(b"".join(words(b"SET", b"k%d" % i, b"v") for i in range(20)), b"")
-            await asyncio.sleep(2)
-            refusal = b"UNAVAILABLE overloaded, so the command did not run. Try again after a pause\r\n"
-            late = words(b"SET", b"late", b"v")
-            await second.ask(late + words(b"PING"), b"-%b+PONG\r\n" % refusal)
-            aborted = b"+OK\r\n+QUEUED\r\n-EXECABORT Transaction discarded because of: " + refusal
-            await second.ask(words(b"MULTI") + late + words(b"EXEC"), aborted)
-            free()
-            await first.ask(b"", b"+OK\r\n" * 20)
-            await second.ask(words(b"EXISTS", b"late"), b":0\r\n")
-        await first.close()
-        await second.close()

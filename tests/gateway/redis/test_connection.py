@@ -492,7 +492,7 @@ async def test_tls(client: Client, certificate: tuple[Path, Path], monkeypatch: 
 async def test_without_enough_nodes_commands_end_with_an_error_and_the_gateway_goes_on() -> None:
     async with LocalCluster(tls=False, namespaces=NAMESPACES, op_time=3.0) as cluster:
         client = await cluster.client()
-        async with serving(client) as gateway, Redis(port=gateway.port) as r:
+        async with serving(client, says_loading=False) as gateway, Redis(port=gateway.port) as r:
             await r.set("k", "v")
             await cluster.kill(2)
             await r.set("k", "w")

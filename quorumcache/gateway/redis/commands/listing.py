@@ -7,8 +7,10 @@ import random
 from typing import Final
 
 from quorumcache.core.model import DELETE
+from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.pipeline import run_pipeline
 from quorumcache.driver.runtime.requests import ReadSlot
+from quorumcache.errors import QuorumCacheError
 from quorumcache.gateway.redis.commands.picking import cursor_of, scan_options
 from quorumcache.gateway.redis.execution.jobs import run_function
 from quorumcache.gateway.redis.execution.table import (
@@ -17,10 +19,12 @@ from quorumcache.gateway.redis.execution.table import (
     plain,
 )
 from quorumcache.gateway.redis.protocol.encoding import OK
+from quorumcache.gateway.redis.protocol.unavailable import is_unavailable
 from quorumcache.redis_store.database import STRING, Database, check_written
 from quorumcache.redis_store.errors import (
     SYNTAX,
     Fault,
+    fault_of,
 )
 from quorumcache.redis_store.globs import Glob
 from quorumcache.redis_store.keyspace.keys import Keys
@@ -140,17 +144,28 @@ async def randomkey(call: Call) -> object:
 
 @plain("flushdb", "flushall")
 async def flush(call: Call) -> object:
-    for database in _flushed(call):
-        for part, prefix, kind, space in listings_of(database):
-            async for stored in stored_keys(space, prefix):
-                keys = part.keys_among(stored)
-                if kind == STRING and part.is_exact:
-                    await asyncio.gather(*(_delete(call, part, key) for key in keys))
-                else:
-                    slots = [space.base_slot(part.stored_key(key)) for key in keys]
-                    check_written(await run_pipeline(space, [space.write_request(slot, DELETE) for slot in slots]))
-        call.session.gateway.notifications.committed([(database.number, b"", b"flushdb", call.session.id)], {})
+    has_begun = False
+    try:
+        for database in _flushed(call):
+            for part, prefix, kind, space in listings_of(database):
+                async for stored in stored_keys(space, prefix):
+                    keys = part.keys_among(stored)
+                    has_begun |= bool(keys)
+                    await _delete_all(call, part, kind, space, keys)
+            call.session.gateway.notifications.committed([(database.number, b"", b"flushdb", call.session.id)], {})
+    except (Fault, QuorumCacheError) as error:
+        if has_begun and is_unavailable(error if isinstance(error, Fault) else fault_of(error)):
+            raise Fault(f"OUTCOMEUNKNOWN some keys may be deleted. One of the errors: {error}") from None
+        raise
     return OK
+
+
+async def _delete_all(call: Call, part: Database, kind: str, space: Operations, keys: list[bytes]) -> None:
+    if kind == STRING and part.is_exact:
+        await asyncio.gather(*(_delete(call, part, key) for key in keys))
+    else:
+        slots = [space.base_slot(part.stored_key(key)) for key in keys]
+        check_written(await run_pipeline(space, [space.write_request(slot, DELETE) for slot in slots]))
 
 
 async def _delete(call: Call, part: Database, key: bytes) -> None:

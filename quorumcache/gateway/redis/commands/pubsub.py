@@ -108,11 +108,14 @@ async def publish(call: Call) -> object:
     since_s = call.session.active_s if call.session.only_publishes else time.monotonic()
     relay = gateway.notifications.relay
     count = gateway.channels.publish(news.channel, news.message, is_shard=news.is_shard)
+    others = []
     try:
         if others := await relay.others(since_s):
             relay.post(news, since_s)
             await relay.drain()
     except QuorumCacheError as error:
+        if not count and not others:
+            raise  # Nobody gets the message.
         raise Fault(f"OUTCOMEUNKNOWN subscribers at other gateways may have missed the message: {error}") from None
     return count + sum(each.receivers(news.channel, is_shard=news.is_shard) for each in others)
 

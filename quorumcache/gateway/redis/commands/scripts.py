@@ -22,6 +22,7 @@ from quorumcache.gateway.redis.protocol.encoding import OK
 from quorumcache.gateway.redis.protocol.numbers import (
     integer,
 )
+from quorumcache.gateway.redis.protocol.unavailable import ScriptResult
 from quorumcache.redis_store.database import needs_exact_fields
 from quorumcache.redis_store.errors import (
     Fault,
@@ -68,10 +69,11 @@ def run_script(call: Call, keys: Keys, flags: Container[bytes] | None, run: Call
     commands = _Commands(call, keys, call.command.is_write and NO_WRITES not in (flags or ()))
     undo = keys.view.checkpoint()
     try:
-        return run(commands.answer)
+        result = run(commands.answer)
     except Fault:
         undo()
         raise
+    return ScriptResult(str(result)) if isinstance(result, Fault) else result
 
 
 @command("script", -2, "no_script", group="scripting", summary="Manages loaded scripts: LOAD, EXISTS, FLUSH.")

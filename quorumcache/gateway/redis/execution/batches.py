@@ -31,6 +31,12 @@ class Batches:
         """Whether nothing is left over from the last batch."""
         return self._ahead is None and self._fault is None
 
+    def has_more(self) -> bool:
+        """Return whether any part of a request has arrived behind the last batch."""
+        if self.is_empty and not self._requests.is_empty:
+            self._ahead = self._next(has_earlier=True)
+        return not self.is_empty or not self._requests.is_empty
+
     def take_gets(self) -> list[bytes]:
         """Return the keys of the next batch if it has only GETs that nobody observes. Otherwise call `take`."""
         session = self._session

@@ -20,6 +20,8 @@ from quorumcache.gateway.redis.execution.routing import routed
 from quorumcache.gateway.redis.execution.steps import Running, RunningSteps
 from quorumcache.gateway.redis.execution.table import Call, Command, find
 from quorumcache.gateway.redis.protocol.encoding import encode, joined
+from quorumcache.gateway.redis.protocol.unavailable import DISCARDED, has_unavailable, is_unavailable, with_loading
+from quorumcache.gateway.redis.state.pipelines import SHORT_TRANSACTION_MAX
 from quorumcache.gateway.redis.state.session import Session
 from quorumcache.redis_store.errors import NO_AUTH, Fault, fault_of, unknown_command
 
@@ -27,6 +29,8 @@ from quorumcache.redis_store.errors import NO_AUTH, Fault, fault_of, unknown_com
 QUEUE_MAX: Final = 16_384
 QUEUE_BYTES_MAX: Final = 16 << 20
 _OVERLOADED: Final = Fault("UNAVAILABLE overloaded, so the command did not run. Try again after a pause")
+#: These commands lack the flag "write", but must not run twice either.
+_OTHER_WRITES: Final = frozenset(("exec", "publish", "spublish"))
 
 #: Takes None when commands have their replies, or an unexpected exception.
 Ended = Callable[[Exception | None], None]
@@ -47,7 +51,13 @@ class _Waiting(NamedTuple):
     blocks: bool
 
 
-_Step = _Together | _Waiting
+class _Turn(NamedTuple):
+    """The wait of a long pipeline or transaction for its turn (state/pipelines.py)."""
+
+    commands_count: int
+
+
+_Step = _Together | _Waiting | _Turn
 
 
 class Dispatch:
@@ -59,7 +69,18 @@ class Dispatch:
     and none of them blocks.
     """
 
-    __slots__ = ("_ended", "_queues", "_requests", "_resp3", "_running", "_session", "_steps", "_task", "replies")
+    __slots__ = (
+        "_ended",
+        "_queues",
+        "_requests",
+        "_resp3",
+        "_running",
+        "_session",
+        "_steps",
+        "_task",
+        "_writes",
+        "replies",
+    )
 
     def __init__(self, session: Session, requests: list[list[bytes]], ended: Ended, *, queues: bool = True) -> None:
         self._session = session
@@ -72,6 +93,18 @@ class Dispatch:
         self._running: Running | None = None
         self._task: asyncio.Task[None] | None = None
         self._steps: Iterator[_Step]
+        #: The numbers of the begun commands that must not run twice.
+        self._writes: list[int] = []
+
+    @property
+    def may_have_written(self) -> bool:
+        """Whether one of the commands may have had an effect."""
+        return not all(is_unavailable(self.replies[number]) for number in self._writes)
+
+    @property
+    def has_unavailable(self) -> bool:
+        """Whether one of the replies is UNAVAILABLE."""
+        return has_unavailable(self.replies)
 
     def start(self) -> None:
         """Begin the work."""
@@ -80,15 +113,16 @@ class Dispatch:
 
     def stop(self) -> None:
         """Abandon the commands. They may still take effect."""
+        self._session.gateway.pipelines.leave(self._go_on)
         if self._running is not None:
             self._running.stop()
         if self._task is not None:
             self._task.cancel()
 
-    def encoded(self) -> list[bytes]:
-        """Return the bytes of the replies, in pieces."""
+    def encoded(self, says_loading: bool) -> list[bytes]:
+        """Return the bytes of the replies, in pieces. protocol/unavailable.py explains `says_loading`."""
         out: list[bytes] = []
-        for reply, resp3 in zip(self.replies, self._resp3, strict=True):
+        for reply, resp3 in zip(with_loading(self.replies) if says_loading else self.replies, self._resp3, strict=True):
             encode(out, reply, resp3)
         return joined(out)
 
@@ -100,17 +134,20 @@ class Dispatch:
         names = [""] * len(replies)
         together: list[Numbered] = []
         their_way = None
-        window = session.gateway.operations.engine.window
-        is_overloaded = self._queues and window.turns_away(len(replies))
+        is_overloaded = None if self._queues else False
         for number, arguments in enumerate(self._requests):
             if session.is_ending:
                 del replies[number:], self._resp3[number:]
                 break
             self._resp3[number] = session.resp3
             command = _checked(session, arguments, self._queues)
-            if is_overloaded and isinstance(command, Command) and _needs_nodes(command):
-                window.note_refusal()
-                command = _refused(session, command, _OVERLOADED)
+            if is_overloaded is not False and isinstance(command, Command) and _needs_nodes(command):
+                is_overloaded = is_overloaded or session.gateway.pipelines.turns_away(
+                    len(replies) - number + _long_queue_count(session)
+                )
+                if is_overloaded:
+                    session.gateway.operations.engine.window.note_refusal()
+                    command = _refused(session, command, _OVERLOADED)
             if isinstance(command, Fault | str):
                 replies[number] = command
                 if isinstance(command, Fault) and (known := find(arguments[0])) is not None:
@@ -121,6 +158,8 @@ class Dispatch:
             if isinstance(call, Fault):
                 replies[number] = call
                 continue
+            if command.is_write or command.name in _OTHER_WRITES:
+                self._writes.append(number)
             way = _way_of(call)
             blocks = way == "jobs" and self._queues and "blocking" in command.flags
             if together and (blocks or way != their_way or len(together) >= session.calls_max):
@@ -132,6 +171,8 @@ class Dispatch:
                 continue
             session.memory.end()
             if blocks or command.kind == "alone":
+                if command.name == "exec":
+                    yield from self._turn(_long_queue_count(session))
                 yield _Waiting(number, call, blocks)
             else:
                 replies[number] = _result_of(call)
@@ -149,14 +190,22 @@ class Dispatch:
             # Readers of large values take turns (`ReplyMemory`), and the executor needs a turn of its own. End this
             # session's turn first, or the executor would wait for the session that waits for it.
             session.memory.end()
+        yield from self._turn(len(calls))
         yield _Together(calls, are_jobs)
         bound(session, self.replies, calls[0][0])
         if are_jobs:
             session.memory.made(len(calls), session.replies_bytes - before_bytes)
 
+    def _turn(self, count: int) -> Iterator[_Step]:
+        session = self._session
+        if not session.gateway.pipelines.admit(count, self._go_on):
+            if self._writes:
+                session.gateway.departures.expect(session)
+            yield _Turn(count)
+
     # --- taking the steps ---
 
-    def _go_on(self, bug: Exception | None, step: _Step | None = None) -> None:
+    def _go_on(self, bug: Exception | None = None, step: _Step | None = None) -> None:
         """Begin `step`, or else the next one. End after the last step, or after a `bug`."""
         self._running = None
         try:
@@ -165,12 +214,15 @@ class Dispatch:
                 return
         except Exception as error:  # noqa: BLE001 - `ended` reports it
             bug = error
+        self._session.gateway.pipelines.leave(self._go_on)
         self._ended(bug)
 
     def _begin(self, step: _Step) -> None:
         gateway = self._session.gateway
         if isinstance(step, _Waiting):
             self._task = gateway.loop.create_task(self._wait(step), name=f"redis client {self._session.id}")
+        elif isinstance(step, _Turn):
+            gateway.pipelines.join(step.commands_count, self._go_on)
         elif step.are_jobs:
             self._running = RunningJobs(step.calls, self.replies, self._go_on)
         else:
@@ -209,6 +261,12 @@ def _needs_nodes(command: Command) -> bool:
     """Return whether overload may refuse a command. WATCH is exempt: an EXEC behind it would run without its check."""
     uses_keys = "write" in command.flags or "readonly" in command.flags
     return uses_keys or command.name in ("exec", "eval", "evalsha", "fcall")
+
+
+def _long_queue_count(session: Session) -> int:
+    """Return the number of commands that EXEC would run, or 0 for a short transaction."""
+    count = len(session.queue or ())
+    return count if count > SHORT_TRANSACTION_MAX else 0
 
 
 def _way_of(call: Call) -> str | None:
@@ -308,7 +366,7 @@ def _refused(session: Session, command: Command | None, fault: Fault) -> Fault:
     if command is None or command.name != "exec":
         return fault
     session.leave_transaction()
-    return Fault(f"EXECABORT Transaction discarded because of: {str(fault).removeprefix('ERR ')}")
+    return Fault(DISCARDED + str(fault).removeprefix("ERR "))
 
 
 def _queued(session: Session, queue: list[list[bytes]], arguments: list[bytes]) -> Fault | str:

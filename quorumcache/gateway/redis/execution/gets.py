@@ -18,6 +18,7 @@ from quorumcache.gateway.redis.execution.dispatch import Ended, bound, count_err
 from quorumcache.gateway.redis.execution.steps import RunningSteps
 from quorumcache.gateway.redis.execution.table import COMMANDS, Call
 from quorumcache.gateway.redis.protocol.encoding import encode, joined
+from quorumcache.gateway.redis.protocol.unavailable import has_unavailable, with_loading
 from quorumcache.gateway.redis.state.session import Session
 from quorumcache.redis_store.errors import Fault
 from quorumcache.redis_store.executor.memory import LARGE_VALUE_BYTES, READS_FREE
@@ -55,6 +56,8 @@ class RunningGets:
         "_slots",
         "_unconfirmed",
     )
+
+    may_have_written: Final = False
 
     def __init__(self, session: Session, keys: list[bytes], ended: Ended) -> None:
         self._session = session
@@ -145,14 +148,20 @@ class RunningGets:
         self._others = [Fault(f"UNAVAILABLE no result within {timeout_s:g} s: too few nodes answered")] * count
         self._ended(None)
 
-    def encoded(self) -> list[bytes]:
-        """Return the bytes of the replies, in pieces."""
+    @property
+    def has_unavailable(self) -> bool:
+        """Whether one of the replies is UNAVAILABLE."""
+        return has_unavailable(self._others)
+
+    def encoded(self, says_loading: bool) -> list[bytes]:
+        """Return the bytes of the replies, in pieces. protocol/unavailable.py explains `says_loading`."""
         if not self._others:
             return joined(self._replies)
         session, out = self._session, []
         bound(session, self._others)
         count_errors(session, session.ran, self._others)
-        for reply, other in zip(self._replies, self._others, strict=True):
+        others = with_loading(self._others) if says_loading else self._others
+        for reply, other in zip(self._replies, others, strict=True):
             if reply:
                 out.append(reply)
             else:

@@ -27,6 +27,7 @@ from quorumcache.gateway.redis.state.deadlines import Deadlines
 from quorumcache.gateway.redis.state.departures import Departures
 from quorumcache.gateway.redis.state.messaging.channels import Channels
 from quorumcache.gateway.redis.state.messaging.notifications import Notifications
+from quorumcache.gateway.redis.state.pipelines import LongPipelines
 from quorumcache.redis_store.database import databases_of
 from quorumcache.redis_store.executor.executor import Executor
 from quorumcache.redis_store.executor.memory import ReplyBudget, ReplyMemory
@@ -61,6 +62,7 @@ class SharedState:
             timeout_s=settings.timeout_s,
             policy=settings.maxmemory_policy,
         )
+        self.pipelines = LongPipelines(lambda: client._engine.window)
         self.activity = Activity()
         self.counts = Counts(self.executor.tally)
         self.others = OtherProcesses(worker) if worker else None

@@ -7,6 +7,7 @@ import logging
 from collections.abc import Awaitable, Callable
 from typing import Final
 
+from quorumcache.driver.runtime.line import unrefused
 from quorumcache.errors import QuorumCacheError
 
 _RETRY_S: Final = 1.0
@@ -23,7 +24,8 @@ class Background:
     def repeat(self, name: str, step: Callable[[], Awaitable[None]]) -> None:
         """Start to repeat `step`, unless a task of this name runs."""
         if name not in self.tasks:
-            self.tasks[name] = asyncio.create_task(_repeat(name, step), name=name)
+            with unrefused():  # These tasks carry messages that their senders take for sent.
+                self.tasks[name] = asyncio.create_task(_repeat(name, step), name=name)
 
     async def stop(self) -> None:
         """Stop all tasks."""

@@ -10,6 +10,7 @@ from typing import Annotated, Final
 import msgspec
 
 from quorumcache.client import Client
+from quorumcache.driver.runtime.line import unrefused
 from quorumcache.errors import QuorumCacheError
 from quorumcache.redis_store.globs import PATTERN_BYTES_MAX, Glob
 
@@ -71,7 +72,8 @@ class Directory:
             if self._read_s <= since_s:
                 began_s = time.monotonic()
                 try:
-                    entries = self._others_in(await self._client.get(_DIRECTORY_KEY))
+                    with unrefused():  # One read at a time serves all publishers.
+                        entries = self._others_in(await self._client.get(_DIRECTORY_KEY))
                     self.others, self._failure = {name: interest for name, (_, interest) in entries.items()}, None
                 except QuorumCacheError as error:
                     self._failure = error

@@ -16,6 +16,7 @@ from typing import ClassVar, Final
 import msgspec
 
 from quorumcache.client import Client
+from quorumcache.driver.runtime.line import unrefused
 from quorumcache.errors import Misuse, PermissionDenied, QuorumCacheError
 from quorumcache.gateway.redis.state.messaging.background import Background, log, wait_for
 from quorumcache.gateway.redis.state.messaging.directory import LEASE_S, NO_INTEREST, Directory, Interest
@@ -173,7 +174,8 @@ class Relay:
     async def drain(self) -> None:
         """Wait if much is unsent. Raises the errors of the client."""
         if self._outbox_bytes > _OUTBOX_BYTES_GOAL:
-            await asyncio.shield(self._send())
+            with unrefused():
+                await asyncio.shield(self._send())
 
     async def _send_in_time(self) -> None:
         await self._has_news.wait()

@@ -1,0 +1,110 @@
+"""Keeps long pipelines from filling the client's line, in which the commands of all other connections wait (§14b).
+
+Long pipelines wait here, and together hold one place in that line. If short requests share busy nodes with them, each
+turn also waits for all running commands. Otherwise each round trip of a script would queue behind a full window.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
+
+from quorumcache.driver.runtime.window import COUNT_MAX, GATEWAY_WAIT_S_MAX, Window
+from quorumcache.errors import QuorumCacheError
+
+#: A pipeline with more commands is long.
+SHORT_PIPELINE_MAX: Final = 8
+#: A transaction with up to this many commands counts as one command, because it needs one commit.
+SHORT_TRANSACTION_MAX: Final = 32
+#: In each turn, pipelines begin until they have this many commands.
+_TURN_COMMANDS: Final = 128
+#: A turn waits at most this long for running commands.
+_GIVE_WAY_S_MAX: Final = 4.0
+_LOOK_S: Final = 0.005
+#: Turns give way for this long after nodes were busy and a short request came. Giving way relieves the nodes at once.
+_RECENT_S: Final = 10.0
+
+
+class LongPipelines:
+    """The long pipelines of a gateway that have not begun. Each connection has at most one."""
+
+    def __init__(self, window: Callable[[], Window]) -> None:
+        self._window = window
+        self._loop = asyncio.get_running_loop()
+        #: The function that begins a pipeline -> its number of commands, and the time of its arrival.
+        self._waiting: dict[Callable[[], None], tuple[int, float]] = {}
+        #: The running pipelines, short and long, each as the function that its connection passes to `leave`.
+        self._running: set[Callable[[], None]] = set()
+        #: When nodes were last seen busy, and when the last short request began.
+        self._busy_s = self._short_s = -math.inf
+        self._left_count = _TURN_COMMANDS
+        self._task: asyncio.Task[None] | None = None
+
+    def turns_away(self, count: int) -> bool:
+        """Return whether overload refuses `count` commands that came together."""
+        window = self._window()
+        if count <= SHORT_PIPELINE_MAX:
+            # Long pipelines alone never make the line so long.
+            return window.waiting_count > COUNT_MAX and window.turns_away(1)
+        if self._waiting and window.is_busy:
+            _, since_s = next(iter(self._waiting.values()))
+            if self._loop.time() - since_s > GATEWAY_WAIT_S_MAX / 2:
+                return True
+        return window.turns_away(count)
+
+    def admit(self, count: int, begin: Callable[[], None]) -> bool:
+        """Return whether `count` commands may begin at once. If not, call `join`. Call `leave` at their end."""
+        if count <= SHORT_PIPELINE_MAX:
+            self._short_s = self._loop.time()
+        elif self._waiting or self._left_count <= 0:
+            return False
+        else:
+            self._left_count -= count
+        self._running.add(begin)
+        return True
+
+    def join(self, count: int, begin: Callable[[], None]) -> None:
+        """Call `begin` when it is the turn of its `count` commands. It must not raise."""
+        self._running.discard(begin)
+        self._waiting[begin] = count, self._loop.time()
+        self._task = self._task or self._loop.create_task(self._take_turns())
+
+    def leave(self, begin: Callable[[], None]) -> None:
+        """Forget commands that have ended, or whose client has left."""
+        self._running.discard(begin)
+        self._waiting.pop(begin, None)
+
+    async def stop(self) -> None:
+        """Begin no further pipeline."""
+        if self._task is not None:
+            self._task.cancel()
+            await asyncio.wait([self._task])
+
+    async def _take_turns(self) -> None:
+        while self._waiting:
+            window = self._window()
+            with suppress(QuorumCacheError):  # The client is closed, and each command gets that error as its reply.
+                await window.wait()
+                window.leave(1)
+            await self._give_way()
+            self._left_count = _TURN_COMMANDS
+            while self._waiting and self._left_count > 0:
+                begin = next(iter(self._waiting))
+                self._left_count -= self._waiting.pop(begin)[0]
+                self._running.add(begin)
+                begin()
+            await asyncio.sleep(0)  # The executor puts the commands into the line.
+        self._task = None
+
+    async def _give_way(self) -> None:
+        """Wait for the commands that are running, if short requests have to share busy nodes."""
+        now_s = self._loop.time()
+        if self._window().is_busy:
+            self._busy_s = now_s
+        if now_s < min(self._busy_s, self._short_s) + _RECENT_S:
+            earlier, end_s = list(self._running), now_s + _GIVE_WAY_S_MAX
+            while not self._running.isdisjoint(earlier) and self._loop.time() < end_s:  # noqa: ASYNC110
+                await asyncio.sleep(_LOOK_S)
