@@ -134,6 +134,16 @@ def _late_base_taken(patches: Patches) -> None:
     patches.set(fields, "is_late_base", lambda node, header, now_us: False)
 
 
+@add("6, commit 8: a late end needs holders", scenario="deletion_at_absent_nodes")
+def _late_end_taken(patches: Patches) -> None:
+    patches.set(fields, "is_late_end", lambda node, header, now_us: False)
+
+
+@add("7, catch up: a node keeps no end for a peer that refuses it as late", scenario="deletion_at_absent_nodes")
+def _late_end_kept(patches: Patches) -> None:
+    patches.set(catch_up.CatchUp, "_peer_can_take", lambda self, slot: True)
+
+
 @add("8, rule 12: a node gives up a generation that q peers refuse as late", scenario="base_at_absent_nodes")
 def _late_base_kept(patches: Patches) -> None:
     patches.wrap(StrandedKeys, "_strand", lambda strand: lambda self, slot, us, late=b"": strand(self, slot, us))

@@ -150,6 +150,29 @@ def deletion_at_one_node(director: Director) -> Iterator[int]:
     yield from _succeeds(director, director.start_keyed(director.reader, "put 2"))
 
 
+@script("map", keeps_state=True, shards=1, max_skew_ms=20, weight=3)
+def deletion_at_absent_nodes(director: Director) -> Iterator[int]:
+    """Correct nodes return with a failed deletion. The key was written since, so they have to take it again."""
+    nodes, writer, dying, holders = director.cluster.nodes, director.writer, director.reader, director.keepers
+    if not _has_no_other_faults(director):
+        return
+    _end_roles(director)
+    for liar in director.liars:
+        liar.lies_to_peers = False  # The absent nodes are the f faulty ones.
+    yield from director.ended(director.start_keyed(writer, "put 0"))
+    director.hold(m.Commit, [dying], nodes)
+    yield from director.ended(director.start_keyed(dying, "drop"))
+    director.cut(holders, [writer, *(node for node in nodes if node not in holders)])
+    director.release([dying], holders)
+    yield 2 * director.op_time_us
+    yield from _succeeds(director, director.start_keyed(writer, "put 1"))
+    director.mend()
+    director.release([dying], nodes)
+    yield 16 * director.op_time_us
+    director.cut(director.behind, [writer])
+    yield from _succeeds(director, director.start_keyed(writer, "read"))
+
+
 def _revoke_while_behind(director: Director, *, is_exact: bool) -> Iterator[int]:
     """Nodes miss a key, get a later one, and drop that with its writer. They reboot, and then the liars fall silent."""
     cluster, writer, revoked = director.cluster, director.writer, director.reader

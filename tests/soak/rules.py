@@ -45,6 +45,7 @@ MUTANTS_BY_WORDS: Final = {
     "*Age*": ("evict-young",),
     "*Catch up*": ("reaps-before-catching-up", "catches-up-with-one-peer", "reaps-before-peers-fetch"),
     "*Own floors*": ("revocation-raises-plain-floor", "revocation-raises-exact-floor", "quota-raises-plain-floor"),
+    "*Late ends*": ("late-end-taken", "late-end-kept"),
     "*Late bases*": ("late-base-taken", "late-base-of-f-plus-one"),
     "*Stranded keys*": ("stranded-key-denied", "stranded-key-forgotten", "late-base-kept"),
     "*Plain floor*": ("promise-raises-plain-floor",),

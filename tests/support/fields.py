@@ -51,6 +51,12 @@ def delete_key(client: Client, kind: str, key: str = "k") -> object:
     return token
 
 
+def expire_key(client: Client, kind: str, expires_at_us: int) -> object:
+    token = ("expire", kind, object())
+    client.core.write(base_slot(kind), PUT, b"", expires_at_us, token)
+    return token
+
+
 def read(client: Client, slot: bytes) -> Outcome:
     token = ("read", object())
     client.core.read(slot, token)

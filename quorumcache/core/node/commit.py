@@ -104,11 +104,11 @@ def commit_bundle(
 def offer(node: NodeState, header: Header, held: Held, now_us: int, *, is_urgent: bool = False) -> int:
     """Do the same as `store` for an entry that only its certificate speaks for.
 
-    An orphan is not even confirmed as outdated, because a reader would count that and return it. A late base
-    needs holders too.
+    An orphan is not even confirmed as outdated, because a reader would count that and return it. A late base or
+    end needs holders too.
     """
     is_orphan = node.verifier.needs_holders(held.header, held.batch.certificate, held.position)
-    if is_orphan or fields.is_late_base(node, header, now_us):
+    if is_orphan or fields.is_late_base(node, header, now_us) or fields.is_late_end(node, header, now_us):
         before = node.slots.current.get(header.slot)
         if (before is None or before.digest != held.digest) and not is_dropped(node.configuration, header.raw):
             node.suspects.add("orphan", header.slot, CLIENT if is_urgent else ITSELF)

@@ -238,6 +238,17 @@ def is_late_base(node: NodeState, header: Header, now_us: int) -> bool:
     return generation > key.generation and node.slots.outlives(key.newest_us, generation)
 
 
+def is_late_end(node: NodeState, header: Header, now_us: int) -> bool:
+    """Return whether `header` is a deletion or an expiry that has failed, and would end fields written since.
+
+    Those fields may be acknowledged (§6, commit 8).
+    """
+    key = node.slots.keys.get(header.slot)
+    if key is None or key.is_given_up or not _is_live(key, now_us):
+        return False
+    return node.slots.outlives_end(key.newest_us, header.raw) and rank_of(header.raw) > rank_of(key.base.header)
+
+
 def _is_live(key: Key, now_us: int) -> bool:
     """Return whether the key is neither deleted nor expired, by the node's clock."""
     expires_at_us = header_expires_at(key.base.header)
@@ -278,6 +289,8 @@ def store(node: NodeState, kind: FieldType, header: Header, held: Held, now_us: 
             return m.OTHER
         if (code := _code_if_outdated(node, kind, key, header, held, now_us)) is not None:
             return code
+        if slots.outlives_end(header.time_us, key.base.header) and not is_checkpoint_slot(slot):
+            return m.NO_BASE  # Such fields would keep the node from ever reaping an expiry that only it has.
     if not slots.store(slot, held, now_us):
         return m.COMMIT_FULL
     here = slots.open.get(slot)

@@ -2,7 +2,7 @@
 
 A certificate is an *orphan* if at most f of its signers are still nodes. All of those may lie, and anybody may have the
 other keys. So an orphan proves nothing, and its entry counts only if more than f nodes hold it.
-The same rules apply if a former writer ends a key with fields.
+The same rules apply if a former writer ends a key with fields, but see `LaterEntries` in node/upkeep/adoption.py.
 """
 
 from __future__ import annotations

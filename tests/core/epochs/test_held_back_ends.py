@@ -1,22 +1,26 @@
-"""§9, former keys: a writer that has left cannot end a shared key with a certificate that it kept."""
+"""§9, former keys: a writer that has left cannot end later fields with a certificate that it kept."""
 
 import pytest
 
 from quorumcache.core import messages as m
-from quorumcache.core.client.outcome import UNAVAILABLE
+from quorumcache.core.client.outcome import UNAVAILABLE, Written
 from quorumcache.core.config import amend
+from quorumcache.core.model import Entry, header_expires_at
+from quorumcache.core.node.upkeep import adoption
 from quorumcache.core.proofs import certificate
 from tests.support.cluster import Client, Cluster, key_of
 from tests.support.epoch_change import Move, with_nodes
-from tests.support.fields import base_slot, configuration, delete_key, put, read, value_of
+from tests.support.fields import base_slot, configuration, delete_key, expire_key, put, read, value_of
 from tests.support.group import keep_up
-from tests.support.steps import finish
+from tests.support.steps import S, finish
 
 LIAR = 3
 
 
-def after_retirement(holders: set[int], nodes: tuple[int, ...] = (0, 1, 2, 3)) -> tuple[Move, m.Commit]:
-    """Let only `holders` get w2's deletion of a set. Retire w2, and return the commit for the next epoch."""
+def after_retirement(
+    holders: set[int], nodes: tuple[int, ...] = (0, 1, 2, 3), *, ttl_s: int = 0, new_ttl_s: int = 0
+) -> tuple[Move, m.Commit]:
+    """Let only `holders` get w2's deletion of a set, or its `new_ttl_s`. Retire w2, and return the commit."""
     before = configuration(shards=1)
     after = amend.successor_of(
         before, nodes=with_nodes(before, list(nodes)).nodes, writers=amend.retire_writer(before, "w2").writers
@@ -24,6 +28,8 @@ def after_retirement(holders: set[int], nodes: tuple[int, ...] = (0, 1, 2, 3)) -
     move, kept = Move(after, before), []
     staying, leaving, answer = move.old.client("w1"), move.old.client("w2"), move.old.answer
     finish(staying, put(staying, "set", b"early"))
+    if ttl_s:
+        finish(leaving, expire_key(leaving, "set", move.old.now_us + ttl_s * S))
 
     def holding_back(node: int, request: m.Request) -> m.Reply | None:
         if isinstance(request, m.Commit) and node not in holders:
@@ -32,7 +38,10 @@ def after_retirement(holders: set[int], nodes: tuple[int, ...] = (0, 1, 2, 3)) -
         return answer(node, request)
 
     move.old.answer, move.old.now_us = holding_back, move.old.now_us + 1000
-    delete_key(leaving, "set")
+    if new_ttl_s:
+        expire_key(leaving, "set", move.old.now_us + new_ttl_s * S)
+    else:
+        delete_key(leaving, "set")
     leaving.run()
     for step in (move.seal, move.activate):
         for index in range(4):
@@ -41,8 +50,17 @@ def after_retirement(holders: set[int], nodes: tuple[int, ...] = (0, 1, 2, 3)) -
     return move, m.Commit(1, after.digest, kept[0].bundles)
 
 
+def write_much_later(cluster: Cluster, absent: int) -> None:
+    cluster.down = {absent}
+    cluster.advance(10 * S)
+    client = cluster.client()
+    assert isinstance(finish(client, put(client, "set", b"later")), Written)
+    cluster.down = set()
+
+
 def test_neither_a_commit_nor_a_reader_spreads_a_deletion_that_only_a_liar_shows() -> None:
     move, commit = after_retirement({LIAR})
+    write_much_later(move.new, LIAR)
     for index in range(LIAR):
         assert move.new.answer(index, commit).codes[0] == m.ORPHAN
         move.new.ask_questions(index)
@@ -50,7 +68,7 @@ def test_neither_a_commit_nor_a_reader_spreads_a_deletion_that_only_a_liar_shows
     finish(client, put(client, "set", b"late"))
     client.core.read(base_slot("set"), "full", full=True)
     finish(client, "full")
-    assert value_of(client, "set") == {b"early", b"late"}
+    assert value_of(client, "set") == {b"early", b"later", b"late"}
 
 
 def test_a_successor_does_not_take_the_deletion_from_the_party_that_it_replaces() -> None:
@@ -65,9 +83,56 @@ def test_a_deletion_that_f_plus_one_nodes_hold_still_spreads() -> None:
     assert move.new.nodes[2].slots.keys[base_slot("set")].is_deleted
 
 
-def beside_a_lone_deletion() -> tuple[Cluster, Client]:
-    """Let only the correct node 0 get the deletion, and stop node 3. A write then fails."""
-    cluster = after_retirement({0})[0].new
+def test_a_node_that_missed_the_later_fields_does_not_become_the_liars_second_holder() -> None:
+    move, commit = after_retirement(set())
+    cluster = move.new
+    write_much_later(cluster, 0)
+    (bundle,) = commit.bundles
+    shown = m.FullAnswer(Entry(bundle.items[0].header, bundle.items[0].salted, bundle.certificate, 0, b""), 0)
+
+    def lie(request: m.Request, reply: m.Reply) -> m.Reply:
+        if isinstance(request, m.ReadFull):
+            return m.ReadFullReply(reply.id, reply.clock_us, [shown])
+        return cluster.nodes[0].handle(request, cluster.now_us)
+
+    cluster.lies[LIAR] = lie
+    for index in range(LIAR):
+        cluster.answer(index, commit)
+        cluster.ask_questions(index)
+        assert not cluster.nodes[index].slots.keys[base_slot("set")].is_deleted
+
+
+def test_a_deletion_that_no_node_holds_is_not_taken() -> None:
+    move, commit = after_retirement(set())
+    for index in range(4):
+        move.new.answer(index, commit)
+        move.new.ask_questions(index)
+    assert value_of(move.new.client(), "set") == {b"early"}
+
+
+@pytest.mark.parametrize("ttl_s", [0, 1000])
+def test_a_lone_deletion_without_later_fields_spreads_while_a_node_is_down(ttl_s: int) -> None:
+    cluster = after_retirement({0}, ttl_s=ttl_s)[0].new
+    cluster.down = {3}
+    keep_up(cluster, 90)
+    assert not any(cluster.nodes[index].slots.keys for index in range(3))
+    client = cluster.client()
+    finish(client, put(client, "set", b"new"))
+    assert value_of(client, "set") == {b"new"}
+
+
+@pytest.mark.parametrize(("ttl_s", "spreads"), [(0, False), (3000, False), (1000, True)])
+def test_a_lone_time_to_live_spreads_only_if_it_prolongs_the_key(ttl_s: int, spreads: bool) -> None:
+    cluster = after_retirement({LIAR}, ttl_s=ttl_s, new_ttl_s=2000)[0].new
+    keep_up(cluster, 10)
+    expiries = {header_expires_at(node.slots.current[base_slot("set")].header) for node in cluster.nodes.values()}
+    assert len(expiries) == (1 if spreads else 2)
+
+
+def beside_a_lone_deletion(ttl_s: int = 0) -> tuple[Cluster, Client]:
+    """Let only the correct node 0 get the deletion, and miss a later field. Stop node 3. A write then fails."""
+    cluster = after_retirement({0}, ttl_s=ttl_s)[0].new
+    write_much_later(cluster, 0)
     cluster.down = {3}
     keep_up(cluster, 60)
     client = cluster.client()
@@ -77,14 +142,15 @@ def beside_a_lone_deletion() -> tuple[Cluster, Client]:
     return cluster, client
 
 
-def test_a_key_with_a_lone_deletion_is_whole_once_all_nodes_answer() -> None:
-    cluster, client = beside_a_lone_deletion()
+@pytest.mark.parametrize("ttl_s", [0, 1000])
+def test_a_key_with_a_lone_deletion_is_whole_once_all_nodes_answer(ttl_s: int) -> None:
+    cluster, client = beside_a_lone_deletion(ttl_s)
     assert read(client, base_slot("set")).vouchers <= cluster.configuration.f
     cluster.down = set()
     keep_up(cluster, 60)
     cluster.down = {1}
     finish(client, put(client, "set", b"late"))
-    assert value_of(client, "set") == {b"early", b"late"}
+    assert value_of(client, "set") == {b"early", b"later", b"late"}
 
 
 def test_a_present_writer_can_delete_a_key_with_a_lone_deletion() -> None:
@@ -97,7 +163,13 @@ def test_a_present_writer_can_delete_a_key_with_a_lone_deletion() -> None:
 
 def test_mutant_that_believes_the_certificate_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(certificate, "is_end_by_former_writer", lambda *_: False)
-    with pytest.raises(AssertionError, match="ORPHAN"):
-        test_neither_a_commit_nor_a_reader_spreads_a_deletion_that_only_a_liar_shows()
+    with pytest.raises(AssertionError, match="is_deleted"):
+        test_a_node_that_missed_the_later_fields_does_not_become_the_liars_second_holder()
     with pytest.raises(AssertionError, match="is_deleted"):
         test_a_successor_does_not_take_the_deletion_from_the_party_that_it_replaces()
+
+
+def test_mutant_that_ignores_the_fields_of_its_peers_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(adoption.LaterEntries, "_has_quorum", lambda *_: True)
+    with pytest.raises(AssertionError, match="is_deleted"):
+        test_a_node_that_missed_the_later_fields_does_not_become_the_liars_second_holder()

@@ -10,7 +10,15 @@ from collections.abc import Sequence
 from typing import Final
 
 from quorumcache.core.config import Configuration
-from quorumcache.core.model import DELETE, Header, header_writer, stamp_time
+from quorumcache.core.model import (
+    DELETE,
+    Header,
+    header_expires_at,
+    header_is_delete,
+    header_time,
+    header_writer,
+    stamp_time,
+)
 from quorumcache.core.node.store.allowance import Allowances
 from quorumcache.core.node.store.field_keys import Key
 from quorumcache.core.node.store.floors import NodeFloors
@@ -279,6 +287,15 @@ class Promises:
     def outlives(self, time_us: int, generation: bytes) -> bool:
         """Return whether an entry of `time_us` was granted after the creation of `generation` had ended."""
         return time_us > stamp_time(generation) + self.promise_age_us
+
+    def outlives_end(self, time_us: int, base: bytes) -> bool:
+        """Return whether the header `base` deletes its key or expires, too early for an entry of `time_us`.
+
+        If that base had been complete in time, no quorum would have granted the entry (§6, commit 8).
+        """
+        if not (header_is_delete(base) or header_expires_at(base)):
+            return False
+        return time_us > max(header_time(base), header_expires_at(base)) + self.promise_age_us
 
     def binds(self, promise: Promise) -> bool:
         """Return whether `promise` is for a checkpoint that can still come. Only a checkpoint ends such a promise."""

@@ -1,17 +1,28 @@
-"""Takes orphaned entries and locks (§9, former keys) that f+1 peers hold, and late bases (§6) that q hold."""
+"""Takes entries that a certificate alone does not prove.
+
+| entry | needs |
+|---|---|
+| an orphan (§9, former keys), or a late end (§6, commit 8) | f+1 holders |
+| a late base (§6, commit 7) | q holders |
+| the end of a key by a former writer (§9) | f+1 holders, or one if q nodes have no later entry |
+"""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from quorumcache.core import messages as m
-from quorumcache.core.model import Entry
+from quorumcache.core.model import ABSENT_DIGEST, Entry, Header, header_expires_at
 from quorumcache.core.node import commit, fields
 from quorumcache.core.node.node import Node
+from quorumcache.core.node.state import NodeState
+from quorumcache.core.node.store.field_keys import Key
 from quorumcache.core.node.upkeep.question import Question
 from quorumcache.core.node.upkeep.received_entries import check_entry, held_of
+from quorumcache.core.types.base import generation_of, rank_of
 
 
 def vouched_entry(header: bytes, shown: Sequence[Entry], f: int) -> Entry | None:
@@ -25,6 +36,21 @@ def is_vouched_lock(lock: m.Locked, shown: Sequence[m.Locked], f: int) -> bool:
     return sum(each.header == lock.header and each.ballot >= lock.ballot for each in shown) > f
 
 
+def may_take_from_one(node: NodeState, entry: Entry, latest_us: int) -> bool:
+    """Return whether an `entry` that needs holders can do with one, in a key whose latest entry is of `latest_us`."""
+    is_orphan = node.verifier.is_orphan(entry.certificate, entry.position)
+    return not is_orphan and not node.slots.outlives(latest_us, entry.stamp)
+
+
+class _End(NamedTuple):
+    """A former writer's deletion or expiring base."""
+
+    header: Header
+    entry: Entry
+    #: The peers that hold it, or have no entry of its key that this node lacks.
+    witnesses: set[int]
+
+
 class Adoption(Question):
     """Asks the group for entries that a certificate alone does not prove."""
 
@@ -35,6 +61,8 @@ class Adoption(Question):
         super().__init__(node, slots)
         #: The peers' entries without their values.
         self._shown = {slot: list[Entry]() for slot in slots}
+        #: For each slot, the highest end by a former writer that a peer has shown.
+        self._ends: dict[bytes, _End] = {}
 
     @property
     def patience_us(self) -> int:
@@ -43,9 +71,13 @@ class Adoption(Question):
     def take(self, peer: int, reply: m.Reply, now_us: int) -> None:
         for slot, answer in self.full_answers(reply).items():
             if answer.entry is not None:
-                self._take_entry(slot, answer.entry, now_us)
+                self._take_entry(peer, slot, answer.entry, now_us)
 
-    def _take_entry(self, slot: bytes, entry: Entry, now_us: int) -> None:
+    def conclude(self, now_us: int) -> list[Question]:
+        ends = {slot: end for slot, end in self._ends.items() if _is_harmless(self.node, end, now_us)}
+        return [LaterEntries(self.node, ends)] if ends else []
+
+    def _take_entry(self, peer: int, slot: bytes, entry: Entry, now_us: int) -> None:
         node, notes = self.node, self._shown[slot]
         header = check_entry(node, entry)
         notes.append(replace(entry, salted=b""))
@@ -54,3 +86,60 @@ class Adoption(Question):
         vouched = vouched_entry(entry.header, notes, too_few)
         if vouched is not None and header.slot == slot:
             commit.store(node, header, held_of(node, header, replace(vouched, salted=entry.salted)), now_us)
+        elif header.slot == slot and _is_harmless(node, end := _End(header, entry, {peer}), now_us):
+            highest = self._ends.setdefault(slot, end)
+            if highest.header.digest == header.digest:
+                highest.witnesses.add(peer)
+            elif rank_of(highest.header.raw) < rank_of(header.raw):
+                self._ends[slot] = end
+
+
+class LaterEntries(Question):
+    """Asks whether the `ends` of former writers would destroy entries that the node has missed. Takes them if not."""
+
+    topic = "orphan"
+    is_urgent = True
+
+    def __init__(self, node: Node, ends: dict[bytes, _End]) -> None:
+        super().__init__(node, list(ends))
+        self._ends = ends
+
+    @property
+    def patience_us(self) -> int:
+        return self.node.configuration.op_time_us // 2
+
+    def begin(self, request_id: int) -> m.Request:
+        return m.Read(request_id, self.node.configuration.digest, self.slots)
+
+    def take(self, peer: int, reply: m.Reply, now_us: int) -> None:
+        if not isinstance(reply, m.ReadReply):
+            return
+        node = self.node
+        for at, (slot, end) in enumerate(self._ends.items()):
+            if reply.digests[32 * at : 32 * (at + 1)] in (ABSENT_DIGEST, node.slots.digest_at(slot)):
+                end.witnesses.add(peer)
+            if self._has_quorum(end) and _is_harmless(node, end, now_us):
+                commit.store(node, end.header, held_of(node, end.header, end.entry), now_us)
+
+    def _has_quorum(self, end: _End) -> bool:
+        """Count this node too. One of q nodes is a correct holder of each complete write."""
+        return len(end.witnesses) + 1 >= self.node.configuration.q
+
+
+def _is_harmless(node: Node, end: _End, now_us: int) -> bool:
+    """Return whether `end` is a former writer's, is news to the node, and destroys no later entry here."""
+    header, entry, key = end.header, end.entry, node.slots.keys.get(end.header.slot)
+    if not node.verifier.needs_holders(entry.header, entry.certificate, entry.position):
+        return False
+    if header.expires_at_us > now_us and not _prolongs(header, key):
+        return False  # It would end fields that have yet to be written.
+    if key is None:
+        return may_take_from_one(node, entry, 0)
+    is_news = rank_of(header.raw) > rank_of(key.base.header)
+    return is_news and may_take_from_one(node, entry, key.newest_us) and not fields.is_late_base(node, header, now_us)
+
+
+def _prolongs(base: Header, key: Key | None) -> bool:
+    if key is None or generation_of(base.raw) != key.generation:
+        return False
+    return 0 < header_expires_at(key.base.header) <= base.expires_at_us

@@ -12,8 +12,8 @@ from collections import deque
 from typing import Final
 
 from quorumcache.core import messages as m
-from quorumcache.core.model import Entry, Malformed, header_slot, parse_header, slot_parts, stamp_time
-from quorumcache.core.node import commit
+from quorumcache.core.model import Entry, Header, Malformed, header_slot, parse_header, slot_parts, stamp_time
+from quorumcache.core.node import commit, fields
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.reports import RECOVERING_SUM, SUM_BYTES, SUM_WORK_MAX, sum_of
 from quorumcache.core.node.store.slots import needs_reaping
@@ -341,6 +341,7 @@ class AntiEntropy:
             if slots.type_of(item.slot) is not None and not is_base_slot(item.slot):
                 raise Malformed("a field in the place of a key")
             if slots.digest_at(item.slot) != item.digest:
+                self._catch_up.differs(item.slot, item.time_us)
                 self._want(item, now_us)
             if listed is not None and (item.slot in shard.slots or item.slot in self.node.missed):
                 listed.add(item.slot)
@@ -459,9 +460,8 @@ class AntiEntropy:
         self._store(entry, slot, now_us)
         header, slots = parse_header(entry.header), self.node.slots
         number = slots.shard(header.slot).number
-        # After an orphan, which may be forged, the comparison no longer counts.
         if slots.type_of(header.slot) is not None and (number in self._listed or number in self._fetching):
-            self._catch_up.shown(header)
+            self._catch_up.shown(header, is_orphan=self.node.verifier.is_orphan(entry.certificate, entry.position))
 
     def _store(self, entry: Entry, slot: bytes | None, now_us: int) -> None:
         """Verify an entry, and store it by the rules of commit. Raises Malformed."""
@@ -476,8 +476,7 @@ class AntiEntropy:
         if before is not None and before.digest == header.digest:
             return
         code = commit.offer(node, header, held_of(node, header, entry), now_us)
-        # No floor keeps a late base out, because the node has the key.
-        is_orphan = code == m.ORPHAN and node.verifier.needs_holders(entry.header, entry.certificate, entry.position)
+        is_orphan = code == m.ORPHAN and self._may_need(header, entry, now_us)
         is_full = code == m.COMMIT_FULL and node.slots.limiting_pool(header.slot) is None
         if (is_full or is_orphan) and not node.configuration.is_exact(header.slot):
             number = node.configuration.shard_of(header.slot)  # The node has not caught up on this shard.
@@ -489,6 +488,15 @@ class AntiEntropy:
             self._wasted_bytes = 0
             self._stored_count += 1
             self._wanted_in.add(node.configuration.shard_of(header.slot))
+
+    def _may_need(self, header: Header, entry: Entry, now_us: int) -> bool:
+        """Return whether no floor may pass an entry for which the node has yet to find holders.
+
+        No floor keeps out a late base or end, because the node has the key.
+        """
+        if fields.is_late_end(self.node, header, now_us) or self._catch_up.is_superseded(header):
+            return False
+        return self.node.verifier.needs_holders(entry.header, entry.certificate, entry.position)
 
 
 def _bytes_of(entry: Entry) -> int:

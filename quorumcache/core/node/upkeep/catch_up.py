@@ -11,9 +11,10 @@ from quorumcache.core.model import TIME_US_MAX, Header, header_is_delete
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.reports import time_at
 from quorumcache.core.node.store.instances import ended_at_us
+from quorumcache.core.node.upkeep.adoption import may_take_from_one
 from quorumcache.core.node.upkeep.stranded_keys import StrandedKeys
 from quorumcache.core.quorum import reached_by
-from quorumcache.core.types.base import generation_of, rank_of
+from quorumcache.core.types.base import base_slot_of, generation_of, rank_of
 
 
 class CatchUp:
@@ -27,6 +28,8 @@ class CatchUp:
         self._lacked: dict[int, dict[int, set[bytes]]] = {}
         #: Shard -> the earliest deletion or expiry of a key that the present round's peer has yet to fetch.
         self._unspread_us: dict[int, int] = {}
+        #: For the node's keys with fields that differ at the present round's peer: the peer's latest time.
+        self._latest_us: dict[bytes, int] = {}
         self.stranded = StrandedKeys(node)
         for number in self._compared_us:
             node.slots.floors.begin_comparing(node.slots.shards[number])
@@ -34,26 +37,42 @@ class CatchUp:
     def begin_round(self) -> None:
         """Forget what the previous peer has shown."""
         self._unspread_us.clear()
+        self._latest_us.clear()
         self.stranded.begin_round()
 
-    def shown(self, header: Header) -> None:
-        """Note that the peer holds a verified base or field, which was offered to the node."""
+    def differs(self, slot: bytes, latest_us: int) -> None:
+        """Note that the peer lists a key with another digest, and with `latest_us` as its latest time."""
+        if slot in self._node.slots.keys:
+            self._latest_us[slot] = latest_us
+
+    def shown(self, header: Header, *, is_orphan: bool) -> None:
+        """Note that the peer holds a verified base or field, which was offered to the node. An orphan may be forged."""
         slots = self._node.slots
-        key = slots.keys.get(header.slot)
-        if (
-            key is not None
-            and rank_of(header.raw) < rank_of(key.base.header)
-            and (key.is_deleted or generation_of(header.raw) == key.generation)
-        ):
+        if header.slot in slots.keys and self.is_superseded(header):
             self._keep_for_peer(header.slot)
-        if not self.stranded.shown(header):
+        if not is_orphan and not self.stranded.shown(header):
             self._unspread_us[slots.shard(header.slot).number] = 1  # No floor may pass this entry unnoted.
+
+    def is_superseded(self, header: Header) -> bool:
+        """Return whether the node has a deletion above the entry of `header`, or a later time to live for that base."""
+        slots = self._node.slots
+        key = None if slots.type_of(header.slot) is None else slots.keys.get(base_slot_of(header.slot))
+        if key is None or rank_of(header.raw) >= rank_of(key.base.header):
+            return False
+        return key.is_deleted or (header.slot in slots.keys and generation_of(header.raw) == key.generation)
 
     def _keep_for_peer(self, slot: bytes) -> None:
         """End the comparison before the key's deletion or expiry, unless the peer cannot take that base anyway."""
         base, number = self._node.slots.current[slot], self._node.configuration.shard_of(slot)
-        if not self._node.verifier.needs_holders(base.header, base.batch.certificate, base.position):
+        if self._peer_can_take(slot):
             self._unspread_us[number] = min(ended_at_us(base), self._unspread_us.get(number, TIME_US_MAX))
+
+    def _peer_can_take(self, slot: bytes) -> bool:
+        """Return whether the peer would take the base in `slot` from this node alone."""
+        node, base, latest_us = self._node, self._node.slots.current[slot], self._latest_us.get(slot, 0)
+        if node.verifier.needs_holders(base.header, base.batch.certificate, base.position):
+            return may_take_from_one(node, base.entry(), latest_us)
+        return not node.slots.outlives_end(latest_us, base.header)
 
     def compared(self, number: int, peer: int, began_us: int) -> None:
         """Note that the node has fetched all that `peer` held in a shard at `began_us`."""

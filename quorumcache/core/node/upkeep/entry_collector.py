@@ -16,6 +16,7 @@ from quorumcache.core.node.upkeep.entry_verdicts import (
     EntryReport,
     Trust,
     doubts_count,
+    is_lone_late_end,
     verdict_on_key,
     verdict_on_register,
     without_hearsay,
@@ -39,7 +40,7 @@ class EntryCollector(ReportCollector[EntryReport, m.ReportReply]):
     def __init__(self, node: Node, first_id: int, before: Configuration | None, shards_at_once_max: int) -> None:
         super().__init__(node, first_id, before, shards_at_once_max)
         self._certificates = SharedCertificates(node)
-        self._trust = Trust(self._asked.f, self._is_orphan)
+        self._trust = Trust(self._asked.f, self._is_orphan, node.slots.outlives_end)
 
     def _since_us(self, shard: Shard) -> int:
         """Return the time of the oldest entries to ask for."""
@@ -123,11 +124,22 @@ class EntryCollector(ReportCollector[EntryReport, m.ReportReply]):
             return True
         if any(without_hearsay(report.entries.values(), reports, self._trust) is not reports for report in reports):
             return True
-        return any(
+        return self._has_lone_late_end(reports) or any(
             self._is_doubtful(slot, one.entries[slot][0].time_us, reports)
             for one, other in permutations(reports, 2)
             for slot in one.entries.keys() - other.entries.keys()
         )
+
+    def _has_lone_late_end(self, reports: list[EntryReport]) -> bool:
+        keys: dict[bytes, list[bytes]] = {}
+        for slot in dict.fromkeys(slot for report in reports for slot in report.entries):
+            if self.node.slots.type_of(slot) is not None:
+                keys.setdefault(base_slot_of(slot), []).append(slot)
+        for base_slot, slots in keys.items():
+            bases = (report.entries[base_slot][0] for report in reports if base_slot in report.entries)
+            if is_lone_late_end(max(bases, key=lambda base: rank_of(base.raw)), slots, reports, self._trust):
+                return True
+        return False
 
     def _recover_all(self, slots: Iterable[bytes], reports: list[EntryReport], now_us: int) -> None:
         keys: dict[bytes, list[bytes]] = {}

@@ -48,6 +48,8 @@ class Trust(NamedTuple):
 
     f: int
     is_orphan: Callable[[Entry], bool]
+    #: Whether an entry of some time shows that a base, by its header, is a late end.
+    outlives_end: Callable[[int, bytes], bool]
 
 
 class Verdict(NamedTuple):
@@ -81,6 +83,8 @@ def verdict_on_key(
     if not bases:
         return None
     base = max(bases, key=lambda pair: rank_of(pair[0].raw))
+    if is_lone_late_end(base[0], [base_slot, *fields], reports, trust):
+        return verdict_on_key(kind, base_slot, fields, [each for each in reports if not each.shows(base[0])], trust)
     generation, chosen = generation_of(base[0].raw), list[Reported]()
     for slot in fields:
         here = [report.entries[slot] for report in reports if slot in report.entries]
@@ -98,6 +102,15 @@ def verdict_on_key(
     if (others := without_hearsay([base, *chosen], reports, trust)) is not reports:
         return verdict_on_key(kind, base_slot, fields, others, trust)
     return Verdict([base, *chosen], replaced, reports)
+
+
+def is_lone_late_end(base: Header, slots: Iterable[bytes], reports: list[EntryReport], trust: Trust) -> bool:
+    """Return whether at most f `reports` show `base`, and another one has an entry in `slots` that outlives its end."""
+    others = [each for each in reports if not each.shows(base)]
+    if len(reports) - len(others) > trust.f:
+        return False
+    shown = (each.entries[slot][0] for slot in slots for each in others if slot in each.entries)
+    return any(trust.outlives_end(header.time_us, base.raw) for header in shown)
 
 
 def without_hearsay(chosen: Iterable[Reported], reports: list[EntryReport], trust: Trust) -> list[EntryReport]:

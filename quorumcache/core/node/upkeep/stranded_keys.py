@@ -13,6 +13,7 @@ from quorumcache.core.model import Header, stamp_time
 from quorumcache.core.node.node import Node
 from quorumcache.core.quorum import reached_by
 from quorumcache.core.types.base import base_slot_of, generation_of
+from quorumcache.core.types.checkpoints import is_checkpoint_slot
 
 
 class _Verdict(NamedTuple):
@@ -83,7 +84,14 @@ class StrandedKeys:
             return self._strand(slot, header.time_us, key.digest())
         elif generation > key.generation and slots.outlives(key.newest_us, generation):
             return self._strand(slot, header.time_us)
+        elif generation <= key.generation and self._shows_late_end(header, key.base.header):
+            # Without room, the comparison still counts. Only then can the node reap its late ends, and so make room.
+            self._strand(slot, header.time_us)
         return True
+
+    def _shows_late_end(self, header: Header, base: bytes) -> bool:
+        """Leave out checkpoints, because nodes grant them for expired keys too."""
+        return not is_checkpoint_slot(header.slot) and self._node.slots.outlives_end(header.time_us, base)
 
     def _strand(self, slot: bytes, time_us: int, late: bytes = b"") -> bool:
         slots = self._node.slots

@@ -1,9 +1,10 @@
-"""A failed creation and a liar destroy no acknowledged field (§6, commit 6 and 7; §8, rules 11 and 12)."""
+"""A failed creation or deletion destroys no acknowledged field (§6, commit 6 to 8; §8, rules 11 and 12)."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from copy import deepcopy
+from itertools import product
 
 import pytest
 
@@ -11,10 +12,11 @@ from quorumcache.core import messages as m
 from quorumcache.core.client.outcome import Failed, Missed, Written
 from quorumcache.core.model import PUT
 from quorumcache.core.node.store.held import Shard
+from quorumcache.core.node.upkeep import entry_verdicts
 from quorumcache.core.node.upkeep.anti_entropy import AntiEntropy
 from quorumcache.core.node.upkeep.recovery import Recovery
 from tests.support.cluster import Client, slot
-from tests.support.fields import base_slot, delete_key, put, read, slot_at, value_of
+from tests.support.fields import base_slot, delete_key, expire_key, put, read, slot_at, value_of
 from tests.support.group import Group
 from tests.support.steps import S, finish
 
@@ -89,6 +91,28 @@ def _with_a_late_base() -> Group:
     return group
 
 
+def _with_a_late_end(ttl_s: int = 0, more: int = 0) -> Group:
+    """C is away with a failed deletion, or a failed time to live, while a writer uses the key."""
+    group = Group()
+    finish(group.writer, put(group.writer, "set", b"first"))
+    group.live(1)
+    dying = group.client("w2")
+    if ttl_s:
+        expire_key(dying, "set", group.now_us + ttl_s * S)
+    else:
+        delete_key(dying, "set")
+    group.answer(C, _last_commit(group, dying))
+    group.down = {C}
+    group.live(16)
+    _acknowledge(group, more)
+    group.down = set()
+    return group
+
+
+def _with_a_late_expiry() -> Group:
+    return _with_a_late_end(ttl_s=2)
+
+
 def _side_with_c(group: Group) -> None:
     """Let Z show what C has, and claim that it has dropped all else."""
 
@@ -143,6 +167,13 @@ def _restart_empty(group: Group) -> None:
     assert recovery.finished
 
 
+def _restart_empty_at_once(group: Group) -> None:
+    """Let Z recover before C has compared itself with anybody."""
+    group.lonely = {C}
+    _restart_empty(group)
+    group.lonely = set()
+
+
 def _stop(group: Group) -> None:
     group.down = {Z}
 
@@ -153,8 +184,13 @@ def _copy_c(group: Group) -> None:
     group.nodes[Z].slots, group.lonely = frozen, {Z}
 
 
-@pytest.mark.parametrize("strand", [_below_the_floor, _with_a_late_base])
-@pytest.mark.parametrize("fault", [_restart_empty, _copy_c, _stop])
+@pytest.mark.parametrize(
+    ("strand", "fault"),
+    [
+        *product([_below_the_floor, _with_a_late_base], [_restart_empty, _copy_c, _stop]),
+        *product([_with_a_late_end, _with_a_late_expiry], [_restart_empty_at_once, _stop]),
+    ],
+)
 def test_an_accepted_loss_keeps_a_key_that_a_further_fault_has_blocked(
     strand: Callable[[], Group], fault: Callable[[Group], None]
 ) -> None:
@@ -170,7 +206,7 @@ def test_an_accepted_loss_keeps_a_key_that_a_further_fault_has_blocked(
     assert value_of(group.writer, "set") >= {b"acknowledged", b"further"}
 
 
-@pytest.mark.parametrize("strand", [_below_the_floor, _with_a_late_base])
+@pytest.mark.parametrize("strand", [_below_the_floor, _with_a_late_base, _with_a_late_end, _with_a_late_expiry])
 def test_a_deletion_releases_a_stranded_key(strand: Callable[[], Group]) -> None:
     group = strand()
     group.down = {Z}
@@ -258,3 +294,43 @@ def test_a_failed_touch_at_one_node_does_not_block_a_key_that_has_expired() -> N
     group.down = {Z}
     group.live(30)
     assert isinstance(finish(group.writer, put(group.writer, "set", b"new")), Written)
+
+
+@pytest.mark.parametrize(("ttl_s", "more"), [(0, 0), (2, 0), (0, 600)])
+def test_a_node_gives_up_its_late_end_while_the_key_is_in_use(ttl_s: int, more: int) -> None:
+    group = _with_a_late_end(ttl_s, more)
+    for _ in range(20):
+        _acknowledge(group)
+        group.live(5)
+    group.down = {A}
+    assert value_of(group.writer, "set") >= {b"first", b"acknowledged"}
+    assert not any(machine.stranded.confirmed for machine in group.machines)
+
+
+def test_a_reader_does_not_complete_a_late_end() -> None:
+    group = _with_a_late_end()
+    group.writer.core.read(KEY, "full", full=True)
+    finish(group.writer, "full")
+    assert _holders(group) == {A, B, Z}
+
+
+def test_a_late_end_goes_even_if_its_key_cannot_be_noted(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("quorumcache.core.node.store.floors.STRANDED_MAX", 0)
+    group = _with_a_late_end()
+    group.live(90)
+    assert _holders(group) == {A, B, C, Z}
+
+
+def test_a_failed_time_to_live_spreads_until_it_is_over() -> None:
+    group = _with_a_late_end(ttl_s=3600)
+    group.down = {Z}
+    assert value_of(group.writer, "set") == {b"first", b"acknowledged"}
+
+
+def test_mutant_that_takes_a_late_end_from_one_report_loses_the_key(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(entry_verdicts, "is_lone_late_end", lambda *_: False)
+    group = _with_a_late_end()
+    group.lonely = {C}
+    _restart_empty(group)
+    group.live(10)
+    assert not _holders(group)
