@@ -7,10 +7,14 @@ from pycrdt import Doc, Text, merge_updates
 
 import sim
 from quorumcache import PermissionDenied
-from quorumcache.client.collections import siblings
+from quorumcache.client.collections import crowding, siblings
 from quorumcache.core import messages as m
+from quorumcache.core.config import amend
 from quorumcache.core.node.node import Node
+from quorumcache.core.types.siblings import Siblings
+from quorumcache.net.epoch_change import move
 from quorumcache.wire import codec
+from sim.product.cluster import signed_by_admin
 
 
 def union(carts):
@@ -151,3 +155,42 @@ def test_update_tries_again_if_many_clients_fill_the_key_with_bytes(monkeypatch)
         return (await pages[0].value())[0]
 
     assert run(program) >= 1
+
+
+def values_after_a_revocation():
+    async def program(cluster):
+        ada, bob = await cart_of(cluster, "ada"), await cart_of(cluster, "bob")
+        for item in range(0, 80, 2):
+            await ada.write([item])
+            await bob.write([item + 1])
+        before = cluster.signed.configuration
+        signed = signed_by_admin(amend.revoke_writer(before, "bob"))
+        assert (await move(before, signed, timeout_s=5, on_progress=lambda progress: None)).is_done(before)
+        return await ada.value([])
+
+    return run(program, writers=["ada", "bob"])
+
+
+def test_a_revocation_drops_only_its_writers_values():
+    assert values_after_a_revocation() == list(range(0, 80, 2))
+
+
+def test_mutant_that_merges_the_values_of_all_writers_is_caught(monkeypatch):
+    monkeypatch.setattr(siblings, "mergeable", lambda values, writer, refusals: values)
+    assert values_after_a_revocation() != list(range(0, 80, 2))
+
+
+@pytest.mark.parametrize(("others_count", "left_count"), [(7, 8), (16, 1)])
+def test_a_write_merges_other_writers_values_only_if_they_fill_the_key(monkeypatch, others_count, left_count):
+    monkeypatch.setattr(siblings, "chance_to_look", lambda size_bytes, refusals: refusals > 8)
+    monkeypatch.setattr(Siblings, "fields_max", 16)
+    monkeypatch.setattr("quorumcache.core.types.siblings.SIBLINGS_OF_WRITER_MAX", 16)
+    monkeypatch.setattr(crowding, "SIBLINGS_MAX", 16)
+
+    async def program(cluster):
+        ada, bob = await cart_of(cluster, "ada"), await cart_of(cluster, "bob")
+        for item in range(17):
+            await (bob if item < others_count else ada).write([item])
+        return await ada.value(), len(await ada.values())
+
+    assert run(program, writers=["ada", "bob"]) == (list(range(17)), left_count)

@@ -13,7 +13,7 @@ from copy import deepcopy
 from hashlib import blake2b
 from typing import Any, ClassVar, Final, NamedTuple, cast
 
-from quorumcache.client.collections.crowding import SMALL_BYTES_MAX, chance_to_look, worth_merging
+from quorumcache.client.collections.crowding import SMALL_BYTES_MAX, chance_to_look, mergeable, worth_merging
 from quorumcache.client.collections.handle import Handle, Snapshot, generation_text
 from quorumcache.client.collections.strictness import always_strict
 from quorumcache.core.client.fields.generations import OnlyIn
@@ -151,8 +151,8 @@ class SiblingsHandle(Handle):
     async def write(self, value: Any, context: Context | None = None) -> None:
         """Add `value` to the current values. With the `context` of a read, replace the values of that read.
 
-        With a merge rule and no context, some writes also merge earlier values into theirs, once the key has 16 values
-        or 4 MiB. So the key keeps room, and a writer can send only its change.
+        With a merge rule and no context, some writes also merge their writer's earlier values, once the key has 16
+        values or 4 MiB. So the key keeps room, and a writer can send only its change.
 
         Raises Misuse for the context of another key.
         """
@@ -217,7 +217,7 @@ class SiblingsHandle(Handle):
             merged = None
             if random.random() < chance_to_look(len(data), refusals):
                 try:
-                    merged = await self._merged_with(data)
+                    merged = await self._merged_with(data, refusals)
                 except Exception as fault:  # The rule may raise anything. While there is room, the write needs no rule.
                     if refusals or isinstance(fault, DeadlineExceeded) or is_interrupt(fault):
                         raise
@@ -243,13 +243,13 @@ class SiblingsHandle(Handle):
             self._operations.engine.knowledge.renew_nonce()
         return True
 
-    async def _merged_with(self, data: bytes) -> tuple[bytes, Context] | None:
+    async def _merged_with(self, data: bytes, refusals: int) -> tuple[bytes, Context] | None:
         """Return `data` merged with some of the key's values, and their context. None unless the key is crowded."""
         operations = self._operations
         fields, generation = await self._fields_without_gaps()
         salted = dict(highest(fields).values())
         sizes = {raw: len(salted[raw]) for raw in visible(salted)}
-        if not (chosen := worth_merging(sizes)):
+        if not (chosen := worth_merging(sizes, mergeable(salted, operations.writer or b"", refusals))):
             return None
         values = self._value_of([(raw, salted[raw]) for raw in chosen])
         writer = operations.configuration.rights_table.name_of(operations.writer or b"")
