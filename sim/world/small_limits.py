@@ -99,8 +99,9 @@ def small_limits(features: Collection[str], draw: random.Random, *, is_half_full
         limits.append((instances, "ROOMY_PERCENT", 0))
     if "wear" in features:
         limits.append((FieldType, "waste_min", 1))
-    if "far" in features and "types" in features:
-        # Each sibling would take a round trip, and the distant client has time for only ten.
+    if "types" in features and ("far" in features or "ballast" in features):
+        # Each sibling would take a round trip, and the distant client has time for only ten. And a read that includes
+        # a key with fields relies on each single value fitting into a reply, as it does with the real limits.
         limits = [limit for limit in limits if limit is not _SMALL_REPLIES]
     before = [(owner, name, getattr(owner, name)) for owner, name, _ in limits]
     try:
