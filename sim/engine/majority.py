@@ -115,11 +115,13 @@ class _MajorityClient(ClientProcess):
         #: By the id of their requests.
         self._rounds: dict[int, _Round] = {}
 
-    def start(self, kind: str, slot: bytes, *, phase: str, lane: int = 0, ttl_us: int = 0, full: bool = False) -> Op:
+    def start(
+        self, kind: str, slot: bytes, *, phase: str, lane: int = 0, ttl_us: int = 0, full: bool = False, size: int = 0
+    ) -> Op:
         """Start an operation, and ask all nodes for their entries."""
         assert self.key is not None
         number, now_us = self.record.op_count, self.world.now_us
-        value = b"%d by %d" % (number, self.number) if kind == "write" else b""
+        value = (b"%d by %d" % (number, self.number)).ljust(size) if kind == "write" else b""
         op = self.open[number] = Op(number, self.number, lane, kind, slot, value, phase)
         op.start_us = now_us
         if kind != "read":

@@ -9,6 +9,7 @@ from quorumcache.core.node.store.comparisons import Comparisons
 from quorumcache.core.node.store.floors import NodeFloors
 from quorumcache.core.node.store.held import Shard
 from quorumcache.core.node.store.instances import NONE, Instances
+from quorumcache.core.node.store.kept_ends import KeptEnds
 from quorumcache.core.node.upkeep import disputes
 from quorumcache.core.node.upkeep.disputes import Disputes
 from quorumcache.core.node.upkeep.exact_repair import ExactRepair
@@ -75,6 +76,11 @@ def _locks_keep_entries_missing(patches: Patches) -> None:
 @add("17, obsolete entries, rule 7: a node forgets only after it has caught up", scenario="half_written")
 def _forgets_without_agreement(patches: Patches) -> None:
     patches.set(Instances, "has_caught_up", lambda self, slot, now_us: True)
+
+
+@add("17, obsolete entries, rule 7: a full cache has a share for ended entries", scenario="ended_in_full_caches")
+def _full_cache_keeps_no_end(patches: Patches) -> None:
+    patches.set(KeptEnds, "admit", lambda self, slot, size, room_bytes: False)
 
 
 @add("17, obsolete entries, rule 7: a node with room waits for all peers", scenario="ended_before_power_cut")

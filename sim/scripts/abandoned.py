@@ -53,6 +53,17 @@ def ended_before_power_cut(director: Director) -> Iterator[int]:
     yield from _write_without_liars(director)
 
 
+@script("exact", keeps_state=True, shards=1, op_time_ms=1000)
+def ended_in_full_caches(director: Director) -> Iterator[int]:
+    """Some nodes miss the end of an exact key, while a plain value fills most of the memory. Then all nodes reboot."""
+    if not director.is_alone:  # Checkers of other runs do not expect smaller nodes.
+        return
+    for node in director.cluster.nodes:
+        node.node.slots.memory.bytes_max = 1 << 18  # Until it reboots.
+    yield from director.ended(director.writer.start("write", director.slot, phase="faults", lane=LANE, size=140_000))
+    yield from ended_before_power_cut(director)
+
+
 def _write_without_liars(director: Director) -> Iterator[int]:
     cluster = director.cluster
     director.mend()

@@ -220,10 +220,12 @@ class ClientProcess:
 
     # --- operations ---
 
-    def start(self, kind: str, slot: bytes, *, phase: str, lane: int = 0, ttl_us: int = 0, full: bool = False) -> Op:
-        """Start an operation. Operations that start at the same time are sent together."""
+    def start(
+        self, kind: str, slot: bytes, *, phase: str, lane: int = 0, ttl_us: int = 0, full: bool = False, size: int = 0
+    ) -> Op:
+        """Start an operation, with a value padded to `size`. Simultaneous operations are sent together."""
         number = self.record.op_count
-        value = b"%d by %d" % (number, self.number) if kind == "write" else b""
+        value = (b"%d by %d" % (number, self.number)).ljust(size) if kind == "write" else b""
         op = Op(number, self.number, lane, kind, slot, value, phase)
         op.primary = self.configuration.is_primary(slot)
         op.start_us = self.world.now_us

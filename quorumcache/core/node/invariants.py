@@ -36,6 +36,8 @@ def check_state(node: NodeState) -> None:
     _check_memory(slots)
     _check_promises(slots)
     _check_instances(slots)
+    for slot in () if slots.instances is None else slots.instances.kept_ends.costs:
+        assert slot in slots.current, "an entry that leaves frees its place among the kept ends"
 
 
 def check_change(node: NodeState, journal: Journal) -> None:

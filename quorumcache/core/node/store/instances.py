@@ -28,6 +28,7 @@ from quorumcache.core.node.store.agreement import Agreement
 from quorumcache.core.node.store.comparisons import Comparisons
 from quorumcache.core.node.store.held import Held, Instance, Shard
 from quorumcache.core.node.store.isolation import Isolation
+from quorumcache.core.node.store.kept_ends import KeptEnds
 from quorumcache.core.node.store.memory import BALLOTS, Pool
 from quorumcache.core.node.store.promises import Promises
 from quorumcache.core.proofs.ballots import PROOF_BYTES_MAX
@@ -43,7 +44,8 @@ _VOTE_BYTES: Final = 180 + PROOF_BYTES_MAX
 SPLIT_SLOTS_MAX: Final = 4096
 #: The most forgotten ends that a node remembers for peers that may have missed them. Each takes about 200 bytes.
 ENDS_MAX: Final = 16_384
-#: Until a node, a quota or a writer's limit is this full, an ended entry stays until all peers agree.
+#: Until a node, a quota or a writer's limit is this full, an ended entry stays until all peers agree. For the
+#: entries in `KeptEnds`, evictable entries do not count.
 ROOMY_PERCENT: Final = 50
 #: The least time between two looks at entries that wait. Very many wait while a peer is down.
 RETRY_STEP_US: Final = 200
@@ -93,6 +95,7 @@ class Instances:
         self.named_fences_us: dict[int, int] = {}
         self.agreement = Agreement(has_quotas=slots.memory.has_quotas)
         self.isolation = Isolation(configuration.op_time_us, self.gap_us + self.life_us)
+        self.kept_ends = KeptEnds()
         # In the order of their last change, the oldest first.
         self._table: OrderedDict[bytes, Instance] = OrderedDict()
         self._nearly_full_until_us = 0
@@ -363,10 +366,14 @@ class Instances:
         return self.agreement.reached_us(number, len(self._slots.configuration.shard_groups[number].members) - 1)
 
     def _has_room_to_spare(self, slot: bytes, now_us: int) -> bool:
-        """Return whether memory, storage, quota and the writer's limits are used to `ROOMY_PERCENT` at most."""
+        """Return whether the ended entry of `slot` may stay. In a full cache, that gives it a place in `kept_ends`."""
         if self.is_short_of_room(now_us) or self.is_at_quota(self._slots.memory.pool_of(slot), now_us):
             return False
-        return all(100 * used <= ROOMY_PERCENT * most for used, most in self._slots.uses_of_room(slot))
+        slots = self._slots
+        if _is_roomy(slots.uses_of_room(slot)):
+            return True
+        may_evict_for_it = _is_roomy(slots.uses_of_room(slot, only_exact=True))
+        return may_evict_for_it and self.kept_ends.admit(slot, slots.current[slot].size, slots.room_bytes)
 
     def hidden_until_us(self, slot: bytes, now_us: int) -> int:
         """Return the floor that clients see in place of the slot's entry, or 0 if they see the entry.
@@ -492,6 +499,10 @@ def ended_at_us(held: Held) -> int:
     """Return when an entry was deleted or expires, or TIME_US_MAX if it never ends."""
     header = held.header
     return held.time_us if header_is_delete(header) else header_expires_at(header) or TIME_US_MAX
+
+
+def _is_roomy(uses: Iterable[tuple[int, int]]) -> bool:
+    return all(100 * used <= ROOMY_PERCENT * most for used, most in uses)
 
 
 def _lock_cost(locked: Locked) -> int:

@@ -127,11 +127,19 @@ class Promises:
         """Return whether entries that cannot be evicted fill three quarters of the node's memory."""
         return 4 * sum(pool.exact_bytes for pool in self.memory.pools) > 3 * self.memory.bytes_max
 
-    def uses_of_room(self, slot: bytes) -> list[tuple[int, int]]:
-        """Return the use and the size of each limit that the entry of `slot` counts towards."""
+    def uses_of_room(self, slot: bytes, *, only_exact: bool = False) -> list[tuple[int, int]]:
+        """Return the use and the size of each limit that the entry of `slot` counts towards.
+
+        With `only_exact`, entries that the node can evict take no memory or storage.
+        """
         if self.allowances is None or (held := self.current.get(slot)) is None:
             return []
         return self.allowances.held_by(header_writer(held.header), slot)
+
+    @property
+    def room_bytes(self) -> int:
+        """The size of the node's memory."""
+        return self.memory.bytes_max
 
     def add_promise(self, promise: Promise) -> None:
         """Record a promise; the caller has checked the bounds."""

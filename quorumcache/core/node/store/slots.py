@@ -419,15 +419,22 @@ class Slots(Promises):
             return True
         return super().is_nearly_full()
 
-    def uses_of_room(self, slot: bytes) -> list[tuple[int, int]]:
+    def uses_of_room(self, slot: bytes, *, only_exact: bool = False) -> list[tuple[int, int]]:
         """Add memory, quota and storage. Tombstones count without their graves, as a peer would fetch them."""
         memory, saved_bytes, pool = self.memory, self.graveyard.saved_bytes, self.memory.pool_of(slot)
-        uses = [(memory.bytes_used + sum(saved_bytes), memory.bytes_max)]
+        used = sum(each.exact_bytes for each in memory.pools) if only_exact else memory.bytes_used
+        uses = [(used + sum(saved_bytes), memory.bytes_max)]
         if pool.bytes_max:
-            uses.append((pool.bytes_used + saved_bytes[pool.number], pool.bytes_max))
-        if self.values is not None:
-            uses.append((self.values.stored_bytes, self.values.stored_bytes_max))
+            used = pool.exact_bytes if only_exact else pool.bytes_used
+            uses.append((used + saved_bytes[pool.number], pool.bytes_max))
+        if (values := self.values) is not None:
+            uses.append((values.exact_bytes if only_exact else values.stored_bytes, values.stored_bytes_max))
         return uses + super().uses_of_room(slot)
+
+    @property
+    def room_bytes(self) -> int:
+        """The size of the node's memory, or of its storage if that is smaller."""
+        return super().room_bytes if self.values is None else min(super().room_bytes, self.values.stored_bytes_max)
 
     def give_up(self, slot: bytes) -> None:
         """Treat a leftover like an expired key: plan to reap it, and let a new generation begin meanwhile."""
@@ -675,6 +682,8 @@ class Slots(Promises):
             self.values.left(slot, held)
         if held.batch.certificate.ballot:
             self._count_exact(slot, held, -1)
+            if self.instances is not None and self.instances.kept_ends.costs:
+                self.instances.kept_ends.release(slot)
         if self.memory.release(held.batch, slot) and self.journal is not None:
             self.journal.released.append(held.batch)
 

@@ -10,6 +10,7 @@ import pytest
 from quorumcache.core.client.exact.draft import Changer
 from quorumcache.core.config.parts import Limits
 from quorumcache.core.node.store.instances import RETRY_STEP_US
+from quorumcache.core.node.store.kept_ends import KeptEnds
 from tests.core.node.upkeep.test_blocked_slots import replace_node, restart_with_state
 from tests.core.node.upkeep.test_obsolete_entries import A, B, C, Group, S, Z
 from tests.support.exact import Hand, add, ask, delete, exact_configuration, lock_slot, put
@@ -54,6 +55,47 @@ def test_a_kept_entry_delays_no_writer(end: Changer) -> None:
     group = ended_without_a(end)
     assert group.holders() == {A, B, C, Z}
     assert group.change(add(b"second"))
+
+
+def fill_cache(group: Group) -> None:
+    """Make the nodes small, and write plain values until they evict."""
+    for node in group.nodes.values():
+        node.slots.memory.bytes_max = 200_000
+    for number in range(24):
+        group.writer.set(f"plain {group.now_us} {number}", bytes(10_000))
+        group.live(1)
+    assert group.nodes[B].slots.evicted_count
+
+
+@ENDS
+def test_a_full_cache_keeps_the_entry_too(end: Changer) -> None:
+    fill_cache(group := ended_without_a(end))
+    group.down.add(Z)
+    for index in (A, B, C):
+        restart_with_state(group, index)
+    group.live(10)
+    assert group.change(add(b"second"))
+
+
+def test_kept_entries_take_only_their_share_of_a_full_cache_until_the_peer_returns() -> None:
+    group, keys = Group(), [f"key {number}" for number in range(30)]
+    group.down = {A}
+    for key in keys:
+        assert group.change(put(b"brief", ttl_us=S), key)
+    fill_cache(group)
+    group.live(20)
+    slots = group.nodes[B].slots
+    assert slots.memory.bytes_max // 16 < slots.memory.pools[0].exact_bytes <= slots.memory.bytes_max // 8
+    group.down = set()
+    group.live(60)
+    assert not slots.memory.pools[0].exact_bytes
+    assert not group.instances(B).kept_ends.costs
+
+
+def test_mutant_without_a_share_blocks_the_key(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(KeptEnds, "admit", lambda *_: False)
+    with pytest.raises(AssertionError, match="second"):
+        test_a_full_cache_keeps_the_entry_too(delete())
 
 
 def shrink_memory(group: Group) -> None:

@@ -42,9 +42,9 @@ class Group(Cluster):
         return AntiEntropy(self.nodes[index], first_id=index << 40, now_us=self.now_us, patience_us=2 * S)
 
     def half_full(self) -> Self:
-        """Let other namespaces take a little more than half of each node's memory, and return the group."""
+        """Let other exact keys take a little more than half of each node's memory, and return the group."""
         for node in self.nodes.values():
-            node.slots.memory.bytes_used += node.slots.memory.bytes_max * 3 // 5
+            node.slots.memory.charge_exact(lock_slot(), node.slots.memory.bytes_max * 3 // 5)
         return self
 
     def live(self, seconds: int) -> None:
