@@ -398,12 +398,17 @@ class Instances:
         """Return whether the node agrees with 2f peers up to the slot's latest ballot, or cannot wait for that."""
         if self.is_short_of_room(now_us) or not self.isolation.has_peers:
             return True
-        if self._latest_ballot_us(slot) <= self.agreed_us(self._slots.shard(slot)):
+        if self._latest_ballot_us(slot) <= self.agreed_us(self._slots.shard(slot)) or self._is_inherited_lock(slot):
             return True
         pool = self._slots.memory.pool_of(slot)
         if 4 * pool.exact_bytes > 3 * self._slots.memory.exact_bytes_max(pool):
             self.note_nearly_full(now_us, self._slots.limiting_pool(slot))
         return self.is_short_of_room(now_us) or self.is_at_quota(pool, now_us)
+
+    def _is_inherited_lock(self, slot: bytes) -> bool:
+        """Return whether a recovering shard, which is never compared, has only a lock below its floor in `slot`."""
+        is_below_floor = self._latest_ballot_us(slot) <= self._slots.exact_floor_of(slot)
+        return self._slots.shard(slot).recovering and is_below_floor and slot not in self._slots.current
 
     def agreed_us(self, shard: Shard) -> int:
         """Return the time up to which the node agrees with 2f peers, apart from namespaces at their quotas."""

@@ -150,3 +150,16 @@ def test_a_node_looks_at_kept_entries_at_a_bounded_rate() -> None:
     group = ended_without_a(delete())
     times_us = [group.instances(B).retry_us(lock_slot(), group.now_us) for _ in range(1001)]
     assert times_us[-1] - times_us[0] == 1000 * RETRY_STEP_US
+
+
+@pytest.mark.parametrize("is_below_floor", [True, False])
+def test_a_lock_lapses_in_a_recovering_shard_only_if_no_floor_has_to_rise(is_below_floor: bool) -> None:
+    group = Group()
+    slots = group.nodes[B].slots
+    group.answer(B, Hand(group.configuration, group.now_us).lock())
+    shard = slots.shard(lock_slot())
+    shard.recovering = True
+    if is_below_floor:
+        slots.floors.raise_exact(shard, group.now_us + S)
+    group.live(40)
+    assert (group.instances(B).get(lock_slot()).locked is None) == is_below_floor
