@@ -60,8 +60,8 @@ def status(
 
     A node counts as failed if it is down or unreachable, lags, takes no writes, has a wrong clock, lies, or is accused
     or convicted. Exit status 0 if at most f nodes of each group have failed and a client can connect, otherwise 3.
-    With --deep also 3 if the nodes' data differs, and 6 if this command catches a node lying. --deep also names exact
-    keys that are blocked.
+    With --deep also 3 if the nodes' data differs, and 6 if this command catches a node lying. --deep also names the
+    keys that are blocked, or wait for a node.
 
     A node is accused if more than f other nodes have signed that they caught it lying.
 
@@ -213,7 +213,8 @@ def _print_disputed(disputed: Disputed) -> None:
     if disputed.keys:
         console.print(
             "  Start the nodes that are down. Nodes repair most such keys within a minute. If a key stays blocked, "
-            "quorumcache admin accept-loss unblocks it: see docs/operate/lost-memory.md."
+            "quorumcache admin accept-loss unblocks it: see docs/operate/lost-memory.md. "
+            "A map, set, counter or siblings can also be deleted."
         )
     if not disputed.is_complete:
         console.print("[yellow]The search for blocked keys ended early,[/yellow] so there may be more.")

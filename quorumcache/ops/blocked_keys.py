@@ -1,6 +1,6 @@
-"""Finds exact keys that too few nodes agree on, so that nobody can write them (§17, "What can block a slot").
+"""Finds keys that too few nodes agree on: exact ones (§17, "What can block a slot"), and stranded ones (§8, rule 12).
 
-It lists the shards that differ at each node, and reads the keys that only some nodes have.
+It lists the shards that differ at each node, and reads the keys that the nodes list differently.
 """
 
 from __future__ import annotations
@@ -14,8 +14,10 @@ from typing import Final
 from quorumcache.core import messages as m
 from quorumcache.core.config import Configuration
 from quorumcache.core.config.model import EXACT
-from quorumcache.core.model import Malformed, header_expires_at, header_is_delete, slot_of, slot_parts
+from quorumcache.core.model import Header, Malformed, header_is_delete, slot_of, slot_parts
 from quorumcache.core.proofs.certificate import Verifier
+from quorumcache.core.types import FIELD_TYPES
+from quorumcache.core.types.base import generation_of
 from quorumcache.ops.sessions import Sessions, open_sessions
 from quorumcache.wire.keys import SigningKey
 
@@ -25,7 +27,7 @@ FOUND_MAX: Final = 1000
 
 @dataclass(frozen=True, slots=True)
 class DisputedKey:
-    """An exact key that `holders` have and `refusers` have forgotten or missed. Both are names of nodes."""
+    """A key that `holders` have and `refusers` have forgotten or missed. Both are names of nodes."""
 
     namespace: str
     key: bytes
@@ -50,18 +52,23 @@ async def disputed_keys(
     shards: Iterable[int],
     *,
     doubting: Collection[int],
+    stranding: Collection[int] = (),
     timeout_s: float,
 ) -> Disputed:
-    """Search `shards` for about `timeout_s` seconds. The nodes in `doubting` do not vote on keys that they lack."""
+    """Search `shards` for about `timeout_s` seconds. The nodes in `doubting` do not vote on keys that they lack.
+
+    The nodes in `stranding` report stranded keys. Without any, keys with fields are left out.
+    """
     found = Disputed()
-    namespaces = [info.name.encode() for info in configuration.namespaces if info.type == EXACT]
+    types = {EXACT, *FIELD_TYPES} if stranding else {EXACT}
+    namespaces = [info.name.encode() for info in configuration.namespaces if info.type in types]
     places = [(namespace, shard) for shard in sorted(shards) for namespace in namespaces]
     if not places:
         return found
     async with open_sessions(configuration, key, timeout_s=timeout_s / 4) as sessions:
         try:
             async with asyncio.timeout(timeout_s):
-                await _search(sessions, places, doubting, found)
+                await _search(sessions, places, doubting, stranding, found)
         except TimeoutError:
             found.is_complete = False
     found.keys.sort(key=lambda each: (each.failures_left, each.namespace, each.key))
@@ -69,7 +76,11 @@ async def disputed_keys(
 
 
 async def _search(
-    sessions: Sessions, places: list[tuple[bytes, int]], doubting: Collection[int], found: Disputed
+    sessions: Sessions,
+    places: list[tuple[bytes, int]],
+    doubting: Collection[int],
+    stranding: Collection[int],
+    found: Disputed,
 ) -> None:
     configuration, verifier = sessions.configuration, await sessions.verifier()
     for namespace, shard in places:
@@ -85,15 +96,19 @@ async def _search(
             now_us = min((reply.clock_us for reply in whole.values()), default=0)
             for place, slot in enumerate(part):
                 answers = {node: reply.answers[place] for node, reply in whole.items()}
-                if (disputed := judge(configuration, verifier, slot, answers, doubting, now_us)) is not None:
+                if configuration.is_exact(slot):
+                    disputed = judge(configuration, verifier, slot, answers, doubting, now_us)
+                else:
+                    disputed = judge_stranded(configuration, verifier, slot, answers, stranding, now_us)
+                if disputed is not None:
                     found.keys.append(disputed)
 
 
 async def _uneven_slots(sessions: Sessions, namespace: bytes, shard: int) -> list[bytes]:
-    """Return the slots that some nodes list in `shard`, and others do not."""
+    """Return the slots that some nodes list in `shard`, and others do not. Keys with fields may also differ."""
     configuration = sessions.configuration
     group = configuration.shard_groups[shard]
-    listed: dict[int, set[bytes]] = {}
+    listed: dict[int, set[tuple[bytes, bytes]]] = {}
     starts = dict.fromkeys(group.members, m.Position(shard))
     while starts:
         requests = {
@@ -103,12 +118,15 @@ async def _uneven_slots(sessions: Sessions, namespace: bytes, shard: int) -> lis
         starts = {}
         for node, reply in (await sessions.ask(requests)).items():
             if isinstance(reply, m.ScanReply):
-                slots = (slot_of(namespace, name) for name in reply.keys)
-                listed.setdefault(node, set()).update(slot for slot in slots if configuration.shard_of(slot) == shard)
+                listed.setdefault(node, set()).update(
+                    (slot, b"" if configuration.is_exact(slot) else reply.digests[32 * at : 32 * (at + 1)])
+                    for at, name in enumerate(reply.keys)
+                    if configuration.shard_of(slot := slot_of(namespace, name)) == shard
+                )
                 if reply.stop is not None and reply.stop.shard == shard:
                     starts[node] = reply.stop
-    counts = Counter(slot for slots in listed.values() for slot in slots)
-    return sorted(slot for slot, count in counts.items() if count < len(listed))
+    counts = Counter(item for items in listed.values() for item in items)
+    return sorted({slot for (slot, _), count in counts.items() if count < len(listed)})
 
 
 def judge(
@@ -120,30 +138,68 @@ def judge(
     now_us: int,
 ) -> DisputedKey | None:
     """Return the dispute that the nodes' `answers` about `slot` show, or None if a write would repair the slot."""
-    holders, floors_us, latest = [], {}, None
-    for node, answer in answers.items():
-        if answer.entry is None:
-            floors_us[node] = answer.floor_us
-            continue
-        try:
-            header = verifier.check_entry(answer.entry)
-        except Malformed:
-            continue  # The node lies, and counts for neither side. The spot check names such nodes.
-        if header.slot == slot:
-            holders.append(node)
-            latest = header if latest is None or header.stamp > latest.stamp else latest
-    if latest is None or header_is_delete(latest.raw) or 0 < header_expires_at(latest.raw) <= now_us:
+    holders = _headers_in(verifier, slot, answers)
+    floors_us = {node: answer.floor_us for node, answer in answers.items() if answer.entry is None}
+    latest = max(holders.values(), key=lambda header: header.stamp, default=None)
+    if latest is None or not _is_live(latest, now_us):
         return None
     refusers = [node for node, floor_us in floors_us.items() if floor_us >= latest.time_us]
     if not refusers:
         return None
     for_entry = len(holders) + len(floors_us) - len(refusers)
     for_nothing = sum(node not in doubting for node in floors_us)
+    return _disputed(configuration, slot, holders, refusers, max(for_entry, for_nothing))
+
+
+def judge_stranded(
+    configuration: Configuration,
+    verifier: Verifier,
+    slot: bytes,
+    answers: Mapping[int, m.FullAnswer],
+    stranding: Collection[int],
+    now_us: int,
+) -> DisputedKey | None:
+    """Return the dispute about a key with fields that more than f nodes hold, and that a `stranding` node refuses."""
+    bases = _headers_in(verifier, slot, answers)
+    live = {node: generation_of(base.raw) for node, base in bases.items() if _is_live(base, now_us)}
+    commonest = max(live.values(), key=list(live.values()).count, default=b"")
+    holders = [node for node, generation in live.items() if generation == commonest]
+
+    def refuses(node: int) -> bool:
+        if node in bases:
+            return node not in holders and generation_of(bases[node].raw) >= commonest
+        return answers[node].floor_us >= configuration.first_floor_us(now_us)  # An evicted key has a lower floor.
+
+    refusers = [node for node in answers if node in stranding and refuses(node)]
+    if len(holders) <= configuration.f or not refusers:
+        return None
+    return _disputed(configuration, slot, holders, refusers, len(holders))
+
+
+def _headers_in(verifier: Verifier, slot: bytes, answers: Mapping[int, m.FullAnswer]) -> dict[int, Header]:
+    """Return the verified header of `slot` for each node that shows one."""
+    headers = {}
+    for node, answer in answers.items():
+        try:
+            if answer.entry is not None and (header := verifier.check_entry(answer.entry)).slot == slot:
+                headers[node] = header
+        except Malformed:
+            continue  # The node lies, and counts for neither side. The spot check names such nodes.
+    return headers
+
+
+def _is_live(header: Header, now_us: int) -> bool:
+    return not (header_is_delete(header.raw) or 0 < header.expires_at_us <= now_us)
+
+
+def _disputed(
+    configuration: Configuration, slot: bytes, holders: Iterable[int], refusers: Iterable[int], able_count: int
+) -> DisputedKey:
     namespace, name, _ = slot_parts(slot)
     return DisputedKey(
         namespace.decode(),
         name,
         tuple(configuration.nodes[node].name for node in holders),
         tuple(configuration.nodes[node].name for node in refusers),
-        max(for_entry, for_nothing) - configuration.q,
+        able_count - configuration.q,
     )

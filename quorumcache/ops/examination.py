@@ -83,7 +83,10 @@ async def examine(
         )
         shards = divergence.undecided.union(*divergence.odd.values())
         doubting = {x.node.index for x in reports if number_of(x.status or {}, "keys_blocked")}
-        disputed = await disputed_keys(configuration, key, shards, doubting=doubting, timeout_s=deep_s)
+        stranding = {x.node.index for x in reports if number_of(x.status or {}, "keys_stranded")}
+        disputed = await disputed_keys(
+            configuration, key, shards, doubting=doubting, stranding=stranding, timeout_s=deep_s
+        )
         # A node that is down or recovering fails the spot check too. Report that as a further problem only if the node
         # lied.
         plain = judge(configuration, reports)

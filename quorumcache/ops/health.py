@@ -87,7 +87,7 @@ REMEDIES: Final[dict[Kind, str]] = {
     "recovering": "It takes its entries from the other nodes. Wait for that: quorumcache admin wait --ready",
     "lagging": f"Check its network and its log. If this lasts for minutes, replace it: {_REPLACE}",
     "stranded": (
-        "Start all nodes. If this lasts for minutes, delete the keys that its log names. "
+        "Start all nodes. If this lasts for minutes, delete the keys that quorumcache status --deep names. "
         "Or keep their values: quorumcache admin accept-loss"
     ),
     "incomplete": "When all other nodes are up, stop it and start it without its data directory.",

@@ -1,4 +1,4 @@
-"""`status --deep` names the exact keys that nobody can write, and no others."""
+"""`status --deep` names the keys that nobody can write, and no others."""
 
 import asyncio
 import json
@@ -13,9 +13,10 @@ from quorumcache.core.config import NamespaceInfo, to_toml
 from quorumcache.core.model import slot_of
 from quorumcache.core.proofs.certificate import Verifier
 from quorumcache.ops import divergence, spot_check
-from quorumcache.ops.blocked_keys import judge
+from quorumcache.ops.blocked_keys import judge, judge_stranded
 from quorumcache.testing import LocalCluster
 from quorumcache.wire.keys import verify
+from tests.core.node.upkeep import test_stranded_keys as stranded
 from tests.support.batches import Draft
 from tests.support.cluster import START_US, configuration_of, slot
 from tests.support.command_line import run
@@ -75,3 +76,46 @@ async def test_status_names_a_key_that_two_nodes_lost(tmp_path: Path, monkeypatc
     assert "is blocked: nobody can write it. It is on n0, n1, and not on n2, n3." in output
     assert [(x["key_hex"], x["is_blocked"]) for x in told["disputed"]["keys"]] == [(key.hex(), True)]
     assert told["disputed"]["is_complete"]
+
+
+@pytest.mark.parametrize("strand", [stranded._with_a_late_base, stranded._with_a_late_end, stranded._below_the_floor])
+def test_a_stranded_key_is_blocked_until_the_fourth_node_returns(strand) -> None:
+    group = strand()
+
+    def verdict():
+        request = m.ReadFull(1, group.configuration.digest, [stranded.KEY])
+        answers = {node: group.answer(node, request).answers[0] for node in group.nodes if node not in group.down}
+        stranding = [node for node in answers if group.machines[node].stranded.confirmed]
+        found = judge_stranded(
+            group.configuration, group.nodes[0].verifier, stranded.KEY, answers, stranding, group.now_us
+        )
+        return found and (found.holders, found.refusers, found.failures_left)
+
+    group.down = {stranded.Z}
+    group.live(60)
+    assert verdict() == (("n0", "n1"), ("n2",), -1)
+    group.down = set()
+    assert verdict() == (("n0", "n1", "n3"), ("n2",), 0)
+    group.live(90)
+    assert verdict() is None
+
+
+async def test_status_names_a_stranded_key_and_no_evicted_one(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    for module in (spot_check, divergence):
+        monkeypatch.setattr(module, "PAUSE_S", 0.05)
+    waiting, evicted = slot_of(b"sets", b"waiting"), slot_of(b"sets", b"evicted")
+    async with LocalCluster(tls=False, namespaces=[NamespaceInfo("sets", "set")], shards=2) as cluster:
+        client = await cluster.client(namespace="sets")
+        for key in ("waiting", "evicted"):
+            await client.set_(key).add("member")
+        async with asyncio.timeout(60):
+            while not all(len(cluster.node(node).node.slots.current) == 4 for node in range(4)):  # noqa: ASYNC110
+                await asyncio.sleep(0.01)
+        for slots in (cluster.node(node).node.slots for node in (2, 3)):
+            slots.drop(waiting)
+            slots.drop(evicted)
+            slots.floors.strand(slots.shard(waiting), waiting, slots.floor_of(waiting))
+        (tmp_path / "cluster.toml").write_text(to_toml(cluster.signed))
+        _, output = await asyncio.to_thread(run, "status", "--deep", "--cluster", tmp_path)
+    assert "Key sets/waiting is blocked: nobody can write it. It is on n0, n1, and not on n2, n3." in output
+    assert "sets/evicted" not in output
