@@ -1,7 +1,8 @@
 """Checks that all correct nodes of a group end with the same data in mode `primary` (§10).
 
 Forwarding and anti-entropy bring each node the highest entry, by stamp and digest. So some rounds after the faults,
-each correct node must have every entry that any correct peer had when `quieted` was called, or a higher one.
+each correct node must have every entry that any correct node had when `quieted` was called, or a higher one.
+That includes a replaced node, which hands its entries over.
 
 The checker skips keys that were deleted or may expire, because each node drops them by its own clock. It also skips
 keys of revoked writers, entries of retired ones, and keys that a node had no room for.
@@ -13,6 +14,8 @@ from quorumcache.core.model import DELETE, KIND_AT, header_slot, header_writer
 from quorumcache.core.node.store.held import Held
 from sim.checkers.base import Checker, View
 from sim.world.record import Op
+
+_STOPPING = frozenset(("partition", "one_way", "crash", "wipe", "slow", "ambush", "rolling", "disk", "lag", "outage"))
 
 
 class PrimaryConvergence(Checker):
@@ -40,12 +43,26 @@ class PrimaryConvergence(Checker):
         """Record the highest entry of each slot."""
         if not self.applies:
             return
-        # A node that was replaced may still run in its last epoch, but it is nobody's peer.
-        for node in (self.view.node_at(info.index) for info in self.view.configuration.nodes):
-            if not (node.is_byzantine or node.down):
-                for slot, held in node.node.slots.current.items():
-                    if self.view.configuration.is_primary(slot) and node.serves(slot):
-                        self._highest[slot] = max(held, self._highest.get(slot, held), key=_order)
+        present = [self.view.node_at(info.index) for info in self.view.configuration.nodes]
+        for node in (*present, *(each for each in self.view.nodes if each not in present)):
+            if node.is_byzantine or node.down:  # A node that was replaced may never start again.
+                continue
+            for slot, held in node.node.slots.current.items():
+                is_higher = slot not in self._highest or _order(held) > _order(self._highest[slot])
+                if not (is_higher and self.view.configuration.is_primary(slot) and node.serves(slot)):
+                    continue
+                if node in present or not self._may_hand_over_fail():
+                    self._highest[slot] = held
+                else:
+                    self.leave_out("writes of a replaced node whose hand-over may have met a fault")
+
+    def _may_hand_over_fail(self) -> bool:
+        """Return whether the run has lying successors, or faults that stop a node or keep entries from it."""
+        first, *later = self.view.chain
+        joined = (
+            self.view.node_at(x.index, epoch) for epoch in later for x in epoch.nodes if not first.node_by_key(x.key)
+        )
+        return any(node.is_byzantine for node in joined) or not _STOPPING.isdisjoint(self.view.features)
 
     def healed(self) -> None:
         """Check that every correct node has these entries. Nodes had time for some rounds with each peer."""

@@ -11,6 +11,7 @@ from functools import partial
 from typing import Final
 
 from quorumcache.core.config import Configuration
+from quorumcache.core.config.model import PRIMARY
 from quorumcache.core.model import header_is_delete, stamp_time
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.store.held import Shard
@@ -128,6 +129,18 @@ class Recovery(EntryCollector):
         if is_lost and self._q <= len(reports) < len(active.peers) and self._may_save_a_key(active):
             return len(reports) + 1
         return self._q
+
+    def _awaits_more(self, active: Round[EntryReport], now_us: int) -> bool:
+        return self._awaits_leaver(active) or super()._awaits_more(active, now_us)
+
+    def _awaits_leaver(self, active: Round[EntryReport]) -> bool:
+        """Return whether a node that has left the shard may have writes of mode primary that no report shows (§10)."""
+        if not any(info.mode == PRIMARY for info in self._asked.namespaces):
+            return False
+        present = self.node.configuration
+        staying = {present.nodes[index].key for index in present.shard_groups[active.shard.number].members}
+        awaited = (peer for peer, report in active.peers.items() if not report.complete and peer not in self._missing)
+        return any(self._asked.nodes[peer].key not in staying for peer in awaited)
 
     def _may_save_a_key(self, active: Round[EntryReport]) -> bool:
         """Return whether the missing reports could end the doubt about a key that the floor keeps out of this node."""

@@ -169,7 +169,7 @@ class ReportCollector(ABC, Generic[R, P]):
         if is_all or (complete == len(active.peers) and not self._waits_for_quorum):
             self._end_round(active, now_us)
             self._advance(now_us)
-        elif has_quorum and not (self._may_still_report(active, now_us) and self._has_doubts(active.complete)):
+        elif has_quorum and not self._awaits_more(active, now_us):
             active.end_us = min(active.end_us, now_us + self.node.configuration.grace_us)
             self.deadline_us = min(self.deadline_us, active.end_us)
 
@@ -195,6 +195,10 @@ class ReportCollector(ABC, Generic[R, P]):
         room = self.node.slots.memory.bytes_max if is_first_overdue else self._unconfirmed_bytes_max
         sizes = sorted((report.unconfirmed_bytes for report in active.peers.values()), reverse=True)
         return max([room, *sizes[self._asked.f :]])
+
+    def _awaits_more(self, active: Round[R], now_us: int) -> bool:
+        """Return whether a round with enough reports should wait for others beyond the grace time."""
+        return self._may_still_report(active, now_us) and self._has_doubts(active.complete)
 
     def _may_still_report(self, active: Round[R], now_us: int) -> bool:
         """Return whether a peer that has not finished its report has lately sent a page of any shard."""
