@@ -78,6 +78,7 @@ FEATURES: Final = (
     "ballast",  # large values fill small nodes, or a namespace with a quota. Epochs may limit or remove that namespace
     "lag",  # for a long time, a node gets no entries. Its other messages arrive
     "turnover",  # each epoch replaces a node, until certificates have few signers left. It implies "epochs"
+    "verify",  # every second client verifies the signatures of the values that it reads
     "old_protocol",  # every second client treats some nodes as those of the first release
 )
 #: The features that need nothing but plain keys and the network.

@@ -62,6 +62,7 @@ _EXTRA_CHANCE: Final = {
     "disk": 0.3,
     "copies": 0.2,
     "ballast": 0.2,
+    "verify": 0.15,
 }
 #: This share of the seeds draws nothing of `DISTURBING`. Checkers demand most in such runs.
 _CALM_CHANCE: Final = 0.2

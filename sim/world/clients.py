@@ -14,6 +14,7 @@ from quorumcache.core.client.coordinator import Coordinator
 from quorumcache.core.client.copies import Copies
 from quorumcache.core.client.epoch_change import move_to_epoch
 from quorumcache.core.client.outcome import UNKNOWN, Decided, Failed, Found, Missed, Outcome, Unchanged, Written
+from quorumcache.core.client.verifying.coordinator import VerifyingCoordinator
 from quorumcache.core.config import Configuration
 from quorumcache.core.messages import CONFIRM_PROTOCOL, SIGNED_READ_PROTOCOL, SILENCE_PROTOCOL
 from quorumcache.core.messages.exact import TOGETHER_PROTOCOL
@@ -97,7 +98,8 @@ class ClientProcess:
         self._life += 1
         self._wake_at_us = 0
         error_us = draw.randint(-self.configuration.max_skew_us, self.configuration.max_skew_us)
-        self.core = Coordinator(
+        verifies = "verify" in self._features and self.number % 2
+        self.core: Coordinator = (VerifyingCoordinator if verifies else Coordinator)(
             self.configuration,
             Verifier(self.verify, self.chain, remembered_max=2048),
             writer=self.key.public if self.key is not None else None,

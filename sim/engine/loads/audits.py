@@ -92,6 +92,8 @@ class AuditLoad(Load):
             self._judge(client.core.verifier, proof)
 
     def _cross_check(self, client: ClientProcess, node: int, slot: bytes) -> Program[None]:
+        if client.core.verifies:  # Only an `Inquiry` gets a node's own words from such a client.
+            client = self.cluster.clients[0]
         core, configuration, began_us = client.core, client.configuration, self.cluster.now_us
         arguments = configuration, core.verifier, core.unrouted_id
         known = self.draw.choice((None, *self.cluster.conspiracy.entries.get(slot, [])[-2:]))
