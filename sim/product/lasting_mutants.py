@@ -6,7 +6,7 @@ from typing import Any
 
 from quorumcache.core.config import amend
 from quorumcache.core.model import PUT, Entry
-from quorumcache.core.node.upkeep import epoch_state
+from quorumcache.core.node.upkeep import adoption, epoch_state
 from quorumcache.core.node.upkeep.shard_reports import ReportCollector
 from quorumcache.core.proofs import certificate, orphans
 from quorumcache.core.proofs.certificate import Verifier
@@ -63,6 +63,16 @@ def _held_back_end_of_one_report(patches: Patches) -> None:
         return self.node.verifier.is_orphan(entry.certificate, entry.position, self._before)
 
     patches.set(ReportCollector, "_is_orphan", mutant)
+
+
+@add(
+    "9, former keys 7: no node takes a former writer's deletion from its only holder",
+    workload="whole",
+    focus="collections",
+    admin_command="rotation",
+)
+def _lone_end_refused(patches: Patches) -> None:
+    patches.set(adoption, "may_take_from_one", lambda node, entry, latest_us: False)
 
 
 @add("redis-storage, large values 5: a sweep frees the pages of an announced root", workload="roots")

@@ -2,20 +2,25 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
 from quorumcache.client import Client
+from quorumcache.core import messages as m
 from quorumcache.core.client.full_read import commit_of
 from quorumcache.core.config import Configuration, NamespaceInfo, RightInfo, amend
 from quorumcache.core.model import slot_parts
+from quorumcache.core.node.node import Node
 from quorumcache.errors import PermissionDenied
 from quorumcache.ops.backup import back_up
 from quorumcache.ops.backup_file import create_backup, open_backup
 from quorumcache.ops.restore import Restorer
+from quorumcache.testing.behaviours import Behaviour
 from sim.product.cluster import DATA_KEYS, Cluster
 from sim.product.environment import FastKey
 from sim.product.programs import until_done
+from sim.product.stage import HEALING_S_MAX
 from sim.product.whole import collections, values
 from sim.product.whole.model import Effect, Span
 from sim.product.whole.program import Program
@@ -35,6 +40,14 @@ _DENIED: Final = "denied"
 def _revoked(family: Family) -> Effect:
     """Return what a revocation does to a key that only the revoked writer has written."""
     return lambda old: old._replace(content=()) if old is not None and family.space in _WRITES else None
+
+
+class _MissesGuest(Behaviour):
+    """A correct node that the guest's commits do not reach."""
+
+    def answer(self, node: Node, request: m.Request, now_us: int, client: bytes | None = None) -> m.Reply | None:
+        is_lost = isinstance(request, m.Commit) and client == FastKey("guest").public
+        return None if is_lost else node.handle(request, now_us, client)
 
 
 class Administrator:
@@ -82,6 +95,38 @@ class Administrator:
             await self._change(amend.rotate_key, "leaked", FastKey("rotated").public)
             self._records.writers.append("rotated")
         await self._expect("leaked", "locks", lambda client: client.set("late", b""), _DENIED)
+        if self._stage.plan.focus == "collections":
+            await self._leave_amid_deletions()
+
+    async def _leave_amid_deletions(self) -> None:
+        """Retire or revoke a guest whose deletions of shared keys have reached one node. Then another node fails."""
+        records, users, cluster = self._records, self._users, self._cluster
+        await self._stage.healed()
+        await cluster.recovered()
+        await cluster.change(lambda last: amend.add_writer(last, "guest", FastKey("guest").public))
+        family, guest = Family(users.spaces[0], next(records.numbers)), Program(records, "guest")
+        records.families.append(family)
+        for key in family.keys:
+            await users.insist(_WRITES[family.space], family, key)
+        await users.insist(collections.read, family, program=guest)
+        missing = self._draw.sample(range(len(cluster.nodes)), len(cluster.nodes) - 1)
+        machines = [cluster.nodes[number].machine for number in missing]
+        for machine in machines:
+            machine.behaviour = _MissesGuest(machine.key.sign)
+        calls = [self._stage.spawn(users.attempt(collections.delete, family, key, guest)) for key in family.keys]
+        await asyncio.sleep(10 * self._stage.plan.latency_us / 1e6)
+        leave = self._draw.choice((amend.retire_writer, amend.revoke_writer))
+        await cluster.change(lambda last: leave(last, "guest"))
+        cluster.nodes[missing[0]].process.kill()
+        await asyncio.gather(*calls)
+        guest.process.kill()
+        for machine in machines:
+            machine.behaviour = None
+        reads = [self._stage.spawn(users.insist(collections.read, family, key)) for key in family.keys]
+        _, waiting = await asyncio.wait(reads, timeout=HEALING_S_MAX / 2)
+        records.expect(not waiting, "a former writer's deletion blocks its key while one node is down")
+        await cluster.stop(missing[:1], 0, lambda machine: None)
+        await self._stage.healed()
 
     async def revocation(self) -> None:
         """Let a guest fill keys of its own, and revoke it. Others can then write these keys as if new."""

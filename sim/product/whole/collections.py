@@ -123,7 +123,8 @@ async def _exists(t: Turn) -> None:
 
 
 @ACTIONS.on(*COLLECTIONS, weight=0.7)
-async def _delete(t: Turn) -> None:
+async def delete(t: Turn) -> None:
+    """Delete the whole key."""
     with t.writing(t.may(t.key, "is deleted", lambda old: None)):
         await _handle(t).delete()
 

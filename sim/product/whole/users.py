@@ -112,6 +112,12 @@ class Users:
                     return
                 await asyncio.sleep(0.25)
 
+    async def attempt(self, act: Act, family: Family, key: Key, program: Program) -> None:
+        """Run an action once. It may fail."""
+        t = self._turn(act, program, family)
+        t.key = key
+        await self._run(act, t)
+
     async def _use(self, space: str, acts: Sequence[Act], shared: Program | None) -> None:
         draw = self._draw
         for _ in range(draw.randint(1, 4)):
