@@ -160,11 +160,7 @@ class Operations(Encoding):
         if only_if is None:
             self.engine.loads.overtake(slot)
         try:
-            return await self.in_loop(
-                lambda space: space.paging.write(
-                    space, slot, stored, expiry_at(expires_at_us, space.cluster_us()), only_if
-                )
-            )
+            return await self.in_loop(lambda space: space.paging.write(space, slot, stored, expires_at_us, only_if))
         except QuorumCacheError as error:
             return failure_of(error)
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Final, Protocol, TypeVar
 
+from quorumcache.core.client.expiry import Expiry
 from quorumcache.core.client.outcome import Found, Outcome
 from quorumcache.core.client.pending_write import StampRange
 from quorumcache.core.model import SALT_BYTES
@@ -51,7 +52,7 @@ class Paging(Protocol[Space_contra]):
         """Return the outcome of a read that found `root`, with the whole value. It may be that of a later entry."""
 
     async def write(
-        self, space: Space_contra, slot: bytes, stored: bytes, expires_at_us: int, only_if: bytes | LeaseCheck | None
+        self, space: Space_contra, slot: bytes, stored: bytes, expires_at_us: Expiry, only_if: bytes | LeaseCheck | None
     ) -> Outcome:
         """Store a value in pages, and return Written or Unchanged. Raises the client's errors.
 
