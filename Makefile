@@ -82,11 +82,12 @@ attack: $(READY)  ## Try all attacks of docs/internals/attacks.md against real s
 fuzz: $(READY)  ## Fuzz the code that parses messages and files, with atheris: make fuzz SECONDS=600 for longer.
 	$(PY) -m fuzz --seconds $(or $(SECONDS),60) $(ARGS)
 
-check: $(READY)  ## Format, lint, types, import directions, wording. Changes nothing.
+check: $(READY)  ## Format, lint, types, import directions, structure, wording. Changes nothing.
 	$(PY) -m ruff format --check .
 	$(PY) -m ruff check .
 	$(PY) -m mypy --strict quorumcache sim
 	$(VENV)/bin/lint-imports
+	$(PY) -m tests.support.structure
 	$(PY) -m tests.support.prose
 
 docs: $(READY)  ## Build the manual as a site with search, in build/site. Fails on a broken link.

@@ -45,7 +45,7 @@ class ClockJump:
 
     def _latest_promise_us(self) -> int:
         slots = self._running.node.slots
-        votes = [] if slots.instances is None else [stamp_time(each.promised) for _, each in slots.instances.items()]
+        votes = [stamp_time(each.promised) for _, each in slots.instances.items()]
         promises = [promise.header.time_us for promise in slots.promises]
         return max(slots.floors.max_us, slots.floors.register_barrier_us, *promises, *votes)
 

@@ -40,7 +40,7 @@ class EmptyStarts:
         if last is None or last.recovered_us or last.gave_up:
             return
         node = self._lifecycle.membership.node
-        silent = () if node.slots.instances is None else node.slots.instances.silent
+        silent = node.slots.instances.silent
         groups = node.configuration.shard_groups
         served = (x for x in node.slots.shards if node.index in groups[x.number].members)
         if any(recovery.given_up_count for recovery in self._lifecycle.recoveries):

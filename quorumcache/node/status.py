@@ -23,7 +23,7 @@ def status_of(
     info = configuration.nodes[node.index]
     slots = node.slots
     served = [s for s in slots.shards if info.index in configuration.shard_groups[s.number].members]
-    silent, blocked = ((), ()) if slots.instances is None else (slots.instances.silent, slots.instances.doubtful)
+    silent, blocked = slots.instances.silent, slots.instances.doubtful
     unsure = {*silent, *map(configuration.shard_of, blocked)}
     lag = node.forwarding.lag(now_us)
     nodes = configuration.nodes

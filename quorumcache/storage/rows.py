@@ -299,7 +299,7 @@ class Change:
         count = total = 0
         table = slots.instances
         for slot, before in journal.instances.items():
-            instance = NONE if table is None else table.get(slot)
+            instance = table.get(slot)
             if before is not None:
                 count -= 1
                 total -= _crc((), slot, _encode(before))

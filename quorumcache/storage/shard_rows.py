@@ -30,7 +30,7 @@ def stored_shard(slots: Slots, shard: Shard) -> StoredShard:
     """Return all that storage keeps of `shard` beside its entries."""
     flags, number = _RECOVERING * shard.recovering, shard.number
     notes = shard.slot_floors.copy() if slots.lacks_state(shard) else slots.floors.uncovered(shard)
-    if (instances := slots.instances) is not None:
+    if (instances := slots.instances).prefixes:
         flags |= _SILENT * instances.is_unsure(number) | _JOINING * (number in instances.joining)
         if number in instances.lost:
             notes[_LOST] = 1
@@ -56,7 +56,7 @@ def load_shard(slots: Slots, number: int, floor_us: int, flags: int, notes: Mapp
             floors.raise_slot(shard, name, time_us)
     floors.follow(shard)
     shard.recovering = bool(flags & _RECOVERING)
-    if (instances := slots.instances) is not None:
+    if (instances := slots.instances).prefixes:
         if notes.get(_LOST):
             instances.lost.add(number)
         if flags & _SILENT:

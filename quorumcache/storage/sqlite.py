@@ -312,7 +312,7 @@ class SqliteStorage:
             load_shard(slots, *shard)
         crcs = [prepare.crc for prepare in self._prepares.values()] + ([rows.limits_crc(limits)] if limits else [])
         for slot, instance, crc in rows.read_instances(database):
-            if slots.instances is None:
+            if not slots.instances.prefixes:
                 raise Damaged("it has votes, but the configuration has no exact namespace")
             slots.instances.put_back(slot, instance)
             crcs.append(crc)

@@ -61,7 +61,7 @@ def _doubts_in_place_of_liar(view: View, slot: bytes) -> bool:
     """Return whether a liar has left the slot's group, and the slot is doubtful at a member."""
     members = _members(view, slot)
     former = (view.node_at(index, epoch) for epoch in view.chain for index in epoch.group_of(slot).members)
-    has_doubt = any((each := node.node.slots.instances) is not None and slot in each.doubtful for node in members)
+    has_doubt = any(slot in node.node.slots.instances.doubtful for node in members)
     return has_doubt and any(node.is_byzantine and node not in members for node in former)
 
 
@@ -72,7 +72,7 @@ def _members(view: View, slot: bytes) -> list[NodeProcess]:
 def _is_blocked(view: View, slot: bytes) -> bool:
     """Return False if q honest nodes run and vote in `slot`, and either all take the latest entry, or none has one."""
     running = [node.node.slots for node in _members(view, slot) if is_honest(node) and not node.down]
-    voting = [slots for slots in running if slots.instances is not None and not slots.instances.is_silent(slot)]
+    voting = [slots for slots in running if slots.instances.prefixes and not slots.instances.is_silent(slot)]
     latest_us = max((slots.current[slot].time_us for slots in running if slot in slots.current), default=0)
     able = [slots for slots in voting if not latest_us or slot in slots.current or slots.floor_of(slot) < latest_us]
     return len(able) < view.configuration.q

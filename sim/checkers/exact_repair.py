@@ -97,7 +97,7 @@ def leftovers(view: View) -> Iterator[tuple[str, str]]:
         live = [each for each in held if _is_live(each.header, view)]
         if not live or len(held) == len(stores):
             continue
-        instances = [store.instances for store in stores if store.instances is not None]
+        instances = [store.instances for store in stores if store.instances.prefixes]
         is_split = len(held) > configuration.f < len(stores) - len(held)
         if is_split or any(each.is_silent(slot) for each in instances):
             yield (

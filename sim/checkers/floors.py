@@ -41,7 +41,7 @@ class Floors(Checker):
         slots = process.node.slots
         floor_us = slots.shard(op.slot).floor_us
         most_us = max(clock_us - 2 * skew_us - 1, self._start_us.get(process.number, 0))
-        if slots.instances is not None:
+        if slots.instances.prefixes:
             # The recovery of exact slots sets this floor (§17, start, rule 5).
             most_us = max(most_us, clock_us - self.view.op_time_us + skew_us)
         if floor_us > most_us:

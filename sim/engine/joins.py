@@ -11,7 +11,7 @@ from sim.world.nodes import NodeProcess
 def _is_silent(node: NodeProcess, shard: int) -> bool:
     """Return whether `node` lies, or has yet to recover plain or exact keys of `shard`."""
     instances = node.node.slots.instances
-    return is_faulty(node, shard) or (instances is not None and instances.is_unsure(shard))
+    return is_faulty(node, shard) or instances.is_unsure(shard)
 
 
 class Joins:

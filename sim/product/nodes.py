@@ -140,32 +140,27 @@ class NodeProgram:
     def exact_entries(self) -> dict[bytes, bytes]:
         """The headers of all exact entries, by slot."""
         slots = self.node.slots
-        assert slots.instances is not None
         return {slot: held.header for slot, held in slots.current.items() if slots.instances.of(slot)}
 
     @property
     def doubtful(self) -> set[bytes]:
         """The exact slots that the node cannot recover."""
-        assert self.node.slots.instances is not None
         return set(self.node.slots.instances.doubtful)
 
     @property
     def split(self) -> set[bytes]:
         """The exact slots whose present entry more than f peers have refused."""
         slots = self.node.slots
-        assert slots.instances is not None
         return {slot for slot, digest in slots.instances.split.items() if slots.digest_at(slot) == digest}
 
     @property
     def is_recovered(self) -> bool:
         """Whether the node has all its shards, and votes in all slots."""
         slots = self.node.slots
-        assert slots.instances is not None
         return not (slots.instances.silent or self.doubtful or any(shard.recovering for shard in slots.shards))
 
     def has_lock(self, slot: bytes) -> bool:
         """Return whether the node has locked a header in an exact slot."""
-        assert self.node.slots.instances is not None
         return self.node.slots.instances.get(slot).locked is not None
 
     def _signature(self, message: bytes) -> bytes:
@@ -190,7 +185,7 @@ class NodeProgram:
     def _store(self) -> None:
         lifecycle = self.lifecycle
         node = lifecycle.membership.node
-        if node.slots.instances is not None:
+        if node.slots.instances.prefixes:
             self.machine.was_full |= node.slots.instances.is_short_of_room(self._clock_us())
             self.machine.was_full |= any(x.full_until_us or x.nearly_full_until_us for x in node.slots.memory.pools)
         if broken := self.machine.self_check.store(self.machine.state, node):

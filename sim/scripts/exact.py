@@ -46,7 +46,7 @@ def pass_over_key(director: Director) -> None:
     cluster.exact_history.crowded.add(director.exact_slot)
     for node in (director.forgetful, *director.keepers, *director.behind):
         slots = node.node.slots
-        if slots.instances is not None and not (node.down or slots.frozen):
+        if slots.instances.prefixes and not (node.down or slots.frozen):
             slots.instances.note_nearly_full(cluster.now_us)
             slots.floors.raise_exact(slots.shard(director.exact_slot), cluster.now_us - 3 * director.skew_us)
 
@@ -227,5 +227,5 @@ def false_lock_reported(director: Director) -> Iterator[int]:
     for _ in range(24):
         yield director.op_time_us // 2
         instances = director.forgetful.node.slots.instances
-        if instances is not None and instances.get(director.exact_slot).locked == forged:
+        if instances.get(director.exact_slot).locked == forged:
             director.cluster.fail("no forged ballots", f"node {director.forgetful.number} has recovered a forged lock")

@@ -71,7 +71,7 @@ class Disk:
         for number, shard in journal.shards.items():
             shards[number] = stored_shard(slots, shard)
         for slot in journal.instances:
-            instance = NONE if slots.instances is None else slots.instances.get(slot)
+            instance = slots.instances.get(slot)
             self.instances[slot] = None if instance is NONE else instance
         journal.clear()
 
@@ -107,7 +107,7 @@ class Disk:
         for number, stored in self.shards.items():
             load_shard(slots, number, *stored)
         for slot, instance in self.instances.items():
-            if slots.instances is not None:
+            if slots.instances.prefixes:
                 slots.instances.put_back(slot, instance)
 
 

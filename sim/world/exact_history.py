@@ -66,7 +66,7 @@ class ExactHistory:
     def note_revoked(self, nodes: list[NodeProcess], successor: Configuration) -> None:
         """Call this before a node moves to `successor`."""
         for slots in (node.node.slots for node in nodes if not node.is_byzantine):
-            if slots.instances is not None:
+            if slots.instances.prefixes:
                 locked = [each.locked.header for _, each in slots.instances.items() if each.locked is not None]
                 for header in (*locked, *(held.header for held in slots.current.values() if held.ballot)):
                     if successor.is_revoked(header_writer(header)):
@@ -75,7 +75,7 @@ class ExactHistory:
     def note_forfeited(self, lost: NodeProcess, correct_peers: list[NodeProcess]) -> None:
         """Add the slots whose latest entry `lost` is about to ignore, while a correct peer refuses that entry."""
         instances, stores = lost.node.slots.instances, [peer.node.slots for peer in correct_peers]
-        for slot, (obsolete_us, _) in instances.ruled_out.items() if instances is not None else ():
+        for slot, (obsolete_us, _) in instances.ruled_out.items():
             floor_us = max((store.floor_of(slot) for store in stores if slot not in store.current), default=0)
             entries = [store.current[slot] for store in stores if slot in store.current]
             if any(held.time_us <= min(obsolete_us, floor_us) and self.is_latest(slot, held) for held in entries):

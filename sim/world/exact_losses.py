@@ -92,6 +92,6 @@ def _lack_of(node: NodeProcess, chain: list[Configuration]) -> _Lack:
         if info.index in group.members
     )
     instances = node.node.slots.instances
-    if node.wiped or instances is None:
+    if node.wiped or not instances.prefixes:
         return _Lack(served, frozenset())
     return _Lack(served & instances.silent, frozenset(instances.doubtful))

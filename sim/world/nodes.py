@@ -209,7 +209,7 @@ class NodeProcess:
     def lacks_exact_state(self) -> bool:
         """True if the node has lost or not yet fetched some votes, locks and exact entries."""
         instances = self.node.slots.instances
-        return self.wiped or (instances is not None and bool(instances.silent or instances.doubtful))
+        return self.wiped or bool(instances.silent or instances.doubtful)
 
     @property
     def has_reaped_early(self) -> bool:

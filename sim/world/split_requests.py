@@ -81,7 +81,6 @@ def told_together(
 
 def entry_in(node: Node, request: m.CommitAll) -> Entry | None:
     """Return the entry that `request` commits, or None if `node` does not know it. The request must have one slot."""
-    assert node.slots.instances is not None
     (slot,) = request.slots
     locked, held = node.slots.instances.get(slot).locked, node.slots.current.get(slot)
     grants, head = request.grants, (request.configuration, request.group)

@@ -8,7 +8,7 @@ from pathlib import Path
 
 SOURCE = Path(__file__).parents[2] / "quorumcache"
 #: The most conditions of three or more terms in 1,000 lines of these folders.
-LONG_CONDITIONS_MAX = 7.0
+LONG_CONDITIONS_MAX = 6.7
 FOLDERS = ("core/client", "core/node")
 #: The engine, its two parts, and the driver that takes its place in a blocking caller's thread.
 OWNERS_OF_CORE = {*(f"driver/runtime/{name}.py" for name in ("engine", "door", "knowledge")), "client/sync/driver.py"}

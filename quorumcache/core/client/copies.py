@@ -127,8 +127,7 @@ class Copies:
     def wants(self, slot: bytes, outcome: Outcome) -> bool:
         """Note the outcome of an ordinary read, and return whether a copy of it is likely to be used."""
         keeps_none = self._credit <= 0 or not self._count_max
-        has_no_result = type(outcome) is not Found and type(outcome) is not Missed
-        if keeps_none or has_no_result:
+        if keeps_none or not isinstance(outcome, Found | Missed):
             return False
         if self._free_count:
             return True

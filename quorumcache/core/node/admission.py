@@ -47,7 +47,8 @@ def denial(node: NodeState, header: Header, now_us: int, mode: str = "quorum") -
         return node.rights.missing(writer, role, header.namespace, name)
     if namespace.value_bytes_max and header.size > namespace.value_bytes_max:
         return f"values in this namespace have at most {namespace.value_bytes_max} bytes"
-    if namespace.ttl_s_max and header.kind != DELETE and not field:
+    is_value_of_key = header.kind != DELETE and not field
+    if namespace.ttl_s_max and is_value_of_key:
         latest = now_us + namespace.ttl_s_max * 1_000_000 + node.configuration.max_skew_us
         if not 0 < header.expires_at_us <= latest:
             return f"values in this namespace live at most {namespace.ttl_s_max} s"
@@ -56,7 +57,8 @@ def denial(node: NodeState, header: Header, now_us: int, mode: str = "quorum") -
         return fault
     if node.slots.types and (kind := node.slots.type_of(slot)) is not None:
         return fields.fault_of(kind, header)
-    if (header.metadata and mode != EXACT) or field:
+    has_stray_metadata = header.metadata and mode != EXACT
+    if has_stray_metadata or field:
         return "a register has neither fields nor metadata"
     return ""
 

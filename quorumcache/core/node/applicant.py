@@ -70,7 +70,8 @@ def is_member(trusted: Configuration, key: bytes, record: KeyRecord, *, keeps: b
     """
     chain = chain_from(trusted, record)
     named = [each for each in chain if each.node_by_key(key) is not None]
-    if named and named[-1] is not chain[-1] and not keeps:
+    was_removed = named and named[-1] is not chain[-1]
+    if was_removed and not keeps:
         raise left_cluster_error(named[-1], key)
     return bool(named)
 

@@ -67,7 +67,8 @@ def work_on(node: NodeState, base_slot: bytes, cut_us: int) -> bool:
 
 def _reaches(key: Key, wear: Wear, cut_us: int) -> bool:
     """Return whether the node knows the key as of `cut_us`, and has not stored or granted a later cut."""
-    is_known = wear.sweep is None and (cut_us >= wear.since_us or cut_us in wear.drafts)
+    remembers_cut = cut_us >= wear.since_us or cut_us in wear.drafts
+    is_known = wear.sweep is None and remembers_cut
     return is_known and all(each is None or each.cut_us <= cut_us for each in (key.checkpoint, wear.granted))
 
 
@@ -90,7 +91,9 @@ def may_take_part(node: NodeState, base_slot: bytes) -> bool:
     """Return whether the node may propose or grant a checkpoint of the key at present."""
     slots = node.slots
     key = slots.keys.get(base_slot)
-    return not (key is None or key.is_deleted or slots.frozen or slots.shard(base_slot).recovering)
+    is_gone = key is None or key.is_deleted
+    cannot_vouch = slots.frozen or slots.shard(base_slot).recovering
+    return not (is_gone or cannot_vouch)
 
 
 def may_need_pieces(request: m.Prepare) -> bool:
@@ -137,7 +140,8 @@ def refusal_of(node: NodeState, wanted: Promise, now_us: int) -> m.Refusal | Non
     if own is None or not is_same(node, header, own):
         return m.Refusal(wanted.position, m.BUSY, 0, None, "it computes another checkpoint")
     is_first = not last_round_us(node, base_slot)
-    if is_first and not slots.has_waste(base_slot) and not rounds.spend_needless(header.writer, now_us):
+    is_needless = is_first and not slots.has_waste(base_slot)
+    if is_needless and not rounds.spend_needless(header.writer, now_us):
         return m.Refusal(wanted.position, m.BUSY, 0, None, "the key has no waste")
     for earlier in list(slots.open.get(header.slot, ())):
         slots.supersede_promise(earlier)
@@ -210,7 +214,8 @@ def confirmation(node: NodeState, header: Header) -> int:
     if is_checkpoint_slot(header.slot) or is_doomed(kind, key, header):
         return m.REVOKED
     # After a restart, the node no longer knows which entries are doomed.
-    return m.RECOVERING if key.is_unsure and key.wear is not None and key.wear.granted is None else m.OK
+    is_unpledged = key.wear is not None and key.wear.granted is None
+    return m.RECOVERING if key.is_unsure and is_unpledged else m.OK
 
 
 def unsure_among(node: NodeState, asked: Iterable[bytes]) -> set[bytes]:

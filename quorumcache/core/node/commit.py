@@ -110,7 +110,8 @@ def offer(node: NodeState, header: Header, held: Held, now_us: int, *, is_urgent
     is_orphan = node.verifier.needs_holders(held.header, held.batch.certificate, held.position)
     if is_orphan or fields.is_late_base(node, header, now_us) or fields.is_late_end(node, header, now_us):
         before = node.slots.current.get(header.slot)
-        if (before is None or before.digest != held.digest) and not is_dropped(node.configuration, header.raw):
+        is_news = before is None or before.digest != held.digest
+        if is_news and not is_dropped(node.configuration, header.raw):
             node.suspects.add("orphan", header.slot, CLIENT if is_urgent else ITSELF)
             return m.ORPHAN
     return store(node, header, held, now_us)

@@ -56,8 +56,7 @@ class EndedEpoch:
         slots.current, slots.keys = {}, {}
         for shard in slots.shards:
             shard.slots = {}
-        if slots.instances is not None:
-            slots.instances.leave(())
+        slots.instances.leave(())
 
     def may_ask(self, client: bytes | None) -> bool:
         """Return whether `client` may ask for reports."""
@@ -74,7 +73,8 @@ class EndedEpoch:
         if request.configuration != node.configuration.digest:
             return node.handle(request, now_us, client)  # The answer is WRONG_CONFIGURATION.
         is_exact = isinstance(request, m.ExactReport)
-        if not isinstance(request, m.Report | m.ExactReport) or (is_exact and not self._successor.exact_prefixes):
+        is_needless = is_exact and not self._successor.exact_prefixes
+        if not isinstance(request, m.Report | m.ExactReport) or is_needless:
             digest = self._successor.digest.hex()[:16]
             return m.Reject(
                 request.id,
@@ -90,7 +90,7 @@ class EndedEpoch:
         if request.shard >= len(shards):
             return node.handle(request, now_us)
         instances = node.slots.instances
-        if is_exact and instances is not None and instances.is_unsure(request.shard):
+        if is_exact and instances.is_unsure(request.shard):
             return self._silent(request, now_us, "this node had not recovered the shard's exact keys when it sealed")
         if not is_exact and shards[request.shard].recovering:
             # If this empty report counted towards q reports, it would hide entries that other nodes have.
@@ -99,7 +99,7 @@ class EndedEpoch:
             if not self.keeps_left(now_us):
                 return self._silent(request, now_us, "this node left the shard long ago, and has forgotten it")
             self._kept_to_us = now_us + LEFT_KEPT_US
-        if is_exact and instances is None:
+        if is_exact and not instances.prefixes:
             # The next epoch adds the first exact namespace, so there are no locks to report.
             return m.ExactReportReply(request.id, now_us, shards[request.shard].floor_us, [], False)
         return node.handle(request, now_us)

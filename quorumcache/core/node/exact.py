@@ -51,7 +51,8 @@ def vote(node: NodeState, request: m.Vote, now_us: int, client: bytes | None) ->
             raise Malformed("a lock whose ballot is not between the header's stamp and the request's ballot")
         then = node.verifier.check_votes(header.slot, root, request.lock_ballot, request.votes)
         own = instances.get(header.slot).locked
-        unlocks = not node.verifier.are_former(request.votes, then) or (own is not None and own.header == header.raw)
+        matches_own_lock = own is not None and own.header == header.raw
+        unlocks = not node.verifier.are_former(request.votes, then) or matches_own_lock
     refusal = take_vote(node, instances, request, header, now_us, client, unlocks=unlocks)
     if refusal is not None:
         return _with_current_entry(node, header, refusal)
@@ -83,7 +84,9 @@ def take_vote(
     if (refusal := _refused(node, instances, request, header, now_us)) is not None:
         return refusal
     instance = instances.get(slot)
-    if wait_us or ballot < instance.promised or (ballot == instance.promised and instance.voted != header.digest):
+    is_second_header = ballot == instance.promised and instance.voted != header.digest
+    is_outbid = ballot < instance.promised or is_second_header
+    if wait_us or is_outbid:
         return m.BallotReply(request.id, now_us, m.BUSY, ballot=instance.promised, time_us=wait_us)
     locked = instance.locked
     if (
@@ -92,7 +95,8 @@ def take_vote(
         and not (unlocks and locked.ballot < request.lock_ballot < ballot)
     ):
         return m.BallotReply(request.id, now_us, m.LOCKED, locked=locked)
-    if not (unlocks or instance.voted == header.digest) and (over := _over_limits(node, request, header, now_us)):
+    is_counted = unlocks or instance.voted == header.digest
+    if not is_counted and (over := _over_limits(node, request, header, now_us)):
         return over
     instances.put(slot, Instance(ballot, header.digest, locked, instance.lapsed_us, instance.ending_us))
     return None
@@ -200,7 +204,7 @@ def _proposal(node: NodeState, request: m.Vote | m.Lock, *, is_locked: bool) -> 
 
 def instances_of(node: NodeState) -> Instances:
     """Return the node's votes and locks. Raises Malformed if no namespace is exact."""
-    if node.slots.instances is None:
+    if not node.slots.instances.prefixes:
         raise Malformed("the configuration has no exact namespaces")
     return node.slots.instances
 
@@ -256,16 +260,19 @@ def _refused(
             detail = "nodes lost this key with their memory; if this lasts, see quorumcache status"
         return m.BallotReply(request.id, now_us, m.SILENT, detail=detail)
     held = slots.current.get(slot)
-    if held is not None and header.metadata == FIRST and (hidden_us := instances.hidden_until_us(slot, now_us)):
+    begins_again = held is not None and header.metadata == FIRST
+    if begins_again and (hidden_us := instances.hidden_until_us(slot, now_us)):
         if header.time_us <= hidden_us:
             return m.BallotReply(request.id, now_us, m.BELOW_FLOOR, time_us=max(shard.floor_us, hidden_us))
         held = None
     lineage = FIRST if held is None else successor_of(held.header, held.digest)
-    if (held is not None and held.digest == header.digest) or header.metadata != lineage:
+    is_stored = held is not None and held.digest == header.digest
+    if is_stored or header.metadata != lineage:
         return m.BallotReply(request.id, now_us, m.STALE, time_us=shard.floor_us)
     if held is not None and header.time_us <= held.time_us:
         return m.BallotReply(request.id, now_us, m.BELOW_FLOOR, time_us=held.time_us)
-    if held is None and header.time_us <= shard.floor_us and not is_open(instances, header, now_us):
+    is_below_floor = held is None and header.time_us <= shard.floor_us
+    if is_below_floor and not is_open(instances, header, now_us):
         return m.BallotReply(request.id, now_us, m.BELOW_FLOOR, time_us=shard.floor_us)
     least_us = max(shard.floor_us, now_us - instances.life_us)
     if ballot_us <= least_us:
@@ -300,7 +307,6 @@ def is_open(instances: Instances, header: Header, now_us: int) -> bool:
 def store(node: NodeState, header: Header, held: Held, now_us: int) -> int:
     """Continue `commit.store` for an entry of an exact namespace, and return a commit code."""
     slots, instances = node.slots, node.slots.instances
-    assert instances is not None, "a certificate with a ballot is valid only in an exact namespace"
     slot = header.slot
     before = slots.current.get(slot)
     if before is not None and header.stamp <= before.stamp:

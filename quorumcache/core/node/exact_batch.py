@@ -187,7 +187,8 @@ def _proposals(node: NodeState, request: m.VoteAll | m.LockAll) -> tuple[Instanc
     proposals = [_proposal_of(request.configuration, request.group, raw) for raw in request.headers]
     headers = [each.header for each in proposals]
     has_values = bool(request.salted) or type(request) is m.LockAll
-    if (has_values and len(request.salted) != len(headers)) or len({each.slot for each in headers}) != len(headers):
+    lacks_values = has_values and len(request.salted) != len(headers)
+    if lacks_values or len({each.slot for each in headers}) != len(headers):
         raise Malformed("a request needs as many values as headers, and each slot once")
     if sum([header.size for header in headers]) > m.TOGETHER_BYTES_MAX:
         raise Malformed("too many bytes of values for one request")  # Hashing them delays other clients.
@@ -212,7 +213,8 @@ def _signed_intents(
 def _check_signed(node: NodeState, group: Group, string: bytes, signed: tuple[Grant, ...]) -> None:
     """Check that exactly q distinct members of `group` signed `string`. Raises Malformed."""
     nodes, configuration = [each.node for each in signed], node.configuration
-    if nodes != sorted(set(nodes)) or len(nodes) != configuration.q or not set(nodes) <= set(group.members):
+    is_no_quorum = len(nodes) != configuration.q or not set(nodes) <= set(group.members)
+    if nodes != sorted(set(nodes)) or is_no_quorum:
         raise Malformed("the headers are not signed by a quorum of the group")
     for each in signed:
         if each.bitmap != _ONE or not node.verifier.is_signed(

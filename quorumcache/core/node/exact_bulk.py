@@ -90,7 +90,8 @@ def store(
 def _are_ordinary(node: NodeState, instances: Instances, headers: list[Header], now_us: int) -> bool:
     """Return whether no limit, silence, revocation, floor, clock or lack of room can affect one of `headers`."""
     slots, configuration = node.slots, node.configuration
-    if slots.allowances is not None or instances.silent or instances.doubtful:
+    is_unsure = instances.silent or instances.doubtful
+    if slots.allowances is not None or is_unsure:
         return False
     times_us = [header.time_us for header in headers]
     return (

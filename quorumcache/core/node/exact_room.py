@@ -75,7 +75,7 @@ def room(node: NodeState, request: AskRoom, now_us: int) -> RoomReply:
         stored_most = values.stored_bytes_max - values.stored_bytes_max * _RESERVED_PARTS // _PARTS
         if values.exact_bytes * most > used * stored_most:
             used, most, counts_values = values.exact_bytes, stored_most, True
-    if slots.instances is not None and 4 * used > 3 * most:
+    if 4 * used > 3 * most:
         slots.instances.note_nearly_full(now_us, slots.limiting_pool(prefix))
     deletes_max = slots.graveyard.deletes_max(pool, now_us)
     return RoomReply(request.id, now_us, max(0, most - used), most, deletes_max, counts_values)

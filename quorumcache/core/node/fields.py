@@ -83,7 +83,8 @@ def refusal_of(node: NodeState, kind: FieldType, wanted: Promise, now_us: int) -
     key = slots.keys.get(base_slot)
     shard = slots.shard(slot)
     if key is not None:
-        if generation < key.generation or (generation == key.generation and not _is_live(key, now_us)):
+        has_ended = generation == key.generation and not _is_live(key, now_us)
+        if generation < key.generation or has_ended:
             return m.Refusal(position, m.GENERATION, 0, key.base.entry())
     elif (
         (generation != stamp or slot != base_slot)
@@ -92,7 +93,8 @@ def refusal_of(node: NodeState, kind: FieldType, wanted: Promise, now_us: int) -
     ):
         # The node can never store this generation: it is below the floor, and its base is not promised.
         return m.Refusal(position, m.GENERATION, slots.floor_of(slot), None, "the key's generation is gone here")
-    if slot == base_slot and generation == stamp and header.kind != DELETE:
+    is_new_base = slot == base_slot and generation == stamp
+    if is_new_base and header.kind != DELETE:
         refusal = _refusal_to_begin(node, wanted, key, now_us)
         if refusal is not None:
             return refusal
@@ -137,7 +139,9 @@ def _lack_of_room(kind: FieldType, key: Key, header: Header, held: Held | None, 
         does_room_come = key.removed_count if kind.replaces else key.has_expired_fields(now_us)
         return KEY_IS_FULL + fault + (ROOM_COMES if does_room_come else "")
     has_too_many = held is None and len(key.fields) >= 2 * kind.fields_max
-    if key.removed_count and (has_too_many or (growth > 0 and key.size + growth > 2 * KEY_SIZE_MAX)):
+    grows_too_large = growth > 0 and key.size + growth > 2 * KEY_SIZE_MAX
+    is_over_twice = has_too_many or grows_too_large
+    if key.removed_count and is_over_twice:
         return KEY_IS_FULL + "the key has too many removed fields" + ROOM_COMES
     return ""
 
@@ -197,7 +201,8 @@ def _holds_back(node: NodeState, rival: Promise, wanted: Promise, now_us: int) -
     The leader of a race does not wait for lower stamps. If no client leads, all nodes let higher stamps pass first.
     """
     is_higher = wanted.header.stamp > rival.header.stamp
-    if rival.is_prolonged or (is_higher and wanted.is_leading):
+    takes_lead = is_higher and wanted.is_leading
+    if rival.is_prolonged or takes_lead:
         return False
     return now_us - rival.recorded_us < node.configuration.grace_us * (1 if is_higher else 3)
 
@@ -281,7 +286,8 @@ def store(node: NodeState, kind: FieldType, header: Header, held: Held, now_us: 
     elif slot == base_slot:
         if rank <= rank_of(key.base.header):
             # A touch of an older or deleted generation has no effect. OTHER tells its writer so.
-            return m.OK if generation == stamp or (generation == key.generation and not key.is_deleted) else m.OTHER
+            is_of_live_generation = generation == key.generation and not key.is_deleted
+            return m.OK if generation == stamp or is_of_live_generation else m.OTHER
     else:
         if generation > key.generation:
             return m.NO_BASE
@@ -341,7 +347,8 @@ def _code_if_outdated(
 
 def may_be_void_elsewhere(node: NodeState, kind: FieldType, header: Header, now_us: int) -> bool:
     """Return whether other nodes may have dropped a later tombstone of a put, so that its reader has not seen that."""
-    return not kind.has_own_fields and header.kind != DELETE and header.time_us <= now_us - node.slots.promise_age_us
+    is_put_of_shared_field = not kind.has_own_fields and header.kind != DELETE
+    return is_put_of_shared_field and header.time_us <= now_us - node.slots.promise_age_us
 
 
 def _note_replaced(node: NodeState, key: Key, raw: bytes, at_us: int) -> None:

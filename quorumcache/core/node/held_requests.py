@@ -52,7 +52,8 @@ class HeldRequests(Generic[A]):
         """Hold the request instead of sending `reply`, and return whether it is held. `client` is the asker's key."""
         if type(request) is m.Changes and type(reply) is m.ChangesReply:
             return self._watches.hold(asker, client, request, reply, node.slots.feed, now_us)
-        if type(request) is m.AskTurn and type(reply) is m.TurnReply and reply.state == WAITING:
+        has_to_wait = type(reply) is m.TurnReply and reply.state == WAITING
+        if type(request) is m.AskTurn and has_to_wait:
             return request.id >= m.HELD_IDS and self._hold_waiter(asker, request, node, now_us)
         return False
 
@@ -97,5 +98,4 @@ class HeldRequests(Generic[A]):
 
 
 def _turns_of(node: NodeState | None) -> Turns | None:
-    instances = None if node is None else node.slots.instances
-    return None if instances is None else instances.turns
+    return None if node is None else node.slots.instances.turns

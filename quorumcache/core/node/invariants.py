@@ -36,7 +36,7 @@ def check_state(node: NodeState) -> None:
     _check_memory(slots)
     _check_promises(slots)
     _check_instances(slots)
-    for slot in () if slots.instances is None else slots.instances.kept_ends.costs:
+    for slot in slots.instances.kept_ends.costs:
         assert slot in slots.current, "an entry that leaves frees its place among the kept ends"
 
 
@@ -56,11 +56,12 @@ def check_change(node: NodeState, journal: Journal) -> None:
             if promise not in slots.promises:
                 assert _is_covered(slots, slot, promise), "the stamp of an ended promise stays refused"
     for slot, instance in journal.instances.items():
-        if instance is not None and slots.instances is not None:
+        if instance is not None:
             after = slots.instances.get(slot)
             assert not after.promised or after.promised >= instance.promised, "the promised ballot never falls"
             assert not after.locked or after.lock_ballot >= instance.lock_ballot, "a lock yields only to a later one"
-            if after.promised == instance.promised and instance.voted and after.lock_ballot != after.promised:
+            has_voted_in_ballot = after.promised == instance.promised and instance.voted
+            if has_voted_in_ballot and after.lock_ballot != after.promised:
                 assert after.voted in (b"", instance.voted), "a ballot gets one vote"
 
 
@@ -193,7 +194,7 @@ def _check_promises(slots: Slots) -> None:
     assert len({(x.header.slot, x.header.stamp) for x in by_slot}) == len(by_slot), "a stamp gets one promise"
     cost = sum([PROMISE_OVERHEAD_BYTES + 3 * len(promise.header.raw) for promise in by_slot])
     cost += sum([PROMISED_BATCH_OVERHEAD_BYTES + len(leaves) for leaves in {promise.leaves for promise in by_slot}])
-    cost += sum([instance_cost(*item) for item in slots.instances.items()]) if slots.instances else 0
+    cost += sum([instance_cost(*item) for item in slots.instances.items()])
     assert slots.memory.promises_bytes == cost, "the node counts the bytes of its promises, votes and locks"
     if slots.allowances is not None:
         assert slots.allowances.uses() == _counted_again(slots).uses(), "a writer's use is that of its entries"
@@ -210,8 +211,7 @@ def _counted_again(slots: Slots) -> Allowances:
 
 
 def _check_instances(slots: Slots) -> None:
-    if (instances := slots.instances) is None:
-        return
+    instances = slots.instances
     assert instances.joining <= instances.silent, "a node does not vote in a shard that it is joining"
     for slot, instance in instances.items():
         assert instances.of(slot), "only exact slots have votes and locks"

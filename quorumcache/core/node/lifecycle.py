@@ -192,7 +192,8 @@ class Lifecycle:
         self.membership.node.slots.hand_over(HAND_OVER_KEYS)
         self._poll_epoch(now_us)
         self._update_jobs(now_us)
-        if self._joins_open and not self.joining and not self.membership.has_left:
+        has_joined = self._joins_open and not self.joining
+        if has_joined and not self.membership.has_left:
             self._joins_recovered += self._joins_open.values()
             self._joins_open.clear()
 

@@ -176,7 +176,7 @@ class Membership:
             return False
         slots = self.node.slots
         if isinstance(request, m.ExactReport):
-            return slots.instances is not None and not slots.instances.is_unsure(request.shard)
+            return bool(slots.instances.prefixes) and not slots.instances.is_unsure(request.shard)
         return not slots.shards[request.shard].recovering
 
     def serves(self, digest: bytes) -> bool:
@@ -208,7 +208,8 @@ class Membership:
     def _follow(self, request: m.Follow, now_us: int) -> m.Reply:
         place = self._places.get(request.configuration)
         asked = [i for i, x in enumerate(self.known) if x.digest == request.configuration] if request.history else []
-        if place is None and request.configuration != self._digest and not asked:
+        is_unknown_epoch = place is None and request.configuration != self._digest
+        if is_unknown_epoch and not asked:
             return m.Reject(
                 request.id,
                 now_us,
@@ -374,7 +375,8 @@ class Membership:
             looking = self._looking
             if now_us >= looking.deadline_us:
                 self._looks += 1
-                has_enough = self._looks > LOOKS_MAX or (self._looks > 1 and looking.is_answered)
+                is_confirmed = self._looks > 1 and looking.is_answered
+                has_enough = self._looks > LOOKS_MAX or is_confirmed
                 # Keep asking while earlier configurations are missing. Without them, older entries look forged.
                 if has_enough and not self._lacks_history:
                     self._looking = None

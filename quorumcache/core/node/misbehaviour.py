@@ -56,7 +56,8 @@ def _accuse(node: NodeState, first: Promise, second: Promise) -> None:
 
     Keep nothing if a promise has no intent. It is from an earlier epoch then, and a proof cannot span two epochs.
     """
-    if first.intent and second.intent and _needs_proof(node, first.header.writer):
+    are_signed = first.intent and second.intent
+    if are_signed and _needs_proof(node, first.header.writer):
         _keep(node, Equivocation(node.configuration.digest, _of_promise(first), _of_promise(second)))
 
 

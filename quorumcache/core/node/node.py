@@ -57,7 +57,8 @@ class Node(NodeState):
                 f"the request names {request.configuration.hex()[:16]}: fetch the current configuration",
             )
         try:
-            if client is not None and (kind in _FOR_NODES or not self.rights.reading_is_open):
+            needs_right = kind in _FOR_NODES or not self.rights.reading_is_open
+            if client is not None and needs_right:
                 denial = admission.reading_denial(self, request, client)
                 if denial:
                     return m.Reject(request.id, now_us, m.NOT_ALLOWED, denial)
@@ -75,9 +76,8 @@ class Node(NodeState):
         self.slots.reap(now_us, TICK_WORK_MAX)
         if self.slots.values is not None:
             self.slots.values.cool_excess()
-        if self.slots.instances is not None:
-            self.slots.instances.tick(now_us, TICK_WORK_MAX)
-            self.slots.instances.turns.tick(now_us)
+        self.slots.instances.tick(now_us, TICK_WORK_MAX)
+        self.slots.instances.turns.tick(now_us)
 
 
 def _ping(node: Node, request: m.Ping, now_us: int) -> m.Reply:
@@ -87,7 +87,7 @@ def _ping(node: Node, request: m.Ping, now_us: int) -> m.Reply:
 def _silence(node: Node, request: m.AskSilence, now_us: int) -> m.Reply:
     """Name the shards in which the node lost its votes. A shard that it joins is silent only for a moment."""
     instances = node.slots.instances
-    if instances is None or not (silent := instances.silent - instances.joining):
+    if not (silent := instances.silent - instances.joining):
         return m.SilenceReply(request.id, now_us, b"", 0)
     bitmap = bytearray(max(silent) // 8 + 1)
     for number in silent:

@@ -106,7 +106,9 @@ def _refusal_for_room(node: NodeState, wanted: Promise, now_us: int) -> m.Refusa
                 return refusal_of(node, wanted, now_us)
             earlier = [p for p in own if p.header.stamp[STAMP_CLIENT_AT] == header.stamp[STAMP_CLIENT_AT]]
             key = None if header.slot in slots.keys else slots.keys.get(slots.place_of(header.slot))
-            if earlier and not slots.frozen and (key is not None or slots.type_of(header.slot) is None):
+            can_cover_stamp = key is not None or slots.type_of(header.slot) is None
+            may_supersede = not slots.frozen and can_cover_stamp
+            if earlier and may_supersede:
                 # A client has only one write in flight for each slot, so it has given up its earlier promises here.
                 # Drop the oldest, or the client's own late requests would block it.
                 slots.supersede_promise(first := min(earlier, key=lambda p: p.header.stamp))

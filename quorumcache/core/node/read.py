@@ -17,7 +17,7 @@ def unknown_slots(node: NodeState, asked: list[bytes]) -> set[bytes]:
     The node may have lost their entries, so it must not vouch for a miss (§17, start rule 7).
     """
     instances, current = node.slots.instances, node.slots.current
-    if instances is None or not (instances.silent or instances.doubtful):
+    if not (instances.silent or instances.doubtful):
         return set()
     for slot in asked:
         slot_parts(slot)
@@ -27,7 +27,7 @@ def unknown_slots(node: NodeState, asked: list[bytes]) -> set[bytes]:
 def refusal_while_joining(node: NodeState, request: m.Request, unknown: set[bytes], now_us: int) -> m.Reject | None:
     """Refuse a read of `unknown` slots that the previous group has yet to report (§17, epoch rule 7)."""
     slots = node.slots
-    if slots.instances is not None and any(slots.shard(slot).number in slots.instances.joining for slot in unknown):
+    if any(slots.shard(slot).number in slots.instances.joining for slot in unknown):
         return m.Reject(request.id, now_us, m.OVERLOADED, "it has just joined, and still fetches exact keys")
     return None
 
@@ -113,7 +113,7 @@ def read_full(node: NodeState, request: m.ReadFull, now_us: int, client: bytes |
         floor_us = node.shown_floor_us(slot, now_us)
         if slot in unknown:
             floor_us = max(floor_us, node.configuration.first_floor_us(now_us))
-        elif is_client and instances is not None and instances.of(slot) and not instances.is_silent(slot):
+        elif is_client and instances.of(slot) and not instances.is_silent(slot):
             hidden_us = instances.hidden_until_us(slot, now_us)
             if held is not None and hidden_us:
                 floor_us, held = max(floor_us, held.time_us), None

@@ -116,7 +116,8 @@ def page_of(
     for slot in following:
         held = slots.current[slot]
         size += held.size
-        if len(page) >= count_max or (page and size > bytes_max):
+        is_too_large = page and size > bytes_max
+        if len(page) >= count_max or is_too_large:
             return page, True, False
         key = slots.keys.get(slot) if slots.types else None
         if key is None or not (entries := key.entries()):
@@ -155,7 +156,8 @@ def _part_of(key: Key, chosen: list[bytes], count_max: int, bytes_max: int) -> t
     for slot in chosen:
         held = entries[slot]
         size += held.size
-        if len(page) > 1 and (size > bytes_max or len(page) >= count_max):
+        is_page_full = size > bytes_max or len(page) >= count_max
+        if len(page) > 1 and is_page_full:
             return page, size, False
         page.append(held)
     return page, size, True

@@ -159,8 +159,7 @@ def _drop_unserved(node: Node) -> None:
         if shard.slots and node.index not in groups[shard.number].members:
             for slot in list(shard.slots):
                 slots.leave(slot)
-    if slots.instances is not None:
-        slots.instances.leave({shard.number for shard in slots.shards if node.index in groups[shard.number].members})
+    slots.instances.leave({shard.number for shard in slots.shards if node.index in groups[shard.number].members})
 
 
 def write_changes(storage: StoredState, node: Node) -> None:

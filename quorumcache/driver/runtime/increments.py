@@ -5,11 +5,12 @@ from __future__ import annotations
 import os
 from collections import OrderedDict
 from itertools import islice
-from typing import TYPE_CHECKING, Final
+from typing import Final, Protocol
 
 from quorumcache.core.client.expiry import Expiry
 from quorumcache.core.client.failures import CLOSED
 from quorumcache.core.client.outcome import Failed, Outcome, Reason, Written
+from quorumcache.core.config import Configuration
 from quorumcache.core.model import PUT
 from quorumcache.core.types.base import field_slot
 from quorumcache.core.types.checkpoints import (
@@ -17,13 +18,13 @@ from quorumcache.core.types.checkpoints import (
 )
 from quorumcache.core.types.counter import CounterTotals
 from quorumcache.driver.runtime.clock import now_us
+from quorumcache.driver.runtime.knowledge import Knowledge
 from quorumcache.driver.runtime.requests import (
     WriteSlot,
 )
 from quorumcache.driver.runtime.tokens import Token
-
-if TYPE_CHECKING:
-    from quorumcache.driver.runtime.engine import Engine
+from quorumcache.driver.runtime.window import Window
+from quorumcache.net.link import Link
 
 #: How many counters a client remembers. If it adds to a counter that it has forgotten, it starts another field.
 ADDERS_MAX: Final = 65_536
@@ -31,6 +32,23 @@ ADDERS_MAX: Final = 65_536
 _USE_FACTOR: Final = 4
 _USE_US_EACH: Final = 250_000
 _USE_US_MAX: Final = 7 * 86_400_000_000
+
+
+class Submitter(Protocol):
+    """The part of `Engine` that adders use."""
+
+    configuration: Configuration
+    knowledge: Knowledge
+    window: Window
+    links: dict[int, Link]
+    callers: dict[Token, None]
+    closed: bool
+
+    def submit(self, request: WriteSlot, token: Token) -> None:
+        """Give `request` to the core."""
+
+    def kick(self) -> None:
+        """Send the queued operations soon."""
 
 
 class Adders:
@@ -44,7 +62,7 @@ class Adders:
         self._adders: OrderedDict[bytes, Adder] = OrderedDict()
         self._since_us = self._fields_count = 0
 
-    def of(self, engine: Engine, base: bytes) -> Adder:
+    def of(self, engine: Submitter, base: bytes) -> Adder:
         """Return the adder of the counter in the slot `base`."""
         adders = self._adders
         if base not in adders:
@@ -88,7 +106,7 @@ class Adder:
         "_waiting",
     )
 
-    def __init__(self, engine: Engine, base: bytes, adders: Adders) -> None:
+    def __init__(self, engine: Submitter, base: bytes, adders: Adders) -> None:
         self._adders = adders
         self._is_retry = False
         #: The cluster time until which a write may begin in the present field.

@@ -75,7 +75,7 @@ class EvictionLoad(Load):
 
     def _check_kept(self, process: NodeProcess, node: Node, slot: bytes, before: Held) -> None:
         instances, held = node.slots.instances, node.slots.current.get(slot)
-        if process.node is not node or process.down or instances is None:
+        if process.node is not node or process.down or not instances.prefixes:
             return
         if held is None and process.clock.read_us() < before.time_us + instances.gap_us + instances.life_us:
             self.cluster.fail("evictions", f"node {process.number} has forgotten {slot[-12:]!r} too early")

@@ -71,7 +71,7 @@ class SessionLoad(Load):
             node
             for node in members
             if not node.is_byzantine
-            and (instances := node.node.slots.instances) is not None
+            and (instances := node.node.slots.instances).prefixes
             and shard in instances.silent - instances.joining
             and node.node.silent_until_us > until_us
         ]

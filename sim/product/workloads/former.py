@@ -69,7 +69,7 @@ class _Forger:
                 slot, instances = header_slot(entry.header), node.slots.instances
                 request: m.Request = commit_of(sessions.new_id(), digest, entry)
                 if (
-                    instances is not None
+                    instances.prefixes
                     and instances.of(slot)
                     and (slot == self._only_locked or self._draw.random() < 0.3)
                 ):
@@ -105,7 +105,6 @@ class _Forger:
         """Check that no node has a forged entry or lock, and that each has the old keys. The liar has to be gone."""
         for program in self._cluster.nodes:
             slots = program.node.slots
-            assert slots.instances is not None
             held = {each.header for each in slots.current.values()}
             held |= {each.locked.header for _, each in slots.instances.items() if each.locked}
             wrong = sorted(map(header_slot, held & self._keys.forged))

@@ -118,7 +118,8 @@ class Allowances:
         if limits.value_bytes_max and header.size > limits.value_bytes_max:
             return f"values of the writer {used.name} have at most {limits.value_bytes_max} bytes"
         latest_us = now_us + limits.ttl_s_max * _SECOND_US + self._max_skew_us
-        if limits.ttl_s_max and is_base_slot(header.slot) and not 0 < header.expires_at_us <= latest_us:
+        has_ttl_limit = limits.ttl_s_max and is_base_slot(header.slot)
+        if has_ttl_limit and not 0 < header.expires_at_us <= latest_us:
             return f"values of the writer {used.name} live at most {limits.ttl_s_max} s, and need a time to live"
         return ""
 
@@ -198,9 +199,11 @@ def _over(limits: Limits, sums: list[int], header: Header, held: Held | None) ->
     """Return which limit `sums` and this header exceed together, or an empty string."""
     own = held is not None and header_writer(held.header) == header.writer
     more = len(header.raw) + header.size - (entry_size(held.header) if own and held is not None else 0)
-    if limits.bytes_max and more > 0 and sums[0] + more > limits.bytes_max:
+    grows_beyond_limit = more > 0 and sums[0] + more > limits.bytes_max
+    if limits.bytes_max and grows_beyond_limit:
         return f"{limits.bytes_max} bytes"
-    if own and held is not None and not header_is_delete(held.header):
+    has_value = held is not None and not header_is_delete(held.header)
+    if own and has_value:
         return ""
     if is_base_slot(header.slot):
         return f"{limits.keys_max} keys" if limits.keys_max and sums[1] >= limits.keys_max else ""

@@ -74,7 +74,7 @@ class Instances:
         #: A ballot can get votes for `life_us`. After that, a lock or entry of it is kept for at least `gap_us`.
         self.life_us = configuration.op_time_us
         self.gap_us = 2 * configuration.op_time_us + 4 * configuration.max_skew_us
-        self.silent: set[int] = set(range(configuration.shards)) if silent else set()
+        self.silent: set[int] = set(range(configuration.shards)) if silent and prefixes else set()
         self.lost = self.silent.copy()
         self.joining: set[int] = set()
         self.doubtful: set[bytes] = set()
@@ -127,7 +127,8 @@ class Instances:
 
     def is_silent(self, slot: bytes) -> bool:
         """Return whether the node may have forgotten a vote or lock in `slot`."""
-        return slot in self.doubtful or (bool(self.silent) and self._slots.shard(slot).number in self.silent)
+        is_shard_silent = bool(self.silent) and self._slots.shard(slot).number in self.silent
+        return slot in self.doubtful or is_shard_silent
 
     def is_unsure(self, number: int) -> bool:
         """Return whether the node is silent in any slot of the shard."""
@@ -141,7 +142,7 @@ class Instances:
 
     def join(self, numbers: Iterable[int]) -> None:
         """Mark these shards as joined. The node does not know their votes and locks yet."""
-        self.joining.update(numbers)
+        self.joining.update(numbers if self.prefixes else ())
         self.silent.update(self.joining)
         self.lost -= self.joining
 
@@ -308,7 +309,8 @@ class Instances:
             self._lapsed.pop(slot, None)
         if instance is not None:
             self._table[slot] = instance
-        if self._slots.allowances is not None and (instance is None or not instance.promised):
+        has_no_vote = instance is None or not instance.promised
+        if self._slots.allowances is not None and has_no_vote:
             self._slots.allowances.vote_ended(slot)
 
     def stored(self, slot: bytes, stamp: bytes, ballot: bytes) -> None:

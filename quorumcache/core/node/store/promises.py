@@ -121,7 +121,8 @@ class Promises:
         near its quota would let a full cache forget exact entries of all namespaces before it has caught up.
         """
         pool = self.memory.pool_of(slot)
-        return pool if pool.bytes_max and not (self.frozen or self.is_nearly_full()) else None
+        is_node_short = self.frozen or self.is_nearly_full()
+        return pool if pool.bytes_max and not is_node_short else None
 
     def is_nearly_full(self) -> bool:
         """Return whether entries that cannot be evicted fill three quarters of the node's memory."""

@@ -96,10 +96,8 @@ class Slots(Promises):
         )
         #: Which values are in memory, if storage keeps them. None if all are in memory.
         self.values: Values | None = None
-        #: Open votes and locks of compare-and-set. None if no namespace is exact.
-        self.instances: Instances | None = None
-        if configuration.exact_prefixes:
-            self.instances = Instances(self, configuration.exact_prefixes, silent=recovering)
+        #: Open votes and locks of compare-and-set. Without an exact namespace, it stays empty and is never silent.
+        self.instances = Instances(self, configuration.exact_prefixes, silent=recovering)
         #: None unless some keys belong to shards that the node has left. No shard in `shards` lists these keys.
         self.departure: Departure | None = None
         #: The shards that were recovering when an epoch accepted a loss. Their recovery may end without q reports.
@@ -157,7 +155,8 @@ class Slots(Promises):
             return False
         if held.batch.certificate.ballot:
             return self._store_exact(slot, held.packed(self.memory.batch_with), now_us)
-        if self.values is not None or (self.types and self.type_of(slot) is not None):
+        is_keyed = self.types and self.type_of(slot) is not None
+        if self.values is not None or is_keyed:
             return self._store_any(slot, held, now_us)
         return self.store_plain(slot, held, now_us)
 
@@ -252,7 +251,8 @@ class Slots(Promises):
         memory = self.memory
         memory.hold(held.batch, slot)  # First, since making room may evict the last entry that shares the batch.
         needed = cost - (self.freed_by(slot, held.header) if keyed else 0)
-        if keyed and is_checkpoint_slot(slot) and not self._has_room_for_checkpoint(place, needed, now_us):
+        is_of_checkpoint = keyed and is_checkpoint_slot(slot)
+        if is_of_checkpoint and not self._has_room_for_checkpoint(place, needed, now_us):
             needed -= sum(self.cost_of(self.current[each]) for each in self._void_slots(place, Checkpoint(held.salted)))
         if (not memory.fits(place, needed) and not self.make_room(place, needed, now_us)) or (
             self.values is not None and not self.make_stored_room(place, held.size, now_us)
@@ -347,7 +347,8 @@ class Slots(Promises):
         assert kind is not None
         count = kind.waste_count(key.as_read(key.headers()), len(key.fields), key.removed_count + key.expiring_count)
         has_dead_values = key.expiring_count or key.revoked_count
-        may_free_much = key.is_nearly_full or (has_dead_values and key.size >= WASTE_BYTES_MIN)
+        is_large_with_waste = has_dead_values and key.size >= WASTE_BYTES_MIN
+        may_free_much = key.is_nearly_full or is_large_with_waste
         return count >= (1 if may_free_much else kind.waste_min)
 
     def large_kind(self, base_slot: bytes) -> NamedFields | None:
@@ -395,7 +396,7 @@ class Slots(Promises):
     def raise_floor_of(self, slot: bytes, time_us: int) -> None:
         """Raise the floor of the slot's shard. With a quota, raise only that of its namespace until caught up."""
         shard = self.shard(slot)
-        if self.instances is not None and self.instances.of(slot):
+        if self.instances.of(slot):
             self.instances.raise_floor_of(slot, time_us)
         elif self.memory.pool_of(slot).bytes_max and not (shard.is_compared and time_us <= shard.caught_up_us):
             self.floors.raise_namespace(shard, slot, time_us)
@@ -404,7 +405,7 @@ class Slots(Promises):
 
     def floor_of(self, slot: bytes) -> int:
         """Return the time up to which the node may have forgotten an entry of `slot`."""
-        if self.instances is not None and self.instances.of(slot):
+        if self.instances.of(slot):
             return min(self.exact_floor_of(slot), self.instances.floor_in(slot))
         shard = self.shard(slot)
         if shard.slot_floors or shard.namespace_floors:
@@ -537,8 +538,7 @@ class Slots(Promises):
             self.put_back_promises(slot, promises)
             self._doubt_grants(promises)
         for slot, instance in journal.instances.items():
-            if self.instances is not None:
-                self.instances.put_back(slot, instance)
+            self.instances.put_back(slot, instance)
         self.floors.undo(journal)
         journal.clear_undone()
 
@@ -605,11 +605,11 @@ class Slots(Promises):
 
     def lacks_state(self, shard: Shard) -> bool:
         """Return whether the node still has to recover entries, votes or locks in any slot of `shard`."""
-        return shard.recovering or (self.instances is not None and self.instances.is_unsure(shard.number))
+        return shard.recovering or self.instances.is_unsure(shard.number)
 
     def is_behind(self, number: int) -> bool:
         """Return whether the node still has to recover a shard's entries, or the earlier votes of a joined shard."""
-        return self.shards[number].recovering or (self.instances is not None and number in self.instances.joining)
+        return self.shards[number].recovering or number in self.instances.joining
 
     def activate(self, shard: Shard) -> None:
         """End a shard's recovery."""
@@ -633,8 +633,7 @@ class Slots(Promises):
         self._doubt_grants(self.promises)
         for base_slot in self.keys:
             self.drop_void_fields(base_slot)  # An earlier version stores a checkpoint as an ordinary field.
-        if self.instances is not None:
-            self.instances.isolation.returned_us = now_us
+        self.instances.isolation.returned_us = now_us
 
     def take_over(self, old: Slots) -> None:
         """Take everything that `old` has, which is given up. Call this while `self` is still empty.
@@ -682,7 +681,7 @@ class Slots(Promises):
             self.values.left(slot, held)
         if held.batch.certificate.ballot:
             self._count_exact(slot, held, -1)
-            if self.instances is not None and self.instances.kept_ends.costs:
+            if self.instances.kept_ends.costs:
                 self.instances.kept_ends.release(slot)
         if self.memory.release(held.batch, slot) and self.journal is not None:
             self.journal.released.append(held.batch)
@@ -729,7 +728,7 @@ class Slots(Promises):
         for slot, held in tombstones.items():
             graveyard.note_deletion(slot, self._exact_cost(held), now_us)
             self.schedule_reap(slot, held.stamp, held.time_us)
-        if self.instances is None or not self.instances.isolation.keeps_all(now_us, self.memory.pools):
+        if not self.instances.isolation.keeps_all(now_us, self.memory.pools):
             for slot in graveyard.due(now_us, count_max):
                 self.schedule_reap(slot, stamp := current[slot].stamp, stamp_time(stamp))
 
@@ -832,12 +831,12 @@ class Slots(Promises):
             for pool in self.memory.pools:
                 pool.unseen_count = len(pool.overdue)
         if shard.namespace_floors and not self.frozen:
-            exact_us = 0 if self.instances is None else self.instances.agreed_us(shard)
+            exact_us = self.instances.agreed_us(shard) if self.instances.prefixes else 0
             self.floors.merge_namespaces(shard, time_us, exact_us)
 
     def caught_up_us(self, shard: Shard, is_exact: bool) -> int:
         """Return how far the plain or exact floor of `shard` can rise without passing a key that the node missed."""
-        if is_exact and self.instances is not None and self.instances.isolation.has_peers:
+        if is_exact and self.instances.isolation.has_peers:
             return self.instances.agreed_us(shard)
         return shard.caught_up_us
 
@@ -895,7 +894,7 @@ class Slots(Promises):
             if self.types and self.newest_us(slot) + self.age_us >= now_us:
                 waiting.append((self.newest_us(slot) + self.age_us + 1, slot, stamp))  # A field is too young.
                 continue
-            if self.instances is not None and self.instances.of(slot):
+            if self.instances.of(slot):
                 if not self.instances.may_forget(slot, now_us):
                     waiting.append((self.instances.retry_us(slot, now_us), slot, stamp))
                     continue
@@ -914,8 +913,7 @@ class Slots(Promises):
 
     def reap_for_room(self, now_us: int, count_max: int) -> int:
         """Do the same as `reap` for a node whose disk is full. It cannot catch up, so it does not wait for that."""
-        if self.instances is not None:
-            self.instances.isolation.lacks_room(now_us)
+        self.instances.isolation.lacks_room(now_us)
         reaped = self.reap(now_us, count_max)
         for pool in self.memory.pools:
             while reaped < count_max and self._reap_early(pool, now_us, b""):
@@ -960,7 +958,8 @@ def _packed_bytes(held: Held) -> int:
 
 def _differ_only_in_size(before: Held, after: Held) -> bool:
     """Return whether two exact entries share their batch, and neither has to be reaped."""
-    return before.batch is after.batch and not needs_reaping(before.header) and not needs_reaping(after.header)
+    are_lasting = not needs_reaping(before.header) and not needs_reaping(after.header)
+    return before.batch is after.batch and are_lasting
 
 
 def _has_same_limits(before: Configuration, after: Configuration) -> bool:

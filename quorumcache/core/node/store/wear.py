@@ -87,7 +87,8 @@ class Wear:
     def note_replaced(self, raw: bytes, at_us: int, rounds: Rounds) -> None:
         """Remember the header `raw`, if a cut lies between it and its replacement at `at_us`."""
         self.note_stored(raw)
-        if at_us > self.since_us and header_time(raw) <= rounds.start_us(at_us - 1) and raw not in self.past:
+        was_current_at_cut = at_us > self.since_us and header_time(raw) <= rounds.start_us(at_us - 1)
+        if was_current_at_cut and raw not in self.past:
             self.past[raw] = at_us
             self._past_bytes += len(raw)
             if self._past_bytes > PAST_BYTES_MAX:

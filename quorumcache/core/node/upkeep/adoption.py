@@ -25,10 +25,10 @@ from quorumcache.core.node.upkeep.received_entries import check_entry, held_of
 from quorumcache.core.types.base import generation_of, rank_of
 
 
-def vouched_entry(header: bytes, shown: Sequence[Entry], f: int) -> Entry | None:
-    """Return an entry with `header` if more than f are `shown`. Its ballot is not above that of a correct peer."""
+def vouched_entry(header: bytes, shown: Sequence[Entry], too_few: int) -> Entry | None:
+    """Return an entry with `header` if more than `too_few` are `shown`. A correct peer has at least its ballot."""
     same = sorted((each for each in shown if each.header == header), key=lambda each: each.certificate.ballot)
-    return same[-1 - f] if len(same) > f else None
+    return same[-1 - too_few] if len(same) > too_few else None
 
 
 def is_vouched_lock(lock: m.Locked, shown: Sequence[m.Locked], f: int) -> bool:

@@ -99,7 +99,7 @@ class AntiEntropy:
         instances = node.slots.instances
         #: None if no namespace is exact.
         self.exact = None
-        if instances is not None and self._shards:
+        if instances.prefixes and self._shards:
             self.exact = ExactRepair(node, instances, self._shards, self._new_id, self._send)
         self._to_sum: deque[int] = deque()
         self._to_list: deque[tuple[int, bytes]] = deque()
@@ -124,7 +124,7 @@ class AntiEntropy:
     @property
     def repaired_count(self) -> int:
         """Return how many entries the node has taken from peers, or has dropped as obsolete."""
-        exact_count = 0 if self.node.slots.instances is None else self.node.slots.instances.settled_count
+        exact_count = self.node.slots.instances.settled_count
         return self._stored_count + self.missed.recovered_count + exact_count
 
     def wake(self, now_us: int) -> None:
@@ -343,7 +343,8 @@ class AntiEntropy:
             if slots.digest_at(item.slot) != item.digest:
                 self._catch_up.differs(item.slot, item.time_us)
                 self._want(item, now_us)
-            if listed is not None and (item.slot in shard.slots or item.slot in self.node.missed):
+            is_own_or_missed = item.slot in shard.slots or item.slot in self.node.missed
+            if listed is not None and is_own_or_missed:
                 listed.add(item.slot)
         if self.exact is not None:
             self.exact.listed(request, reply)
@@ -368,11 +369,13 @@ class AntiEntropy:
         # pass unless the node keeps something in the slot.
         is_young = item.time_us > now_us - configuration.op_time_us
         keeps_register = here is not None and slot not in slots.keys and not needs_reaping(here.header)
-        if is_young and (is_exact or keeps_register):
+        can_wait = is_exact or keeps_register
+        if is_young and can_wait:
             return
         if here is None:
             self.stranded.listed(item, now_us)
-        if here is None and item.time_us <= slots.floor_of(slot) and not configuration.is_primary(slot):
+        is_below_floor = here is None and item.time_us <= slots.floor_of(slot)
+        if is_below_floor and not configuration.is_primary(slot):
             # The node may have forgotten a newer entry, so the commit rules would refuse this one.
             if not is_exact:
                 self._note_missed(slot, item.time_us, now_us)
@@ -460,7 +463,8 @@ class AntiEntropy:
         self._store(entry, slot, now_us)
         header, slots = parse_header(entry.header), self.node.slots
         number = slots.shard(header.slot).number
-        if slots.type_of(header.slot) is not None and (number in self._listed or number in self._fetching):
+        is_compared = number in self._listed or number in self._fetching
+        if slots.type_of(header.slot) is not None and is_compared:
             self._catch_up.shown(header, is_orphan=self.node.verifier.is_orphan(entry.certificate, entry.position))
 
     def _store(self, entry: Entry, slot: bytes | None, now_us: int) -> None:
@@ -468,9 +472,8 @@ class AntiEntropy:
         node = self.node
         self.budget.left_bytes -= work_of(entry)
         header = check_entry(node, entry)
-        if (slot is not None and header.slot != slot) or (
-            node.index not in node.configuration.group_of(header.slot).members
-        ):
+        is_other_slot = slot is not None and header.slot != slot
+        if is_other_slot or (node.index not in node.configuration.group_of(header.slot).members):
             raise Malformed("an entry of another slot")
         before = node.slots.current.get(header.slot)
         if before is not None and before.digest == header.digest:
@@ -478,12 +481,14 @@ class AntiEntropy:
         code = commit.offer(node, header, held_of(node, header, entry), now_us)
         is_orphan = code == m.ORPHAN and self._may_need(header, entry, now_us)
         is_full = code == m.COMMIT_FULL and node.slots.limiting_pool(header.slot) is None
-        if (is_full or is_orphan) and not node.configuration.is_exact(header.slot):
+        is_not_taken = is_full or is_orphan
+        if is_not_taken and not node.configuration.is_exact(header.slot):
             number = node.configuration.shard_of(header.slot)  # The node has not caught up on this shard.
             self._listed.pop(number, None)
             self._fetching.pop(number, None)
         after = node.slots.current.get(header.slot)
-        if code == m.OK and after is not None and after.digest == header.digest:
+        is_current = after is not None and after.digest == header.digest
+        if code == m.OK and is_current:
             self._taken += 1
             self._wasted_bytes = 0
             self._stored_count += 1

@@ -59,7 +59,8 @@ class CatchUp:
         key = None if slots.type_of(header.slot) is None else slots.keys.get(base_slot_of(header.slot))
         if key is None or rank_of(header.raw) >= rank_of(key.base.header):
             return False
-        return key.is_deleted or (header.slot in slots.keys and generation_of(header.raw) == key.generation)
+        is_base_of_generation = header.slot in slots.keys and generation_of(header.raw) == key.generation
+        return key.is_deleted or is_base_of_generation
 
     def _keep_for_peer(self, slot: bytes) -> None:
         """End the comparison before the key's deletion or expiry, unless the peer cannot take that base anyway."""
@@ -98,7 +99,8 @@ class CatchUp:
     def _may_be_left_over(self, slot: bytes, now_us: int) -> bool:
         """Leave out keys with other rules, young ones, and those that the node reaps or evicts anyway."""
         slots, configuration = self._node.slots, self._node.configuration
-        if configuration.is_exact(slot) or configuration.is_primary(slot) or slot in slots.memory.pool_of(slot).overdue:
+        has_own_repair = configuration.is_exact(slot) or configuration.is_primary(slot)
+        if has_own_repair or slot in slots.memory.pool_of(slot).overdue:
             return False
         time_us = time_at(slots, slot)
         if time_us >= now_us - configuration.op_time_us or header_is_delete(slots.current[slot].header):

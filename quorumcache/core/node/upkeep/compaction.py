@@ -97,10 +97,13 @@ class Compaction:
         if wear.sweep is not None:
             self._begin(base_slot, self._sweeping(base_slot))
             return 0
-        if wear.due_us == TIME_US_MAX and not is_bound and max(key.newest_us, wear.examined_us) < cut_us:
+        needs_no_checkpoint = wear.due_us == TIME_US_MAX and not is_bound
+        if needs_no_checkpoint and max(key.newest_us, wear.examined_us) < cut_us:
             key.wear = None
             return 0
-        is_waiting = not is_bound and (cut_us < wear.due_us or (node.has_outdated_sessions and _is_small(kind, key)))
+        spares_old_clients = node.has_outdated_sessions and _is_small(kind, key)
+        is_early = cut_us < wear.due_us or spares_old_clients
+        is_waiting = not is_bound and is_early
         if is_waiting or not self._may_propose(base_slot, round_us):
             return 0
         if slots.large_kind(base_slot) is not None:
@@ -109,7 +112,8 @@ class Compaction:
         waste = _Waste(kind, key, rounds.length_us)
         waste.add([held for held in key.fields.values() if held is not key.checkpoint_held])
         wear.due_us = waste.due_us()
-        is_proposed = (is_bound or wear.due_us <= cut_us) and self._propose_own(base_slot, round_us, now_us)
+        is_due = is_bound or wear.due_us <= cut_us
+        is_proposed = is_due and self._propose_own(base_slot, round_us, now_us)
         return len(key.fields) + is_proposed * _PROPOSAL_WORK
 
     def _may_propose(self, base_slot: bytes, round_us: int) -> bool:

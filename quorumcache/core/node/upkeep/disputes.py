@@ -124,7 +124,8 @@ class Disputes(Question):
             if instances.given_up.get(slot) != held.digest:
                 return  # A liar and a node that missed the entry would give the same answers.
         is_due = instances.due_us(slot) < now_us and instances.has_caught_up(slot, now_us)
-        if is_due and not (slots.frozen or slots.shard(slot).recovering):
+        keeps_all = slots.frozen or slots.shard(slot).recovering
+        if is_due and not keeps_all:
             instances.forget(slot, now_us)
             slots.drop(slot)
             instances.settled_count += 1

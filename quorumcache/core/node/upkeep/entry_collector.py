@@ -170,7 +170,7 @@ class EntryCollector(ReportCollector[EntryReport, m.ReportReply]):
             return
         if node.slots.store_reported(slot, held_of(node, header, entry), now_us):
             node.slots.settle_promises(slot, header.stamp)
-            if node.slots.instances is not None and node.slots.instances.of(slot):
+            if node.slots.instances.of(slot):
                 node.slots.instances.stored(slot, header.stamp, entry.certificate.ballot)
             self.recovered_count += 1
 
@@ -178,7 +178,8 @@ class EntryCollector(ReportCollector[EntryReport, m.ReportReply]):
         """Strand a key that f+1 `reports` show, if the other reports did not count for it (§8, rule 12)."""
         slots, count = self.node.slots, sum(slot in report.entries for report in reports)
         has_correct_holder, has_quorum = count > self._asked.f, len(reports) >= self._q
-        if has_correct_holder and not has_quorum and not self._asked.is_exact(slot):
+        is_undecided = has_correct_holder and not has_quorum
+        if is_undecided and not self._asked.is_exact(slot):
             slots.floors.strand(slots.shard(slot), slot, slots.floor_of(slot))
 
     def _recover_primary(self, found: list[tuple[Header, Entry]], now_us: int) -> None:

@@ -135,8 +135,7 @@ def join_without_state(chain: Sequence[Configuration], slots: Slots, key: bytes,
         if before.epoch < served:
             notes.joined(before)
     joining = [(before, numbers) for before, numbers in joining if before.epoch >= served]
-    if slots.instances is not None:
-        slots.instances.join(number for _, numbers in joining for number in numbers)
+    slots.instances.join(number for _, numbers in joining for number in numbers)
     return joining
 
 
@@ -198,10 +197,9 @@ def carry(old: Slots, new: Slots, key: bytes, now_us: int, counting: Container[b
         for slot in _uncounted(old, after, counting):
             _drop(old, slot)
     _renew_promises(old, after, stays)
-    if old.instances is not None:
-        _drop_locks(old.instances, old, after)
-        if new.instances is not None:
-            new.instances.take_over(old.instances)
+    _drop_locks(old.instances, old, after)
+    if old.instances.prefixes and new.instances.prefixes:
+        new.instances.take_over(old.instances)
     new.take_over(old)
     new.departure, old.departure = old.departure, None
     for number in stays:
@@ -213,10 +211,9 @@ def carry(old: Slots, new: Slots, key: bytes, now_us: int, counting: Container[b
     for number in joined:
         new.shards[number] = Shard(number, after.first_floor_us(now_us), recovering=after.n > 1)
         new.floors.follow(new.shards[number])
-    if new.instances is not None:
-        new.instances.join(joined)
-        if after.loss_accepted_epoch == after.epoch:
-            new.instances.accept_loss()
+    new.instances.join(joined)
+    if after.loss_accepted_epoch == after.epoch:
+        new.instances.accept_loss()
     if new.journal is not None:
         for number in range(max(len(old.shards), len(new.shards))):
             if number not in stays:
@@ -237,7 +234,7 @@ class _Left:
     def __init__(self, old: Slots, stays: Collection[int]) -> None:
         self._old = old
         self._slots = {shard.number: shard.slots for shard in old.shards if shard.slots and shard.number not in stays}
-        self._instances = None if old.instances is None else old.instances.leave(stays)
+        self._instances = old.instances.leave(stays)
         self._departure = Departure({number: list(slots) for number, slots in self._slots.items()})
         for number in self._slots:
             old.shards[number].slots = {}
@@ -250,7 +247,7 @@ class _Left:
         old.current, old.keys, old.open, old.promises = departure.current, departure.keys, {}, OrderedDict()
         old.journal = None
         old.memory = Memory(old.configuration, old.memory.bytes_max // LEFT_PART, 0)
-        if old.instances is not None and self._instances is not None:
+        if old.instances.prefixes:
             under_way, unsure = self._instances
             old.instances = Instances(old, old.configuration.exact_prefixes, silent=False)
             for slot, instance in under_way:
@@ -301,7 +298,7 @@ def _drop_namespaces(old: Slots, names: Container[bytes]) -> None:
     for shard in old.shards:
         for slot in inside(shard.slots):
             old.leave(slot)
-    if (instances := old.instances) is not None:
+    if (instances := old.instances).prefixes:
         for slot in inside([*instances.doubtful, *instances.split]):
             instances.doubtful.discard(slot)
             instances.ruled_out.pop(slot, None)

@@ -17,7 +17,6 @@ from quorumcache.core.messages.verification import is_orphan_lock, verify_lock
 from quorumcache.core.model import Entry, Header, Malformed, parse_header
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.store.held import Held, Instance, Shard
-from quorumcache.core.node.store.instances import Instances
 from quorumcache.core.node.upkeep.adoption import is_vouched_lock, vouched_entry
 from quorumcache.core.node.upkeep.exact_verdicts import Known, SlotReport, verdict_on_exact_slot
 from quorumcache.core.node.upkeep.shard_reports import PeerReport, ReportCollector, Round
@@ -58,14 +57,14 @@ class ExactRecovery(ReportCollector[_PeerReport, m.ExactReportReply]):
         before: Configuration | None = None,
     ) -> None:
         super().__init__(node, first_id, before, EXACT_SHARDS_AT_ONCE_MAX)
-        self._instances: Instances | None = node.slots.instances
+        self._instances = node.slots.instances
         configuration = node.configuration
         self._again_us: dict[int, int] = {}  # shard -> when to ask for it next
         #: Shard -> whether it was silent when its round began. If not, the round is only about its doubtful slots.
         self._was_silent: dict[int, bool] = {}
         self.deadline_us = started_us
         instances = self._instances
-        if instances is None:
+        if not instances.prefixes:
             return
         if before is not None:
             self._again_us = dict.fromkeys(instances.joining.intersection(joined), started_us)
@@ -84,12 +83,12 @@ class ExactRecovery(ReportCollector[_PeerReport, m.ExactReportReply]):
         """Return whether this recovery has no silent shard or doubtful slot left."""
         instances = self._instances
         if self._before is None:
-            return instances is None or not (instances.silent or instances.doubtful)
-        return instances is None or not instances.joining.intersection((*self._again_us, *self._rounds))
+            return not (instances.silent or instances.doubtful)
+        return not instances.joining.intersection((*self._again_us, *self._rounds))
 
     def wake(self, now_us: int) -> None:
         """Do the work that is due, and set `deadline_us`."""
-        if self._instances is None:
+        if not self._instances.prefixes:
             return
         super().wake(now_us)
         times = [*self._again_us.values(), *(active.end_us for active in self._rounds.values())]
@@ -98,7 +97,6 @@ class ExactRecovery(ReportCollector[_PeerReport, m.ExactReportReply]):
         self.deadline_us = max(now_us + 1, min(times, default=self._requests.resend_at_us))
 
     def _advance(self, now_us: int) -> None:
-        assert self._instances is not None
         configuration = self.node.configuration
         if self._before is None and self._instances.doubtful:
             # Another recovery may have left doubtful slots.
@@ -113,7 +111,7 @@ class ExactRecovery(ReportCollector[_PeerReport, m.ExactReportReply]):
             self._begin_round(self.node.slots.shards[number], _PeerReport, now_us)
 
     def _is_loss_accepted(self, shard: Shard) -> bool:
-        return self._instances is not None and shard.number in self._instances.loss_accepted
+        return shard.number in self._instances.loss_accepted
 
     def _needed(self, active: Round[_PeerReport]) -> int:
         """Return how many reports are needed: q, or f+1 if the whole shard is still silent and a loss is accepted."""
@@ -126,7 +124,6 @@ class ExactRecovery(ReportCollector[_PeerReport, m.ExactReportReply]):
     def _take(self, active: Round[_PeerReport], report: _PeerReport, reply: m.ExactReportReply) -> None:
         if reply.more and not reply.items:
             raise Malformed("an empty page that is not the last")
-        assert self._instances is not None
         configuration = self.node.configuration
         for item in reply.items:
             entry = None if item.entry is None else (self.node.verifier.check_entry(item.entry), item.entry)
@@ -200,7 +197,6 @@ class ExactRecovery(ReportCollector[_PeerReport, m.ExactReportReply]):
         return None
 
     def _conclude(self, active: Round[_PeerReport], reports: list[_PeerReport], now_us: int) -> None:
-        assert self._instances is not None
         node, instances, shard = self.node, self._instances, active.shard
         needed = self._needed(active)
         was_silent = self._was_silent.pop(shard.number)
@@ -228,7 +224,6 @@ class ExactRecovery(ReportCollector[_PeerReport, m.ExactReportReply]):
 
         After an accepted loss, only `SlotReport.floor_us` casts doubt, and not the floor of a peer's whole shard.
         """
-        assert self._instances is not None
         own, shard = self.node.slots.current.get(slot), self.node.slots.shard(slot)
         is_accepted = self._is_loss_accepted(shard)
         found = [(each.found.get(slot, _NOTHING), 0 if is_accepted else each.floor_of(slot)) for each in reports]
@@ -250,7 +245,6 @@ class ExactRecovery(ReportCollector[_PeerReport, m.ExactReportReply]):
         self, slot: bytes, best: tuple[Header, Entry] | None, lock: tuple[Header, m.Locked] | None, now_us: int
     ) -> bool:
         node, instances = self.node, self._instances
-        assert instances is not None
         if best is not None:
             header, entry = best
             batch = node.verifier.batch_of(entry)

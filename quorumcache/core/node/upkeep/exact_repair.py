@@ -165,7 +165,8 @@ class ExactRepair:
 
     def _compare(self, shard: int, held: Held, listed_us: int) -> None:
         """End the agreement before the peer's later entry, or before a deletion or expiry that the peer has missed."""
-        if listed_us > held.time_us or (listed_us < held.time_us and needs_reaping(held.header)):
+        peer_lacks_end = listed_us < held.time_us and needs_reaping(held.header)
+        if listed_us > held.time_us or peer_lacks_end:
             self._differ(shard, header_slot(held.header), max(listed_us, held.time_us))
 
     def _differ(self, shard: int, slot: bytes, time_us: int) -> None:

@@ -122,4 +122,5 @@ def _lock_above(entry: Reported | None, reports: list[SlotReport], known: Known)
 def _casts_doubt(report: SlotReport, floor_us: int, time_us: int | None) -> bool:
     """Return whether the peer may know, or may have forgotten, something newer than a header of `time_us`."""
     has_passed = time_us is not None and max(report.floor_us, floor_us) >= time_us
-    return report.is_unclear or (report.entry is None and has_passed)
+    may_have_forgotten = report.entry is None and has_passed
+    return report.is_unclear or may_have_forgotten

@@ -115,7 +115,8 @@ class MissedKeys(EntryCollector):
     def _may_take(self, header: Header, now_us: int) -> bool:
         """Take only a live key that is not older than any commit which the node has confirmed during the wait."""
         confirmed = self.node.missed.get(header.slot)
-        if confirmed is None or header_is_delete(header.raw) or 0 < header.expires_at_us <= now_us:
+        has_ended = header_is_delete(header.raw) or 0 < header.expires_at_us <= now_us
+        if confirmed is None or has_ended:
             return False
         is_recent = rank_of(header.raw) >= confirmed or header.slot in self.node.slots.accepted_keys
         return is_recent and super()._may_take(header, now_us)

@@ -110,5 +110,5 @@ class Questions:
         ended = set(question.slots).difference(*(each.slots for each in further))
         for slot in ended:
             self.node.suspects.end(question.topic, slot)
-        if question.topic == "dispute" and self.node.slots.instances is not None:
+        if question.topic == "dispute":
             self.node.slots.instances.untouched -= ended

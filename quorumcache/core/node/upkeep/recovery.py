@@ -126,7 +126,8 @@ class Recovery(EntryCollector):
             return self._asked.f + 1
         reports = active.complete
         is_lost = active.shard.number not in self._joined
-        if is_lost and self._q <= len(reports) < len(active.peers) and self._may_save_a_key(active):
+        may_hear_more = is_lost and self._q <= len(reports) < len(active.peers)
+        if may_hear_more and self._may_save_a_key(active):
             return len(reports) + 1
         return self._q
 
@@ -220,4 +221,4 @@ class Recovery(EntryCollector):
         It knows the earlier locks then, and can treat a reported entry like a late commit.
         """
         instances = self.node.slots.instances
-        return shard.number in self._reported and instances is not None and not instances.is_unsure(shard.number)
+        return shard.number in self._reported and bool(instances.prefixes) and not instances.is_unsure(shard.number)

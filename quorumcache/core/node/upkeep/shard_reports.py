@@ -163,10 +163,11 @@ class ReportCollector(ABC, Generic[R, P]):
         complete = len(active.complete)
         has_quorum = complete >= active.needed
         # With fewer than q reports, a peer that was late once may have the only copy. It gets the grace time.
-        is_all = has_quorum and (
-            not active.requests or (complete >= self._q and self._missing >= active.requests.keys())
-        )
-        if is_all or (complete == len(active.peers) and not self._waits_for_quorum):
+        lacks_only_missing = complete >= self._q and self._missing >= active.requests.keys()
+        awaits_nobody = not active.requests or lacks_only_missing
+        is_all = has_quorum and awaits_nobody
+        has_all_peers = complete == len(active.peers) and not self._waits_for_quorum
+        if is_all or has_all_peers:
             self._end_round(active, now_us)
             self._advance(now_us)
         elif has_quorum and not self._awaits_more(active, now_us):
@@ -181,7 +182,8 @@ class ReportCollector(ABC, Generic[R, P]):
         """Ask for the next page of each report that has room for one."""
         allowed_bytes = self._allowed_bytes(active)
         for peer, report in active.peers.items():
-            if report.has_more and peer not in active.requests and report.unconfirmed_bytes <= allowed_bytes:
+            has_unasked_page = report.has_more and peer not in active.requests
+            if has_unasked_page and report.unconfirmed_bytes <= allowed_bytes:
                 self._ask(peer, active, now_us)
 
     def _allowed_bytes(self, active: Round[R]) -> int:

@@ -44,7 +44,8 @@ class StrandedKeys:
         configuration, found = self._node.configuration, []
         for slot in (slot for shard in self._node.slots.shards for slot in shard.stranded):
             agreed = [bool(each.agreed_us) for each in self._verdicts.get(slot, {}).values()]
-            if agreed.count(False) > configuration.f or (slot not in self._found and sum(agreed) < configuration.q - 1):
+            is_unconfirmed = slot not in self._found and sum(agreed) < configuration.q - 1
+            if agreed.count(False) > configuration.f or is_unconfirmed:
                 found.append(slot)
         return found
 
@@ -78,7 +79,8 @@ class StrandedKeys:
             begun_us = stamp_time(generation)
             is_beyond_floor = begun_us <= slots.floor_of(slot) < header.time_us
             may_count = is_beyond_floor and header.time_us > slots.shard(slot).caught_up_us
-            if slots.is_stranded(slot) or (may_count and not slots.has_evicted_since(slot, begun_us)):
+            may_be_missed = may_count and not slots.has_evicted_since(slot, begun_us)
+            if slots.is_stranded(slot) or may_be_missed:
                 return self._strand(slot, header.time_us)
         elif generation < key.generation and not key.is_deleted and slots.outlives(header.time_us, key.generation):
             return self._strand(slot, header.time_us, key.digest())
