@@ -79,17 +79,22 @@ def test_work_that_outlasts_its_turn_is_still_stored(monkeypatch: pytest.MonkeyP
     play(program)
 
 
-@pytest.mark.parametrize("rival", ["incr", "transact"])
+@pytest.mark.parametrize("rival", ["incr", "transact", "cas"])
 @pytest.mark.parametrize("clients_count", [1, 2])
 def test_quick_changes_of_two_keys_do_not_starve_a_slow_transaction(rival: str, clients_count: int) -> None:
     async def program(cluster: Any) -> None:
         clients = await clients_of(cluster, clients_count)
+        await clients[0].set_many({"a": 0, "b": 0})
         slow = asyncio.create_task(seconds_for(clients[0].transact(adding(1, "a", "b"))))
 
         async def change(key: str) -> None:
             while not slow.done():
                 await asyncio.sleep(0.4)
-                await (clients[-1].incr(key) if rival == "incr" else clients[-1].transact(adding(0, key, key + "2")))
+                client = clients[-1]
+                if rival == "cas":
+                    await client.cas(key, number := await client.get(key), number + 1)
+                else:
+                    await (client.incr(key) if rival == "incr" else client.transact(adding(0, key, key + "2")))
 
         await asyncio.gather(change("a"), change("b"))
         assert await slow < 6
@@ -116,12 +121,41 @@ def test_transactions_that_only_read_a_changed_key_do_not_take_turns() -> None:
     play(program)
 
 
+def test_a_function_that_waits_for_a_lock_leaves_its_turn_to_the_holder() -> None:
+    async def program(cluster: Any) -> None:
+        waiter, holder = await clients_of(cluster, 2)
+
+        async def locking(t: Any) -> None:
+            await adding(0.2, "k")(t)
+            async with waiter.lock("lock", 60):
+                pass
+
+        waiting = asyncio.create_task(waiter.transact(locking))
+        await asyncio.sleep(0.1)
+        await holder.incr("k")  # So the second attempt has a turn.
+        await asyncio.sleep(0.2)
+        async with holder.lock("lock", 60):
+            assert 0.05 < await seconds_for(holder.incr("k")) < 0.5
+        await waiting
+
+    play(program)
+
+
+def test_the_timeout_of_an_async_update_is_for_each_read_and_write() -> None:
+    async def program(cluster: Any) -> None:
+        hasty = (await clients_of(cluster, 1))[0].namespace(timeout=1)
+        calls = [hasty.update("k", lambda old: asyncio.sleep(0.4, (old or 0) + 1)) for _ in range(5)]
+        assert sorted(await asyncio.gather(*calls)) == [1, 2, 3, 4, 5]
+
+    play(program)
+
+
 def test_a_function_that_hangs_in_its_turn_blocks_the_key_for_a_bounded_time() -> None:
     async def program(cluster: Any) -> None:
         client, work = await behind_slow_work(cluster)
         with turn.Turn(client._operations) as hanging:
             await hanging.wait(client._operations.slot("k"))
-            assert 14 < await seconds_for(asyncio.gather(work, client.transact(adding(0, "k")))) < 16
+            assert 3 < await seconds_for(asyncio.gather(work, client.transact(adding(0, "k")))) < 5
 
     play(program)
 
@@ -129,7 +163,7 @@ def test_a_function_that_hangs_in_its_turn_blocks_the_key_for_a_bounded_time() -
 def test_a_slow_plain_function_of_update_runs_once_and_later_in_its_callers_thread(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(update, "QUICK_S_MAX", -1)
+    monkeypatch.setattr(update, "PAUSE_S_MAX", -1)
     threads = []
 
     def count(number: int | None) -> int:

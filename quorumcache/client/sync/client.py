@@ -352,7 +352,7 @@ class SyncClient(Generic[V]):
     def update(self, key: Key, function: Callable[[Any], T | Awaitable[T]], *, ttl: Duration | None = None) -> T:
         """`function` runs in the client's own thread, so it must not call the client.
 
-        If its last call took more than 20 ms, it runs in the caller's thread, so that other threads do not wait.
+        Once it has proved slow, it runs in the caller's thread, so that other threads do not wait.
         """
         update = Update(self._twin._operations, key, function, ttl)
         if not self._run(update.quickly()):

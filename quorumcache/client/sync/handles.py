@@ -244,7 +244,7 @@ def blocking_transact(
     try:
         while True:
             try:
-                with transaction:
+                with transaction, retries.turn.around_callers_code():
                     result = function(transaction)
                     if inspect.iscoroutine(result):
                         result.close()

@@ -20,10 +20,14 @@ class Ticket(msgspec.Struct, eq=False):
     wish: int
     since_us: int
     turn_us: int
+    #: The time that the turn probably needs. Beyond `turn_us`, that takes renewals.
+    needs_us: int = 0
     #: The nodes that were asked for a place.
     nodes: tuple[int, ...] = ()
     #: When the turn ends on the client's clock, or 0 before the call.
     until_us: int = 0
+    #: Whether the ticket has met others in the line.
+    is_crowded: bool = False
     #: The header and salted value that came with the call. The first change takes them as a guess.
     entry: tuple[bytes, bytes] | None = None
 

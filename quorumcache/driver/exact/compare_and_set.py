@@ -64,7 +64,17 @@ async def cas(operations: Operations, key: Key, expected: Any, new: Any, ttl: Du
             is_expected = expected is ABSENT
         return Change(PUT, data, expiry_at(expiry, cluster_us)) if is_expected else None
 
+    if operations.connection.places and operations.engine.is_ready:
+        await _wait_for_own_work(operations, slot)
     return _token(await change_value(operations, slot, change))
+
+
+async def _wait_for_own_work(operations: Operations, slot: bytes) -> None:
+    """Let the client's transactions and updates end their turns. A change with a condition would use and spoil them."""
+    with Turn(operations) as turn:
+        if turn.is_behind_own(slot):
+            async with operations.deadline("nothing was sent, because the call still waited behind others"):
+                await turn.enter(slot)
 
 
 async def incr(operations: Operations, key: Key, by: int, ttl: Duration | None) -> int:

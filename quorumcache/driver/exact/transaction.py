@@ -296,8 +296,9 @@ class Transaction:
                 await operations.release(writes)
                 return
             self._check_unchanged(outcome.current)
-            if outer is not None:
-                self._check_unchanged([slot for slot in writes if outer.turn.is_expected(slot)])
+            if outer is not None and gives_way:  # Further attempts without a turn would only disturb the rival.
+                crowded = [slot for slot in writes if outer.turn.is_expected(slot)]
+                self._check_unchanged(crowded or [slot for slot in writes if slot in expected] or writes)
             await retries.after_conflict()
 
     def _check_unchanged(self, changed: Collection[bytes]) -> None:
@@ -306,7 +307,7 @@ class Transaction:
             # Rivals should choose the same line.
             slot = min([each for each in changed if each in self._writes] or changed)
             if self._retries is not None:
-                self._retries.note_conflict(slot, is_written=slot in self._writes)
+                self._retries.note_conflict(changed, [slot] if slot in self._writes else [])
             key = slot_parts(slot)[1].decode(errors="replace")
             raise TransactionConflict(
                 f"nothing was written: the key {key[:80]!r} changed after the transaction had read it. "
@@ -323,8 +324,8 @@ class Retries:
         self._count = 0
         self.turn = Turn(operations, math.inf if wait is None and operations.settings.timeout is None else self._wait_s)
         self._end_s = time.monotonic() + self._wait_s
-        #: The slot of the last conflict, if the next attempt needs its turn.
-        self._slot = b""
+        #: The slots whose turn the next attempt needs.
+        self._slots: list[bytes] = []
 
     @property
     def would_line_up(self) -> bool:
@@ -337,12 +338,12 @@ class Retries:
         if crowded := [slot for slot in slots if slot in rewritten and self.turn.is_expected(slot)]:
             await self._wait_for(min(crowded))
 
-    def note_conflict(self, slot: bytes, *, is_written: bool) -> None:
-        """Note that `slot` has changed. Its mere readers do not hinder each other, so they first try without a turn."""
-        self._slot = slot if is_written or self._count else b""
+    def note_conflict(self, changed: Collection[bytes], written: list[bytes]) -> None:
+        """Note the `changed` slots. At first, only one that is `written` needs a turn: readers hinder nobody."""
+        self._slots = list(changed) if self._count else written
 
-    async def _wait_for(self, slot: bytes) -> None:
-        self._end_s += await self.turn.wait(slot)
+    async def _wait_for(self, *slots: bytes) -> None:
+        self._end_s += await self.turn.wait(*slots)
 
     async def after_conflict(self) -> None:
         """Return when it is time for the next attempt. Raises TransactionConflict if the time is over."""
@@ -352,7 +353,7 @@ class Retries:
                 f"nothing was written: other clients kept changing the transaction's keys for {self._wait_s:g} s "
                 f"(attempts: {self._count}). Try again later, or spread the work over more keys"
             )
-        await (self._wait_for(self._slot) if self._slot else self.turn.pause())
+        await (self._wait_for(*self._slots) if self._slots else self.turn.pause())
 
     async def end(self) -> None:
         """Leave the line."""
@@ -370,7 +371,8 @@ async def transact(
             transaction._retries = retries
             try:
                 async with transaction:
-                    result = function(transaction)
-                    return await result if isinstance(result, Awaitable) else result
+                    with retries.turn.around_callers_code():
+                        result = function(transaction)
+                        return await result if isinstance(result, Awaitable) else result
             except TransactionConflict:
                 await retries.after_conflict()

@@ -6,6 +6,8 @@ import asyncio
 import contextlib
 import math
 import time
+from collections.abc import Iterator
+from contextvars import ContextVar
 from itertools import dropwhile
 from typing import Final, Self
 
@@ -29,7 +31,13 @@ _PAUSE_S_MAX: Final = 0.25
 #: A turn for work is renewed after this part of its length.
 _RENEW_PART: Final = 3
 #: A call has the turn in at most so many slots at once.
-_PLACES_MAX: Final = 8
+_PLACES_MAX: Final = 64
+#: Renewals add this share of op_time to a turn, and the time of the call's last attempt. More would be harmful, because
+#: the caller's code may be waiting for one of those behind it.
+_RENEWED_SHARE: Final = 0.5
+
+#: The turn in which the running code of a caller was called.
+_enclosing: Final[ContextVar[Turn | None]] = ContextVar("enclosing turn", default=None)
 
 
 class _Place:
@@ -41,9 +49,8 @@ class _Place:
         self._first: asyncio.Lock | None = first
         self._ticket: Ticket | None = None
         self._timer: asyncio.TimerHandle | None = None
-        self._length_us_max = WORK_OP_TIMES_MAX * operations.configuration.op_time_us
-        #: When a turn for work ends in spite of renewals. Each wait puts that off.
-        self._end_us = now_us() + self._length_us_max
+        #: When a turn for work ends for this attempt, and for all attempts. Each wait puts that off.
+        self._end_us = self._last_us = now_us() + operations.configuration.op_time_us
         if wish == FOR_WORK:
             self._renew_later()
 
@@ -51,22 +58,29 @@ class _Place:
         """Return whether the place is still of use for an attempt that takes `work_s`."""
         if self._ticket is None:
             return self._first is not None
-        return now_us() < min(self._ticket.until_us, self._end_us - work_s * 1e6)
+        return now_us() < min(self._ticket.until_us, self._last_us - work_s * 1e6)
 
     async def wait(self, wait_s: float, work_s: float) -> None:
         """Wait until the nodes call, for `wait_s` at most."""
         if self._timer is not None:
             self._timer.cancel()
         engine = await self._operations.open()
-        at_us = now_us()
+        at_us, op_time_us = now_us(), engine.configuration.op_time_us
         if engine.knowledge.has_line(self._slot):
             if self._ticket is None:
                 self._ticket = engine.knowledge.new_ticket(self._slot, self._wish, round(work_s * 1e6))
-                self._end_us = at_us + self._length_us_max
+                self._last_us = at_us + WORK_OP_TIMES_MAX * op_time_us
             await engine.wait(AwaitTurn(self._ticket, math.ceil(min(at_us + wait_s * 1e6, NEVER_US))))
         if self._wish == FOR_WORK:
-            self._end_us += now_us() - at_us
+            self._last_us += now_us() - at_us
+            self._end_us = self._last_us
             self._renew_later()
+
+    def begin_attempt(self, work_s: float) -> None:
+        """Limit the turn to the time that one attempt should take."""
+        needs_us = 0 if self._ticket is None else self._ticket.needs_us
+        spare_us = round(_RENEWED_SHARE * self._operations.configuration.op_time_us + work_s * 1e6)
+        self._end_us = min(self._last_us, now_us() + needs_us + spare_us)
 
     def leave(self, outcome: Outcome | None = None) -> None:
         """Pass the place on: at the nodes, and to the client's next call."""
@@ -106,7 +120,7 @@ class Turn:
         self._places: dict[bytes, _Place] = {}
         self._pauses_count = 0
         self._attempt_began_s = time.monotonic()
-        self.has_waited = False
+        self._runs_callers_code = self.has_waited = False
 
     @property
     def left_s(self) -> float:
@@ -128,6 +142,22 @@ class Turn:
         first = self._operations.connection.places.get((slot, self._wish))
         return slot not in self._places and first is not None and first.locked()
 
+    @contextlib.contextmanager
+    def around_callers_code(self) -> Iterator[None]:
+        """Give the turn up if the code waits for a lock or another turn, whose holder may be waiting for this one."""
+        outer, self._runs_callers_code = _enclosing.get(), True
+        _enclosing.set(self)
+        try:
+            yield
+        finally:
+            self._runs_callers_code = False
+            _enclosing.set(outer)
+
+    def _give_way(self) -> None:
+        """Do that from any thread, because the code may use another client."""
+        if self._runs_callers_code and self._places and not (engine := self._operations.engine).is_copied:
+            engine.loop.call_soon_threadsafe(lambda: self.leave() if self._runs_callers_code else None)
+
     async def enter(self, slot: bytes) -> None:
         """Wait only for this client's earlier calls. Later ones then wait for this one."""
         if slot in self._places or self.is_over:
@@ -138,7 +168,7 @@ class Turn:
                 await first.acquire()
                 self._places[slot] = _Place(self._operations, slot, self._wish, first)
 
-    async def wait(self, slot: bytes) -> float:
+    async def wait(self, *slots: bytes) -> float:
         """Return when it is time for the next attempt. That is after a pause if the nodes keep no line.
 
         The call then has the turn in the slots of its earlier waits too. Return the seconds that it was in line.
@@ -147,26 +177,30 @@ class Turn:
         if self.has_waited:
             await self.pause()
         self.has_waited = True
+        if (outer := _enclosing.get()) is not None:
+            outer._give_way()
         await self._operations.open()
         began_s = time.monotonic()
         if self._operations.writer is not None:
-            for each in self._to_wait_for(slot, work_s):
+            for each in self._to_wait_for(sorted(slots)[:_PLACES_MAX], work_s):
                 await self.enter(each)
                 if each in self._places and not self.is_over:
                     await self._places[each].wait(self.left_s, work_s)
+            for place in self._places.values() if self._wish == FOR_WORK else ():
+                place.begin_attempt(work_s)
         self._attempt_began_s = time.monotonic()
         return self._attempt_began_s - began_s
 
-    def _to_wait_for(self, slot: bytes, work_s: float) -> list[bytes]:
+    def _to_wait_for(self, wanted: list[bytes], work_s: float) -> list[bytes]:
         """Return the slots that need a turn, in order. Leave those after the first, so that no waits form a cycle."""
         places = self._places
         if self._wish != FOR_WORK:
-            return [slot]
-        if slot not in places and len(places) >= _PLACES_MAX:
+            return wanted
+        if len({*wanted, *places}) > _PLACES_MAX:
             self.leave()
         running = [each for each, place in places.items() if place.lasts_for(work_s)]
-        # Ask again for `slot` in any case, because nodes may have called an earlier ticket too.
-        slots = list(dropwhile(lambda each: each != slot and each in running, sorted({slot, *places})))
+        # Ask again for the `wanted` ones in any case, because nodes may have called an earlier ticket too.
+        slots = list(dropwhile(lambda each: each not in wanted and each in running, sorted({*wanted, *places})))
         for each in slots[slots[0] in running :]:
             if each in places:
                 places.pop(each).leave()

@@ -9,6 +9,7 @@ from __future__ import annotations
 import inspect
 import time
 from collections.abc import Awaitable, Callable
+from contextlib import nullcontext
 from functools import partial
 from typing import Any, Final
 
@@ -26,8 +27,11 @@ from quorumcache.errors import Unavailable
 
 #: How often `update` calls a slow or async function before it gives up.
 UPDATE_TRIES: Final = 64
-#: A function is slow if its last call took longer.
+#: A function is slow if its last two calls took longer than `QUICK_S_MAX`, or the last one longer than `PAUSE_S_MAX`.
+#: A single shorter delay may be that of the whole process.
 QUICK_S_MAX: Final = 0.02
+PAUSE_S_MAX: Final = 0.25
+_BUSY: Final = "nothing was written, because others kept the key busy"
 
 
 class Update:
@@ -41,7 +45,8 @@ class Update:
         self._expiry = operations.expiry(ttl)
         self._keeps_expiry = ttl is None and not self._expiry
         self._code = _code_of(function)
-        self._needs_turn = inspect.iscoroutinefunction(function) or self._is_slow
+        self._is_async = inspect.iscoroutinefunction(function)
+        self._needs_turn = self._is_async or self._is_slow
         self._error: BaseException | None = None
         #: The function's last result, its stored bytes, and the value that it was computed from.
         self.new: Any = None
@@ -60,15 +65,17 @@ class Update:
         return isinstance(outcome, Decided)
 
     async def in_turn(self, elsewhere: Callable[[Any], Awaitable[Any]] | None = None) -> None:
-        """Store the value. `elsewhere(value)` runs the function outside the event loop."""
-        self._elsewhere = elsewhere
+        """Store the value. `elsewhere(value)` runs a slow function outside the event loop."""
+        self._elsewhere = None if self._is_async else elsewhere
         await self._operations.open()
         with Turn(self._operations) as turn:
             for attempt in range(UPDATE_TRIES):
-                needs_line = attempt or turn.is_expected(self._slot)
-                async with self._operations.deadline("nothing was written, because others kept the key busy"):
-                    await (turn.wait(self._slot) if needs_line else turn.enter(self._slot))
-                if await self._read_and_replace(gives_way=not needs_line):
+                async with nullcontext() if self._is_async else self._operations.deadline(_BUSY):
+                    if attempt or turn.is_expected(self._slot):
+                        await turn.wait(self._slot)
+                    elif self._is_slow and elsewhere is None:
+                        await turn.enter(self._slot)  # The next function would block the loop during this write.
+                if await self._read_and_replace(turn):
                     return
         raise Unavailable(
             f"others changed the key {UPDATE_TRIES} times while its new value was computed, and nothing was written: "
@@ -90,17 +97,18 @@ class Update:
             began_s = time.monotonic()
             new = self._function(value)
             self._note_duration(began_s)
-            self._needs_turn = self._is_slow or inspect.isawaitable(new)
+            self._is_async = inspect.isawaitable(new)
+            self._needs_turn = self._is_slow or self._is_async
             if inspect.iscoroutine(new):
                 new.close()
-            elif not inspect.isawaitable(new):
+            elif not self._is_async:
                 self._keep(old, new)
         except BaseException as error:  # noqa: BLE001 - the caller gets it, and the core must go on
             self._error = error
             return None
         return None if self._needs_turn else self._change(cluster_us)
 
-    async def _read_and_replace(self, *, gives_way: bool) -> bool:
+    async def _read_and_replace(self, turn: Turn) -> bool:
         """Return False if another client has changed the key between the two."""
         operations, slot = self._operations, self._slot
         found = await operations.whole(slot, await operations.read(slot, full=True))
@@ -109,12 +117,15 @@ class Update:
             operations.check_miss(found)
         old = present(before, salted, operations.cluster_us())
         if self._data is None or old != self._old:
-            self._keep(old, await self._compute(self._value_of(old)))
+            with turn.around_callers_code():
+                self._keep(old, await self._compute(self._value_of(old)))
 
         def if_same(header: bytes, _salted: bytes, cluster_us: int) -> Change | None:
             return self._change(cluster_us) if header == before else None
 
-        outcome = await change_value(operations, slot, if_same, GivingWay if gives_way else lambda change: change)
+        outcome = await change_value(
+            operations, slot, if_same, GivingWay if not turn.has_waited else lambda change: change
+        )
         if not isinstance(outcome, Decided | Unchanged):
             raise error_of(outcome)
         self._data = None
@@ -127,7 +138,10 @@ class Update:
         return await new if inspect.isawaitable(new) else new
 
     def _note_duration(self, began_s: float) -> None:
-        self._operations.connection.slow_functions.note(self._code, time.monotonic() - began_s > QUICK_S_MAX)
+        connection, took_s = self._operations.connection, time.monotonic() - began_s
+        limit_s = QUICK_S_MAX if self._code in connection.delayed_functions else PAUSE_S_MAX
+        connection.slow_functions.note(self._code, took_s > limit_s)
+        connection.delayed_functions.note(self._code, took_s > QUICK_S_MAX)
 
     def _value_of(self, old: Present | None) -> Any:
         return None if old is None or old.data is None else self._operations.serializer.loads(old.data)

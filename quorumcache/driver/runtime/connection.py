@@ -88,8 +88,8 @@ class Connection:
         self.next_commits: WeakValueDictionary[bytes, asyncio.Lock] = WeakValueDictionary()
         #: The slots that the last transaction which read them has also written.
         self.rewritten = Hints()
-        #: The code of the functions of `update` whose last call was slow.
-        self.slow_functions = Hints()
+        #: The code of the functions of `update` that count as slow, and of those whose last call was not quick.
+        self.slow_functions, self.delayed_functions = Hints(), Hints()
         #: Held while a sibling is written, by the base slot of its key.
         self.sibling_locks: WeakValueDictionary[bytes, asyncio.Lock] = WeakValueDictionary()
         #: Limits the memory of large values that are being read.

@@ -188,6 +188,8 @@ def _renew_turn(engine: Host, request: r.RenewTurn, _token: Token) -> None:
 
 
 def _leave_line(engine: Host, request: r.LeaveLine, _token: Token) -> None:
+    if request.ticket.is_crowded:  # The turn may have outlasted the note from its call.
+        engine._core.tickets.note_crowd(request.ticket.slot, now_us())
     leave(engine._core, request.ticket, request.outcome)
     engine.kick()
 

@@ -17,7 +17,7 @@ from sim.product.day.site import Site
 #: A read that meets a write needs two more, to compare the entries and to pass the later one on.
 READ: Final = 3
 WRITE: Final = 3
-CHANGE: Final = 5
+CHANGE: Final = 6
 FIELD: Final = 8
 COMMIT: Final = 14
 #: A read of an exact key, and then its change.

@@ -11,7 +11,7 @@ from typing import Final
 
 from quorumcache.errors import QuorumCacheError
 from sim.product.day import promises
-from sim.product.day.actions import ACTIONS, CHANGE, COMMIT, Action, Use, WrongResult, incr, plain_set
+from sim.product.day.actions import ACTIONS, COMMIT, Action, Use, WrongResult, incr, plain_set
 from sim.product.day.loops import Cancellation
 from sim.product.day.promises import Call
 from sim.product.day.site import Server, Site
@@ -28,7 +28,9 @@ _STALL_S: Final = 45.0
 _BYSTANDER_S_MAX: Final = 2.0
 _LOCK_S: Final = 3600.0
 #: A lock needs a time to live of so many round trips, so that it can be taken and renewed.
-_LEASE_TRIPS: Final = 4 * CHANGE
+_LEASE_TRIPS: Final = 20
+#: So many round trips of a time to live may be gone when its value reaches a node.
+_SPENT_TRIPS: Final = 5
 #: All writes to a key of these kinds have the same time to live.
 _EXPIRING: Final = ("page", "quota", "lock", "lease")
 
@@ -100,7 +102,7 @@ class _Day:
             call.limit_s = log_uniform(self._draw, 0.1, 10) * call.alone_s(site.trip_s)
         ttl_s = {"lock": _LOCK_S, "lease": self._lease_s}.get(action.kind, self._plan.ttl_s)
         if action.kind in _EXPIRING:
-            self._lives_s[key] = ttl_s - CHANGE * site.trip_s, ttl_s
+            self._lives_s[key] = ttl_s - _SPENT_TRIPS * site.trip_s, ttl_s
         cache = server.cache.namespace(action.namespace, timeout=call.limit_s)
         work = action.run(Use(site, process, cache, key, work_s, ttl_s, call.limit_s))
         cancellation = Cancellation(self._draw, call.alone_s(site.trip_s), repeats=impatience == "scope")

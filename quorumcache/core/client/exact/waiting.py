@@ -54,10 +54,11 @@ def new_ticket(context: Context, slot: bytes, wish: int, now_us: int, work_us: i
     """Return a ticket for the end of the slot's line. The caller's own code needs about `work_us`."""
     op_time_us = context.configuration.op_time_us
     rounds, part = (_WORK_ROUNDS, _WORK_PART) if wish == FOR_WORK else (_CHANGE_ROUNDS, _CHANGE_PART)
-    turn_us = min(rounds * context.round_us + op_time_us // part + work_us, turn_us_max(wish, op_time_us))
+    needs_us = rounds * context.round_us + op_time_us // part + work_us
+    turn_us = min(needs_us, turn_us_max(wish, op_time_us))
     assert context.writer is not None
     name = context.writer + context.random_bytes(TICKET_RANDOM_BYTES)
-    return Ticket(slot, name, wish, context.clock.next_us(now_us), turn_us)
+    return Ticket(slot, name, wish, context.clock.next_us(now_us), turn_us, needs_us)
 
 
 def renew(context: Context, ticket: Ticket, now_us: int) -> None:
@@ -173,7 +174,8 @@ class Waiting(Operation):
         if len(calls) > f:
             self.heard_us, ticket.entry = now_us, self._entry()
             ticket.until_us = now_us + ticket.turn_us
-            tickets.note_crowd(ticket.slot, now_us, is_crowded=sum(call.is_crowded for call in calls) > f)
+            ticket.is_crowded = sum(call.is_crowded for call in calls) > f
+            tickets.note_crowd(ticket.slot, now_us, is_crowded=ticket.is_crowded)
         self._ended(self, now_us)
 
     def outcomes_at_epoch_end(self, why: str) -> list[tuple[list[Any], Outcome]]:
