@@ -141,7 +141,7 @@ def _late_end_taken(patches: Patches) -> None:
 
 @add("7, catch up: a node keeps no end for a peer that refuses it as late", scenario="deletion_at_absent_nodes")
 def _late_end_kept(patches: Patches) -> None:
-    patches.set(catch_up.CatchUp, "_peer_can_take", lambda self, slot: True)
+    patches.set(catch_up.CatchUp, "_peer_can_take", lambda self, shown: True)
 
 
 @add("8, rule 12: a node gives up a generation that q peers refuse as late", scenario="base_at_absent_nodes")
@@ -178,7 +178,7 @@ def _stranded_key_forgotten(patches: Patches) -> None:
 
 @add("7, floor 6: a node keeps the end of a key until 2f peers have it", scenario="deletion_at_one_node")
 def _reaps_before_peers_fetch(patches: Patches) -> None:
-    patches.set(catch_up.CatchUp, "_keep_for_peer", lambda self, slot: None)
+    patches.set(catch_up.CatchUp, "_keep_for_peer", lambda self, shown: None)
 
 
 @add("7, floor 6: a comparison before the arrival of a key's end does not count", scenario="deletion_at_one_node")

@@ -251,7 +251,8 @@ def is_late_end(node: NodeState, header: Header, now_us: int) -> bool:
     key = node.slots.keys.get(header.slot)
     if key is None or key.is_given_up or not _is_live(key, now_us):
         return False
-    return node.slots.outlives_end(key.newest_us, header.raw) and rank_of(header.raw) > rank_of(key.base.header)
+    is_outlived = node.slots.outlives_end(key.newest_us, key.generation, header.raw)
+    return is_outlived and rank_of(header.raw) > rank_of(key.base.header)
 
 
 def _is_live(key: Key, now_us: int) -> bool:
@@ -295,7 +296,7 @@ def store(node: NodeState, kind: FieldType, header: Header, held: Held, now_us: 
             return m.OTHER
         if (code := _code_if_outdated(node, kind, key, header, held, now_us)) is not None:
             return code
-        if slots.outlives_end(header.time_us, key.base.header) and not is_checkpoint_slot(slot):
+        if slots.outlives_end(header.time_us, generation, key.base.header) and not is_checkpoint_slot(slot):
             return m.NO_BASE  # Such fields would keep the node from ever reaping an expiry that only it has.
     if not slots.store(slot, held, now_us):
         return m.COMMIT_FULL

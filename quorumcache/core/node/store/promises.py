@@ -297,13 +297,15 @@ class Promises:
         """Return whether an entry of `time_us` was granted after the creation of `generation` had ended."""
         return time_us > stamp_time(generation) + self.promise_age_us
 
-    def outlives_end(self, time_us: int, base: bytes) -> bool:
-        """Return whether the header `base` deletes its key or expires, too early for an entry of `time_us`.
+    def outlives_end(self, time_us: int, generation: bytes, base: bytes) -> bool:
+        """Return whether the header `base` deletes or expires too early for an entry of `time_us` in `generation`.
 
         If that base had been complete in time, no quorum would have granted the entry (§6, commit 8).
         """
         if not (header_is_delete(base) or header_expires_at(base)):
             return False
+        if header_is_delete(base) and generation == generation_of(base):
+            return False  # Only a lying writer continues the generation of a tombstone.
         return time_us > max(header_time(base), header_expires_at(base)) + self.promise_age_us
 
     def binds(self, promise: Promise) -> bool:

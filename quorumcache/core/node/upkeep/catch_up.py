@@ -49,7 +49,7 @@ class CatchUp:
         """Note that the peer holds a verified base or field, which was offered to the node. An orphan may be forged."""
         slots = self._node.slots
         if header.slot in slots.keys and self.is_superseded(header):
-            self._keep_for_peer(header.slot)
+            self._keep_for_peer(header)
         if not is_orphan and not self.stranded.shown(header):
             self._unspread_us[slots.shard(header.slot).number] = 1  # No floor may pass this entry unnoted.
 
@@ -62,18 +62,18 @@ class CatchUp:
         is_base_of_generation = header.slot in slots.keys and generation_of(header.raw) == key.generation
         return key.is_deleted or is_base_of_generation
 
-    def _keep_for_peer(self, slot: bytes) -> None:
+    def _keep_for_peer(self, shown: Header) -> None:
         """End the comparison before the key's deletion or expiry, unless the peer cannot take that base anyway."""
-        base, number = self._node.slots.current[slot], self._node.configuration.shard_of(slot)
-        if self._peer_can_take(slot):
+        base, number = self._node.slots.current[shown.slot], self._node.configuration.shard_of(shown.slot)
+        if self._peer_can_take(shown):
             self._unspread_us[number] = min(ended_at_us(base), self._unspread_us.get(number, TIME_US_MAX))
 
-    def _peer_can_take(self, slot: bytes) -> bool:
-        """Return whether the peer would take the base in `slot` from this node alone."""
-        node, base, latest_us = self._node, self._node.slots.current[slot], self._latest_us.get(slot, 0)
+    def _peer_can_take(self, shown: Header) -> bool:
+        """Return whether the peer, which has the base `shown`, would take the node's base from the node alone."""
+        node, base, latest_us = self._node, self._node.slots.current[shown.slot], self._latest_us.get(shown.slot, 0)
         if node.verifier.needs_holders(base.header, base.batch.certificate, base.position):
             return may_take_from_one(node, base.entry(), latest_us)
-        return not node.slots.outlives_end(latest_us, base.header)
+        return not node.slots.outlives_end(latest_us, generation_of(shown.raw), base.header)
 
     def compared(self, number: int, peer: int, began_us: int) -> None:
         """Note that the node has fetched all that `peer` held in a shard at `began_us`."""

@@ -48,8 +48,8 @@ class Trust(NamedTuple):
 
     f: int
     is_orphan: Callable[[Entry], bool]
-    #: Whether an entry of some time shows that a base, by its header, is a late end.
-    outlives_end: Callable[[int, bytes], bool]
+    #: Whether an entry of some time and generation shows that a base, by its header, is a late end.
+    outlives_end: Callable[[int, bytes, bytes], bool]
 
 
 class Verdict(NamedTuple):
@@ -110,7 +110,7 @@ def is_lone_late_end(base: Header, slots: Iterable[bytes], reports: list[EntryRe
     if len(reports) - len(others) > trust.f:
         return False
     shown = (each.entries[slot][0] for slot in slots for each in others if slot in each.entries)
-    return any(trust.outlives_end(header.time_us, base.raw) for header in shown)
+    return any(trust.outlives_end(header.time_us, generation_of(header.raw), base.raw) for header in shown)
 
 
 def without_hearsay(chosen: Iterable[Reported], reports: list[EntryReport], trust: Trust) -> list[EntryReport]:

@@ -93,7 +93,8 @@ class StrandedKeys:
 
     def _shows_late_end(self, header: Header, base: bytes) -> bool:
         """Leave out checkpoints, because nodes grant them for expired keys too."""
-        return not is_checkpoint_slot(header.slot) and self._node.slots.outlives_end(header.time_us, base)
+        is_outlived = self._node.slots.outlives_end(header.time_us, generation_of(header.raw), base)
+        return is_outlived and not is_checkpoint_slot(header.slot)
 
     def _strand(self, slot: bytes, time_us: int, late: bytes = b"") -> bool:
         slots = self._node.slots
