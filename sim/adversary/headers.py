@@ -2,7 +2,16 @@
 
 from __future__ import annotations
 
-from quorumcache.core.model import DELETE, PUT, encode_header, parse_header, slot_of, slot_parts, stamp_of
+from quorumcache.core.model import (
+    DELETE,
+    FIELD_BYTES_MAX,
+    PUT,
+    encode_header,
+    parse_header,
+    slot_of,
+    slot_parts,
+    stamp_of,
+)
 from sim.adversary.garbling import damaged_bytes
 from sim.adversary.shared_knowledge import Proposal
 from sim.adversary.writers import ByzantineWriter
@@ -22,7 +31,7 @@ def prepare_damaged(writer: ByzantineWriter) -> None:
     kind, size, expires_at_us, metadata = header.kind, header.size, 0, header.metadata
     match draw.randrange(6):
         case 0:
-            field = damaged_bytes(draw, field)
+            field = damaged_bytes(draw, field)[:FIELD_BYTES_MAX]
         case 1 | 2:
             metadata = damaged_bytes(draw, metadata)
         case 3:
