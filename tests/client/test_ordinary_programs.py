@@ -226,6 +226,15 @@ def test_a_satellite_link_is_no_overload() -> None:
     play(program)
 
 
+@pytest.mark.thorough
+def test_64_distant_clients_of_one_writer_set_one_key_at_the_same_moment() -> None:
+    async def program(cluster: Any) -> None:
+        clients = [each.namespace("default") for each in await clients_of(cluster, 64, 400)]
+        assert await seconds_for(asyncio.gather(*(each.set("k", 1) for each in clients))) < 1
+
+    play(program)
+
+
 # --- locks ---
 
 

@@ -411,18 +411,18 @@ async def test_a_writer_that_fills_memory_takes_it_from_its_own_namespace() -> N
 
 @pytest.mark.attack
 async def test_promises_that_are_never_kept_block_nobody() -> None:
-    """Prepares without commits block nobody. Only a few stay open, and later ones replace them."""
+    """Prepares without commits block nobody. Only 64 stay open, and later ones replace them."""
     async with LocalCluster(tls=False, writers=("default", "evil")) as cluster:
         now_us = await clock_us(cluster)
         async with raw(cluster, cluster.writers["evil"]) as session:
             codes = []
-            for number in range(8):
+            for number in range(68):
                 draft = draft_of(cluster, "evil", "works", at_us=now_us + number)
                 reply = await ask(session, draft.prepare(next(_ids)))
                 assert isinstance(reply, m.PrepareReply)
                 codes.append(reply.refusals[0].code if reply.refusals else 0)
-        assert codes == [0] * 8
-        assert len(cluster.node(0).node.slots.promises) == 4
+        assert codes == [0] * 68
+        assert len(cluster.node(0).node.slots.promises) == 64
         await works(cluster)
 
 

@@ -9,6 +9,8 @@ from pathlib import Path
 from typing import Any
 
 from redis.asyncio import Redis
+from redis.asyncio.retry import Retry
+from redis.backoff import NoBackoff
 
 from quorumcache.client import Client
 from quorumcache.core.config import to_toml
@@ -35,8 +37,11 @@ def options_for(cluster: LocalCluster, directory: Path) -> tuple[object, ...]:
 
 @asynccontextmanager
 async def redis_over(client: Client) -> AsyncIterator[Any]:
-    """Yield a Redis client of a gateway that uses `client`."""
-    async with serving(client) as gateway, Redis(host="127.0.0.1", port=gateway.port, protocol=2) as redis:
+    """Yield a Redis client of a gateway that uses `client`. It repeats no command."""
+    async with (
+        serving(client) as gateway,
+        Redis(host="127.0.0.1", port=gateway.port, protocol=2, retry=Retry(NoBackoff(), 0)) as redis,
+    ):
         yield redis
 
 
