@@ -54,7 +54,7 @@ class ConfirmCopies(Struct, frozen=True, gc=False):
     wanted: list[Copy]
 
 
-class WriteSlot(Struct, frozen=True):
+class WriteSlot(Struct, frozen=True, gc=False):
     """Write a slot that is not exact. `WriteQueue.write` explains the fields."""
 
     slot: bytes
