@@ -156,7 +156,7 @@ class Alone:
             key_of(f"node {index}").sign,
             Verifier(verify, [self.configuration, *chain]),
             started_us=self.now_us if fresh else None,
-            limits=limits,
+            limits=limits or NodeLimits(open_max=4),
         )
 
     def draft(self, writer: str = "w1", *, nonce: int = 0) -> Draft:

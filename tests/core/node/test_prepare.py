@@ -281,13 +281,13 @@ def test_rule_6_ahead() -> None:
 def test_rule_7_busy_writer() -> None:
     """§3, prepare rule 7: A writer has at most `open_max` open promises on a slot. Others are not affected."""
     alone = Alone()
-    for i in range(64):
+    for i in range(4):
         assert alone.grants(alone.draft(nonce=i).put(at_us=START_US + i))
-    assert alone.refusal(alone.draft(nonce=99).put(at_us=START_US + 99)).code == m.BUSY
-    assert alone.grants(alone.draft(nonce=3).put(at_us=START_US + 99)), (
+    assert alone.refusal(alone.draft(nonce=9).put(at_us=START_US + 9)).code == m.BUSY
+    assert alone.grants(alone.draft(nonce=3).put(at_us=START_US + 9)), (
         "a client's later write must replace its earlier one"
     )
-    assert alone.grants(alone.draft("w2").put(at_us=START_US + 99))
+    assert alone.grants(alone.draft("w2").put(at_us=START_US + 9))
     assert alone.grants(alone.draft().put("l"))
 
 
