@@ -182,8 +182,9 @@ class ExactWrite(Operation):
             self._give_up(now_us, failed)
             return
         self._context.note_round(now_us - self.began_us)
-        if self._context.is_distant and type(self._change) is not Swap:
-            # The nodes answer, so only rivals and the distance use up the time.
+        are_nodes_well = is_certain and not self._recovering
+        if are_nodes_well and self._context.is_distant and type(self._change) is not Swap:
+            # Only rivals and the distance use up the time.
             self.end_us = min(now_us, self._item.end_us) + self._context.configuration.op_time_us
         self._floor_us = max(self._floor_us, floor_us)
         if self._mine is not None:
