@@ -185,7 +185,7 @@ class ExactWrite(Operation):
         are_nodes_well = is_certain and not self._recovering
         if are_nodes_well and self._context.is_distant and type(self._change) is not Swap:
             # Only rivals and the distance use up the time.
-            self.end_us = min(now_us, self._item.end_us) + self._context.configuration.op_time_us
+            self.end_us = max(self.end_us, min(now_us, self._item.due_us) + self._context.configuration.op_time_us)
         self._floor_us = max(self._floor_us, floor_us)
         if self._mine is not None:
             self._judge(entry, now_us)
