@@ -19,10 +19,10 @@ from quorumcache.client.collections.handle import Handle
 from quorumcache.client.collections.shared import SharedHandle
 from quorumcache.core.client.outcome import UNAVAILABLE, Failed, Found, Missed
 from quorumcache.core.config import NamespaceInfo
-from quorumcache.core.model import DELETE
+from quorumcache.core.model import DELETE, slot_parts
 from quorumcache.core.types.base import generation_of
 from quorumcache.driver.pipeline import run_pipeline
-from quorumcache.driver.runtime.requests import WriteSlot
+from quorumcache.driver.runtime.requests import ReadSlot
 from quorumcache.errors import OutcomeUnknown, QuorumCacheError, Unavailable
 from quorumcache.gateway.redis.commands.plain.generic import delete_keys
 from quorumcache.gateway.redis.commands.plain.strings import write_strings
@@ -423,7 +423,7 @@ async def test_a_command_that_works_key_by_key_removes_fields_first(cluster: Loc
     with suppress(StopIteration):
         while True:
             parts = steps.send(outcomes)  # type: ignore[arg-type]
-            namespaces.append([part.space.namespace for part in parts if type(part) is WriteSlot])
+            namespaces.append([slot_parts(part.slot)[0].decode() for part in parts if type(part) is not ReadSlot])
             outcomes = await run_pipeline(database.strings, parts)
     assert list(filter(None, namespaces)) == [["maps"], ["exact"]]
 
