@@ -64,7 +64,7 @@ class Delay:
             asked[request.id] = asked.get(request.id, ()) + nodes
         for request_id, nodes in asked.items():
             may_be_held = request_id >= HELD_IDS
-            if len(nodes) > 2 * self._f and not may_be_held and request_id not in self._rounds:
+            if len(set(nodes)) > 2 * self._f and not may_be_held and request_id not in self._rounds:
                 self._rounds[request_id] = _Round(nodes, places, now_s)
 
     def heard(self, node: int, request_id: int, now_s: float) -> bool:

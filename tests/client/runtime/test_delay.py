@@ -69,3 +69,9 @@ def test_unanswered_requests_are_forgotten() -> None:
     assert delay.is_measuring
     delay.tick(TIMED_S_MAX)
     assert not delay.is_measuring
+
+
+def test_a_request_that_goes_to_one_node_three_times_goes_to_no_quorum() -> None:
+    delay = Delay(1)
+    delay.sent([((2,), Read(7, bytes(32), []))] * 3, 1, 0.0)
+    assert not delay.heard(2, 7, 0.1)
