@@ -246,7 +246,11 @@ def test_every_request_has_a_reply_in_the_record() -> None:
 def floored(floor_us: int, *, restarts: int = 0, evicted: int = 0, recovering: bool = False) -> SimpleNamespace:
     shard = SimpleNamespace(floor_us=floor_us, recovering=recovering)
     slots = SimpleNamespace(
-        shard=lambda slot: shard, shards=[shard], evicted_count=evicted, reaped_count=0, instances=None
+        shard=lambda slot: shard,
+        shards=[shard],
+        evicted_count=evicted,
+        reaped_count=0,
+        instances=SimpleNamespace(prefixes=()),
     )
     return SimpleNamespace(number=0, is_byzantine=False, down=False, life=restarts, node=SimpleNamespace(slots=slots))
 
