@@ -360,7 +360,9 @@ def _read_keys_not_validated(patches: Patches) -> None:
 
 
 def _expecting_only_written(commit: Any) -> Any:
-    return lambda owner, expected, writes: commit(owner, {s: v for s, v in expected.items() if s in writes}, writes)
+    return lambda owner, expected, writes, *more, **named: commit(
+        owner, {s: v for s, v in expected.items() if s in writes}, writes, *more, **named
+    )
 
 
 @_mutant("18, rule 1: a Python transaction forgets the keys that it only read", workload="skew")
