@@ -180,15 +180,19 @@ class Users:
 
         report = self._stage.report
         report.result.counts["calls"] += 1
+        overhang_us = 0
         try:
             await self._stage.run_in(t.program.process, work)
         except Exception as error:  # noqa: BLE001 - any other error is a violation
             text = t.tell(f"the call of {t.span} on {t.key.name} fails: {error!r}")
             if not (self._may_raise(t.program, error) or (limit_s and isinstance(error, TimeoutError))):
                 report.bug(text, error)
+            if isinstance(error, OutcomeUnknown | TimeoutError):
+                # The write goes on, perhaps behind another one. Its time to live counts from its last attempt.
+                overhang_us = 2 * t.records.cluster.signed.configuration.op_time_us
             return False
         finally:
-            t.span.end_us = t.now_us
+            t.span.end_us = t.now_us + overhang_us
         report.result.counts["replies"] += 1
         return True
 
