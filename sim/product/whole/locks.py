@@ -33,6 +33,8 @@ async def _work(t: Turn, lock: Lock) -> None:
                 t.expect(lock.is_held_by(asyncio.current_task()), "the lock does not know its holder")
                 own.append(Claim(holder, lock.token, Span(t.now_us, t.now_us + round(left_s * 1e6))))
                 records.claims.append(own[-1])
+            else:
+                t.expect(await lock.wait_lost(0), "wait_lost misses the loss of the lock")
             await asyncio.sleep(t.draw.uniform(0, _TTL_S))
             if t.flip(0.2):
                 give_up_claims()
