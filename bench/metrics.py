@@ -21,7 +21,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 from bench.cluster import arguments, processor_s, run_loop, running_cluster, write_json
 from quorumcache.client import Client
 from quorumcache.core.config import SignedConfiguration
-from quorumcache.driver.runtime.engine import now_us
+from quorumcache.driver.runtime.clock import now_us
 from quorumcache.driver.runtime.statistics import Statistics
 from quorumcache.net.answers import Answers
 from quorumcache.net.peers import open_http

@@ -184,3 +184,8 @@ class DiskFailed(QuorumCacheError):
 
     The text names the directory and the system's error. Fix that, and start the node again.
     """
+
+
+def printable(text: str) -> str:
+    """Return a peer's text without control characters, so that it cannot affect a terminal or add lines to a log."""
+    return text if text.isprintable() else "".join(c if c.isprintable() else "?" for c in text)

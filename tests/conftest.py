@@ -27,6 +27,7 @@ from hypothesis.internal.conjecture import providers
 from nacl.bindings import crypto_sign_open
 
 from tests.support import companions
+from tests.support.agents import is_for_agent, use_agents
 from tests.support.drivers import is_for_both_drivers, use_blocking_driver
 from tests.support.forked import Forked
 from tests.support.virtual_time import CLOCK, VirtualLoop
@@ -83,7 +84,7 @@ def _wait_longer(request: pytest.FixtureRequest) -> Iterator[None]:
     """Let clients wait longer for the last node and for a loader's store, because tests need both. Seeds do not."""
     with pytest.MonkeyPatch.context() as patch:
         if not request.node.nodeid.startswith(("tests/sim/", "tests/soak/")):
-            patch.setattr("quorumcache.driver.runtime.connection.STRAGGLERS_WAIT_S", 1.5)
+            patch.setattr("quorumcache.driver.runtime.node_connection.STRAGGLERS_WAIT_S", 1.5)
             patch.setattr("quorumcache.driver.runtime.single_flight.KEEP_S_MAX", 1.0)
         yield
 
@@ -98,19 +99,22 @@ def _verify_each_signature_once() -> Iterator[None]:
 
 @pytest.fixture(autouse=True)
 def _driver(request: pytest.FixtureRequest) -> Iterator[None]:
-    """Run the short calls of `Client` on the blocking driver, if the test has that parameter."""
-    if getattr(request, "param", "loop") == "loop":
-        yield
-        return
+    """Run `Client` on the blocking driver or through an agent, if the test has that parameter."""
     with pytest.MonkeyPatch.context() as patch:
-        use_blocking_driver(patch)
+        if "agent" in (way := getattr(request, "param", "loop")):
+            use_agents(patch)
+        if "blocking" in way:
+            use_blocking_driver(patch)
         yield
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
-    if is_for_both_drivers(metafunc.definition.nodeid) and inspect.iscoroutinefunction(metafunc.function):
-        drivers = ["loop", pytest.param("blocking", marks=pytest.mark.thorough)]
-        metafunc.parametrize("_driver", drivers, indirect=True)
+    ways = ["blocking"] * is_for_both_drivers(test_id := metafunc.definition.nodeid)
+    if is_for_agent(test_id):
+        ways += ["agent", *[f"agent-{way}" for way in ways]]
+    if ways and inspect.iscoroutinefunction(metafunc.function):
+        others = [pytest.param(way, marks=pytest.mark.thorough) for way in ways]
+        metafunc.parametrize("_driver", ["loop", *others], indirect=True)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

@@ -38,6 +38,7 @@ SUBCOMMANDS: Final[dict[str, tuple[str, str, str]]] = {
     "verify": (_USE, "quorumcache.cli.verify", "verify"),
     "audit": (_USE, "quorumcache.cli.audit", "audit"),
     "evidence": (_USE, "quorumcache.cli.evidence", "evidence"),
+    "agent": (_USE, "quorumcache.cli.agent", "agent"),
     "http": (_USE, "quorumcache.cli.http", "http"),
     "gateway": (_USE, "quorumcache.cli.gateway", "gateway"),
     "init": (_RUN, "quorumcache.cli.init", "init"),

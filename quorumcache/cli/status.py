@@ -198,7 +198,7 @@ def _print_deep(configuration: Configuration, divergence: Divergence, sample: Sp
 
 
 def _print_disputed(disputed: Disputed) -> None:
-    from quorumcache.net.link import printable
+    from quorumcache.errors import printable
 
     console = console_of()
     for each in disputed.keys[:KEYS_SHOWN_MAX]:
@@ -241,7 +241,7 @@ def _print_table(found: Examination) -> None:
 
 
 def _print_denials(reports: list[NodeReport]) -> None:
-    from quorumcache.net.link import printable
+    from quorumcache.errors import printable
     from quorumcache.ops.survey import number_of
 
     denied: dict[str, float] = {}
@@ -259,7 +259,7 @@ def _print_denials(reports: list[NodeReport]) -> None:
 
 def _print_verdict(found: Examination) -> None:
     from quorumcache.core.config import warnings_of
-    from quorumcache.net.link import printable
+    from quorumcache.errors import printable
     from quorumcache.ops.durability import LOSS_REMEDY
     from quorumcache.ops.health import OVERLOAD_REMEDY
 

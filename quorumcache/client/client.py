@@ -7,10 +7,8 @@ from __future__ import annotations
 
 import copy
 import os
-import time
 from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Mapping
-from pathlib import Path
 from types import TracebackType
 from typing import Any, Generic, Literal, ParamSpec, Self, TypeVar, Unpack, cast, overload
 
@@ -20,6 +18,7 @@ from quorumcache.client.collections.maps import MapHandle
 from quorumcache.client.collections.sets import SetHandle
 from quorumcache.client.collections.siblings import Merge, SiblingsHandle
 from quorumcache.client.collections.watches import watch_of
+from quorumcache.client.connecting import load_cluster, to_agent, to_nodes
 from quorumcache.client.loaders.cached import CachedFunction, CachedOptions, Decorator
 from quorumcache.client.loaders.function_keys import KeyMaker, Known
 from quorumcache.client.loaders.get_or_set import CACHE_TIMEOUT_S, Policy, get_or_set, policy_of
@@ -45,8 +44,7 @@ from quorumcache.driver.namespace.lease import touch
 from quorumcache.driver.namespace.operations import Operations, Settings
 from quorumcache.driver.namespace.paging import is_root
 from quorumcache.driver.namespace.tracing import Trace
-from quorumcache.driver.runtime.connection import Connection
-from quorumcache.driver.runtime.engine import Engine
+from quorumcache.driver.runtime.base import BaseEngine
 from quorumcache.driver.runtime.loader_limit import OUTAGE_LOADERS_MAX
 from quorumcache.driver.runtime.outcomes import check_all_written, check_written, values_of
 from quorumcache.driver.values.arguments import Duration, Key, distinct_keys, integer_of, seconds_of
@@ -60,27 +58,15 @@ from quorumcache.errors import (
     Unavailable,
 )
 from quorumcache.files.evidence import make_evidence
-from quorumcache.files.founding import cluster_file_of, read_cluster_file
 from quorumcache.files.proof import make_proof
 from quorumcache.files.signing import history_beside
 from quorumcache.redis_store.large_values import LargeValues
-from quorumcache.wire.keys import SigningKey, verify
+from quorumcache.wire.keys import SigningKey
 
 K = TypeVar("K", bound=Key)
 P = ParamSpec("P")
 R = TypeVar("R")
 T = TypeVar("T")
-
-
-def _load_cluster(cluster: str | os.PathLike[str] | SignedConfiguration) -> SignedConfiguration:
-    """Return the signed configuration from a cluster's file or directory, or the given one, with checked signatures.
-
-    Raises ConfigurationError if it cannot be read, or if too few administrators signed it.
-    """
-    if not isinstance(cluster, SignedConfiguration):
-        return read_cluster_file(Path(cluster))
-    cluster.verify(verify)
-    return cluster
 
 
 class Client(Generic[V]):
@@ -106,7 +92,7 @@ class Client(Generic[V]):
     @overload
     def __init__(
         self: Client[bytes],
-        cluster: ClusterSource,
+        cluster: ClusterSource = None,
         *,
         key: KeySource = None,
         serializer: Literal["bytes"] = "bytes",
@@ -116,7 +102,7 @@ class Client(Generic[V]):
     @overload
     def __init__(
         self: Client[str],
-        cluster: ClusterSource,
+        cluster: ClusterSource = None,
         *,
         key: KeySource = None,
         serializer: Literal["str"],
@@ -126,7 +112,7 @@ class Client(Generic[V]):
     @overload
     def __init__(
         self,
-        cluster: ClusterSource,
+        cluster: ClusterSource = None,
         *,
         key: KeySource = None,
         serializer: SerializerName | Serializer,
@@ -135,9 +121,10 @@ class Client(Generic[V]):
 
     def __init__(
         self,
-        cluster: str | os.PathLike[str] | SignedConfiguration,
+        cluster: str | os.PathLike[str] | SignedConfiguration | None = None,
         *,
         key: str | os.PathLike[str] | SigningKey | None = None,
+        agent: str | os.PathLike[str] | None = None,
         namespace: str | None = None,
         serializer: SerializerName | Serializer = "bytes",
         timeout: Duration = 10.0,
@@ -152,6 +139,8 @@ class Client(Generic[V]):
 
         - `cluster`: the cluster's TOML file or directory, or its signed configuration.
         - `key`: a writer's key file, or the key. Without a key, the client only reads.
+        - `agent`: the socket of `quorumcache agent`, in place of `cluster` and `key`. Raises Unavailable if no agent
+          has ever run there.
         - `namespace`: where the keys are. The default is the cluster's first namespace.
         - `serializer`: "bytes", "str", "json", "msgpack", "pickle", or an object with `dumps` and `loads`.
         - `timeout`: how long the client may take to connect.
@@ -167,24 +156,20 @@ class Client(Generic[V]):
         Raises ConfigurationError, KeyFileError and Misuse. The first call raises PermissionDenied if the cluster does
         not know the key, and Unavailable if too few nodes answer.
         """
-        signed = _load_cluster(cluster)
-        configuration = signed.configuration
-        until_s = configuration.valid_until_us // 1_000_000
-        if until_s and time.time() >= until_s:
-            raise ConfigurationError(
-                f"the configuration of epoch {configuration.epoch} of cluster {configuration.cluster_id} was good "
-                f"until {time.strftime('%Y-%m-%d %H:%M:%S', time.gmtime(until_s))} UTC: its keys may have been "
-                "stolen since. Get a newer cluster file from its administrators"
-            )
-        writer, keyring, problem = secrets_of(key, data_keys)
-        del key, data_keys  # Keep them out of tracebacks: a caller may give a secret instead of its path.
-        if problem:
-            raise KeyFileError(problem)
-        file = None if isinstance(cluster, SignedConfiguration) else cluster_file_of(Path(cluster))
-        engine = Engine(signed, writer, compress=compress, cluster_file=file, verifies=verify)
-        connection = Connection(
-            engine, seconds_of(timeout, "timeout"), integer_of(outage_loaders_max, "outage_loaders_max", 1)
-        )
+        try:
+            limits = seconds_of(timeout, "timeout"), integer_of(outage_loaders_max, "outage_loaders_max", 1)
+            if agent is None:
+                signed, file = load_cluster(cluster)
+                writer, keyring, problem = secrets_of(key, data_keys)
+                if problem:
+                    raise KeyFileError(problem)
+                connection = to_nodes(signed, file, writer, limits, compress=compress, verifies=verify)
+            elif compress or any(each is not None for each in (cluster, key, data_keys)):
+                raise Misuse("with an agent, leave out cluster, key, data_keys and compress: they are its options")
+            else:
+                connection, keyring = to_agent(agent, limits, verifies=verify)
+        finally:
+            del key, data_keys  # Keep them out of tracebacks: a caller may give a secret instead of its path.
         if call_timeout is not None:
             seconds_of(call_timeout, "call_timeout")
         self._operations = Operations(
@@ -196,9 +181,10 @@ class Client(Generic[V]):
     @classmethod
     async def connect(
         cls,
-        cluster: str | os.PathLike[str] | SignedConfiguration,
+        cluster: str | os.PathLike[str] | SignedConfiguration | None = None,
         *,
         key: str | os.PathLike[str] | SigningKey | None = None,
+        agent: str | os.PathLike[str] | None = None,
         namespace: str | None = None,
         serializer: SerializerName | Serializer = "bytes",
         timeout: Duration = 10.0,
@@ -218,6 +204,7 @@ class Client(Generic[V]):
             client = cls(
                 cluster,
                 key=key,
+                agent=agent,
                 namespace=namespace,
                 serializer=serializer,
                 timeout=timeout,
@@ -309,7 +296,7 @@ class Client(Generic[V]):
         return self.namespace(namespace)
 
     @property
-    def _engine(self) -> Engine:
+    def _engine(self) -> BaseEngine:
         return self._operations.engine
 
     @property

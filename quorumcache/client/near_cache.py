@@ -16,7 +16,7 @@ from quorumcache.core.client.outcome import Found, Missed, Outcome
 from quorumcache.core.model import header_expires_at
 from quorumcache.driver.namespace.copy_reads import CopyReads
 from quorumcache.driver.namespace.operations import Operations
-from quorumcache.driver.runtime.engine import now_us
+from quorumcache.driver.runtime.clock import now_us
 from quorumcache.driver.runtime.outcomes import values_of
 from quorumcache.driver.runtime.single_flight import SharedCall, SingleFlight
 from quorumcache.driver.values.arguments import Duration, Key, distinct_keys, integer_of, seconds_of

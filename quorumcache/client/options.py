@@ -23,13 +23,14 @@ else:  # Before Python 3.13, type variables have no default.
     V = TypeVar("V")
 
 
-ClusterSource = str | os.PathLike[str] | SignedConfiguration
+ClusterSource = str | os.PathLike[str] | SignedConfiguration | None
 KeySource = str | os.PathLike[str] | SigningKey | None
 
 
 class ConnectionOptions(TypedDict, total=False):
     """The options of `Client`, except `key` and `serializer`."""
 
+    agent: str | os.PathLike[str] | None
     namespace: str | None
     timeout: Duration
     call_timeout: Duration | None

@@ -24,7 +24,8 @@ from quorumcache.core.types.base import field_name, is_base_slot, tombstone_of
 from quorumcache.driver.cursor import as_given, listing_name, prefix_bytes
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.namespace.paging import CLIENT_PAGE_PREFIX
-from quorumcache.driver.runtime.engine import Engine, now_us
+from quorumcache.driver.runtime.base import BaseEngine
+from quorumcache.driver.runtime.clock import now_us
 from quorumcache.driver.runtime.line import unrefused
 from quorumcache.driver.runtime.outcomes import error_of, values_of
 from quorumcache.driver.runtime.requests import (
@@ -121,7 +122,7 @@ class Watch:
         self._watching: Watching | None = None
         #: The stream on which nodes report changes, and its engine.
         self._listening: AwaitChanges | None = None
-        self._engine: Engine | None = None
+        self._engine: BaseEngine | None = None
         #: The search for the next change that `next` has begun, and the timer that ends it if no caller returns.
         self._search: asyncio.Task[None] | None = None
         self._search_end: asyncio.TimerHandle | None = None

@@ -18,9 +18,8 @@ from quorumcache.core.config.succession import changes
 from quorumcache.dashboard.events import Happening
 from quorumcache.dashboard.figures import LATENCY_MS_MAX, Sample, command_rows
 from quorumcache.dashboard.plots import plots_of
-from quorumcache.errors import ConfigurationError
+from quorumcache.errors import ConfigurationError, printable
 from quorumcache.files.signing import read_draft
-from quorumcache.net.link import printable
 from quorumcache.ops.durability import LOSS_REMEDY
 from quorumcache.ops.examination import Examination
 from quorumcache.ops.health import OVERLOAD_REMEDY

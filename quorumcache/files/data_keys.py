@@ -128,6 +128,10 @@ class DataKeys:
                 "key of the cache, another write or another cluster, or was altered; an authorised writer put it there"
             ) from None
 
+    def _secrets(self) -> tuple[list[bytes], bytes | None]:
+        """Return the arguments from which a worker makes the same keys as its agent."""
+        return list(self._keys), self._names
+
     def __repr__(self) -> str:
         return f"DataKeys(ids={', '.join(self.ids)})"
 

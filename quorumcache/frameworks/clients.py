@@ -14,6 +14,7 @@ from quorumcache.frameworks.entries import Entries
 CLIENT_OPTIONS: Final = (
     "cluster",
     "key",
+    "agent",
     "namespace",
     "lock",
     "timeout",
@@ -60,15 +61,17 @@ def close_all() -> None:
 
 def _open(options: Mapping[str, Any]) -> Entries:
     given: dict[str, Any] = {option: os.environ[name] for option, name in _VARIABLES.items() if os.environ.get(name)}
+    if options.get("agent") is not None:
+        given.clear()  # The agent has these.
     given["verify"] = os.environ.get("QUORUMCACHE_VERIFY", "").lower() not in _OFF
     given |= {option: value for option, value in options.items() if value is not None}
     cluster, lock, attempts = (given.pop(option, None) for option in ("cluster", "lock", "attempts"))
-    if not cluster:
+    if not cluster and "agent" not in given:
         raise Misuse(
             "which cluster? Name its directory or file in the cache's settings (LOCATION in Django, the option "
             f"cluster in Flask), or in {_VARIABLES['cluster']}"
         )
-    if "key" not in given:
+    if "key" not in given and "agent" not in given:
         given["key"] = _only_key_of(cluster)
     return Entries(SyncClient(cluster, **given).namespace(timeout=given.get("timeout"), attempts=attempts), lock)
 

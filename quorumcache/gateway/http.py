@@ -25,6 +25,7 @@ from quorumcache.client.metrics import client_metrics
 from quorumcache.core.model import KEY_BYTES_MAX
 from quorumcache.core.types import FIELD_TYPES
 from quorumcache.driver.listing import LIMIT, LIMIT_MAX
+from quorumcache.driver.runtime.node_connection import own_engine
 from quorumcache.gateway import http_fields
 from quorumcache.gateway.idempotency import Receipts
 from quorumcache.gateway.monitoring import Monitoring
@@ -284,7 +285,8 @@ class HttpGateway:
         self._follow_epoch()
         if name not in self._clients and name not in self._sealed:
             # An idle client does not notice that the next epoch has begun.
-            (await self._client._operations.open()).ask_for_next_epoch(rounds=1)
+            await self._client._operations.open()
+            own_engine(self._client._operations.connection).ask_for_next_epoch(rounds=1)
             await asyncio.sleep(EPOCH_LOOK_S)
             self._follow_epoch()
         client = self._clients.get(name)

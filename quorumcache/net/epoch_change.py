@@ -19,8 +19,7 @@ from quorumcache.core.config.succession import check_link
 from quorumcache.core.epoch_search import EpochSearch
 from quorumcache.core.messages.epochs import signed_of
 from quorumcache.core.proofs.seals import Seal, Seals, Step, check_movable
-from quorumcache.errors import ConfigurationError
-from quorumcache.net.link import printable
+from quorumcache.errors import ConfigurationError, printable
 from quorumcache.net.peers import Peers
 from quorumcache.wire.keys import verify
 

@@ -26,6 +26,7 @@ import aiohttp
 
 from quorumcache.core.config import Configuration, NodeInfo
 from quorumcache.core.messages import AnyReply
+from quorumcache.errors import printable
 from quorumcache.net import liveness
 from quorumcache.net.dial_line import line_to
 from quorumcache.net.pings import Pings, cut
@@ -581,11 +582,6 @@ def words_of(fault: BaseException, *, tls: bool) -> str:
         # A negative or missing number comes from the name lookup, whose error has its own text.
         return os.strerror(number) if number is not None and number > 0 else str(fault.os_error)
     return str(fault)
-
-
-def printable(text: str) -> str:
-    """Return a peer's text without control characters, so that it cannot affect a terminal or add lines to a log."""
-    return text if text.isprintable() else "".join(c if c.isprintable() else "?" for c in text)
 
 
 class _NoSession(Exception):

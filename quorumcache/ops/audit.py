@@ -29,7 +29,7 @@ from quorumcache.core.proofs.evidence import (
     check_witnessed,
     proves,
 )
-from quorumcache.net.link import printable
+from quorumcache.errors import printable
 from quorumcache.ops.sessions import Sessions, open_sessions
 from quorumcache.wire.keys import SigningKey, verify
 

@@ -42,6 +42,7 @@ from quorumcache.core.types.checkpoints import Checkpoint, is_checkpoint
 from quorumcache.core.types.counter import shares_in, writers_of
 from quorumcache.driver.exact.transaction import read_versions
 from quorumcache.driver.namespace.operations import Operations
+from quorumcache.driver.runtime.node_connection import own_engine
 from quorumcache.driver.runtime.outcomes import check_written, error_of
 from quorumcache.errors import InvalidProof, PermissionDenied, QuorumCacheError, Unavailable
 from quorumcache.files.data_keys import DataKeys
@@ -210,7 +211,8 @@ class Keeper:
     async def run(self, namespaces: Sequence[str], show: Callable[[str], None]) -> Report:
         """Go through `namespaces`. Without anything to trust, only count. Raises the client's errors."""
         self._show = show
-        (await self._source.client._operations.open()).knowledge.trust_only(self._trusts_mark)
+        await (operations := self._source.client._operations).open()
+        own_engine(operations.connection).knowledge.trust_only(self._trusts_mark)
         for file in filter(Path.exists, (self._spare, self._untrusted_spare)):
             await self._take_spare(file)
             file.unlink()
@@ -408,7 +410,8 @@ class Keeper:
     async def _keep_plain(self, reader: KeyReader) -> None:
         """Without compare-and-set, a write can replace a concurrent one. So follow the feeds, and report that."""
         operations, heard = reader.operations, list[bytes]()
-        knowledge = (await operations.open()).knowledge
+        await operations.open()
+        knowledge = own_engine(operations.connection).knowledge
         following = follow(
             operations.configuration, self._key, operations.namespace, heard.extend, timeout_s=self._timeout_s
         )

@@ -11,7 +11,7 @@ from weakref import WeakKeyDictionary
 from quorumcache.core.client.exact.draft import Change
 from quorumcache.core.model import PUT
 from quorumcache.driver.namespace.operations import Operations
-from quorumcache.driver.runtime.engine import Engine
+from quorumcache.driver.runtime.base import BaseEngine
 from quorumcache.driver.values.arguments import seconds_of
 from quorumcache.errors import DeadlineExceeded, OutcomeUnknown, QuorumCacheError
 from quorumcache.redis_store.database import databases_of
@@ -67,9 +67,9 @@ class _Embedded:
             _LOG.info("unused pages stay until a gateway's next sweep: %s", error)
 
 
-_in_use: dict[Engine, _Embedded] = {}
+_in_use: dict[BaseEngine, _Embedded] = {}
 #: The checks outlast the executors, because one may have read all pages of a value.
-_checks: WeakKeyDictionary[Engine, Checks] = WeakKeyDictionary()
+_checks: WeakKeyDictionary[BaseEngine, Checks] = WeakKeyDictionary()
 
 
 class RedisCollection:

@@ -36,7 +36,7 @@ from quorumcache.driver.namespace.lease import Lease, header_of, time_of
 from quorumcache.driver.namespace.operations import Fill, Operations
 from quorumcache.driver.namespace.paging import CLIENT_PAGE_PREFIX, Joined, LeaseCheck, is_root
 from quorumcache.driver.runtime.backoff import backoff_s
-from quorumcache.driver.runtime.engine import Engine
+from quorumcache.driver.runtime.base import BaseEngine
 from quorumcache.driver.runtime.line import unrefused
 from quorumcache.driver.runtime.outcomes import error_of
 from quorumcache.driver.values import envelope
@@ -69,7 +69,7 @@ class LargeValues:
         self.known: OrderedDict[bytes, bytes] = OrderedDict()
         self.entry_bytes_max = long_string.SHORT_BYTES_MAX
         #: The namespaces that are swept regularly, each with the engine that does it.
-        self._swept: dict[str, tuple[Operations, Engine]] = {}
+        self._swept: dict[str, tuple[Operations, BaseEngine]] = {}
 
     def bytes_max(self, space: Operations) -> int:
         # An administrator's lower limit holds for whole values. In mode primary, a sweep could not trust its reads.
@@ -159,7 +159,7 @@ class LargeValues:
         _sweep_later(ref(self), name, engine, pause_s)
 
 
-def _sweep_later(weak: ref[LargeValues], name: str, engine: Engine, pause_s: float) -> None:
+def _sweep_later(weak: ref[LargeValues], name: str, engine: BaseEngine, pause_s: float) -> None:
     """Plan a sweep, without keeping a client alive that its program has dropped."""
 
     def begin() -> None:

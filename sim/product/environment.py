@@ -14,6 +14,7 @@ import time
 from collections.abc import Callable
 from functools import partial
 from hashlib import blake2b
+from importlib import import_module
 from types import ModuleType, SimpleNamespace
 from typing import Any, Final
 
@@ -82,6 +83,7 @@ def replace_machine(patches: Patches, world: World, network: Network, draw: rand
         (pings.cut, lambda socket: socket.cut()),
         (testimonies.post_testimony, post_nothing),
     ]
+    import_module("quorumcache.driver.runtime.node_connection")  # The first client would import it too late.
     replacements = {id(real): simulated for real, simulated in pairs}
     for module_name, module in list(sys.modules.items()):
         if module_name.startswith("quorumcache.") and not module_name.startswith(_REAL):

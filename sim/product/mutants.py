@@ -39,7 +39,7 @@ from quorumcache.redis_store.keyspace import pages
 from quorumcache.redis_store.records import Record
 from quorumcache.redis_store.structures.long_string import LongString
 from sim.mutants.base import Catalogue, Patches
-from sim.product import lasting_mutants, load_mutants, nodes, verify_mutants, wear_mutants
+from sim.product import agent_mutants, lasting_mutants, load_mutants, nodes, verify_mutants, wear_mutants
 from sim.product.day import mutants as day_mutants
 from sim.product.process import current
 
@@ -49,6 +49,7 @@ PRODUCT_MUTANTS: Final = _CATALOGUE.mutants
 PRODUCT_MUTANTS.update(
     wear_mutants.catalogue.mutants
     | lasting_mutants.catalogue.mutants
+    | agent_mutants.catalogue.mutants
     | day_mutants.catalogue.mutants
     | load_mutants.catalogue.mutants
     | verify_mutants.catalogue.mutants

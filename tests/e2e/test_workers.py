@@ -32,8 +32,8 @@ pytestmark = [pytest.mark.thorough, pytest.mark.skipif(not hasattr(os, "fork"), 
 UWSGI = Path(sys.executable).with_name("uwsgi")
 JOBS_COUNT = 12
 MODULE = """
-from quorumcache.client.sync import dispatcher
-dispatcher.LONE_CALLS_MIN = 1
+from quorumcache.client.sync import keeper as keepers
+keepers.LONE_CALLS_MIN = 1
 
 cache, async_cache = connect(serializer="json"), connect(Client, serializer="json")
 near, exact = cache.near(staleness=60), cache.namespace("exact")

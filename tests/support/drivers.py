@@ -15,9 +15,10 @@ from weakref import WeakKeyDictionary
 import pytest
 
 from quorumcache.client import Client, SyncClient
-from quorumcache.client.sync import dispatcher
-from quorumcache.client.sync.dispatcher import Dispatcher, Keeper
+from quorumcache.client.sync import keeper as keepers
+from quorumcache.client.sync.dispatcher import Dispatcher
 from quorumcache.client.sync.driver import BlockingDriver
+from quorumcache.client.sync.keeper import NodeKeeper
 from quorumcache.client.sync.runner import BlockingRunner
 from quorumcache.client.sync.wrappers import SHORT_KEYS_MAX
 
@@ -71,9 +72,9 @@ def open_driver(client: SyncClient) -> BlockingDriver:
 
 def open_eagerly(patch: pytest.MonkeyPatch) -> None:
     """Let blocking drivers open at the first lone call, and again soon after they have closed."""
-    patch.setattr(dispatcher, "LONE_CALLS_MIN", 1)
-    patch.setattr(dispatcher, "TEND_EVERY_S", 0.02)
-    patch.setattr(dispatcher, "REOPEN_S_MIN", 0.02)
+    patch.setattr(keepers, "LONE_CALLS_MIN", 1)
+    patch.setattr(keepers, "TEND_EVERY_S", 0.02)
+    patch.setattr(keepers, "REOPEN_S_MIN", 0.02)
 
 
 class _TestLoop:
@@ -87,9 +88,9 @@ class _TestLoop:
 def use_blocking_driver(patch: pytest.MonkeyPatch) -> None:
     """Reroute the short methods of `Client`."""
     open_eagerly(patch)
-    keepers: list[Keeper] = []
-    by_engine: WeakKeyDictionary[object, dict[int, Keeper]] = WeakKeyDictionary()
-    busy: set[Keeper] = set()
+    opened: list[NodeKeeper] = []
+    by_engine: WeakKeyDictionary[object, dict[int, NodeKeeper]] = WeakKeyDictionary()
+    busy: set[NodeKeeper] = set()
 
     def rerouted(method: Callable[..., Coroutine[Any, Any, Any]]) -> Callable[..., Coroutine[Any, Any, Any]]:
         async def call(client: Client, /, *args: Any, **kwargs: Any) -> Any:
@@ -104,8 +105,8 @@ def use_blocking_driver(patch: pytest.MonkeyPatch) -> None:
                 return await method(client, *args, **kwargs)
             busy.add(keeper)
             try:
-                if keeper not in keepers:
-                    keepers.append(keeper)
+                if isinstance(keeper, NodeKeeper) and keeper not in opened:
+                    opened.append(keeper)
                     await _opened(keeper, client)
                 return await asyncio.to_thread(chooser.run, lambda either: method(either, *args, **kwargs))
             finally:
@@ -117,7 +118,7 @@ def use_blocking_driver(patch: pytest.MonkeyPatch) -> None:
         patch.setattr(Client, name, rerouted(getattr(Client, name)))
 
 
-async def _opened(keeper: Keeper, client: Client) -> None:
+async def _opened(keeper: NodeKeeper, client: Client) -> None:
     """Return when the keeper's driver is open, or has failed to open."""
     keeper._begin(client._engine)
     while keeper.driver is None and keeper._task is not None:  # noqa: ASYNC110 - the keeper has no event

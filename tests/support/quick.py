@@ -13,6 +13,7 @@ TESTS = Path(__file__).parents[1]
 #: A folder -> its quick files, without `test_` and `.py`. A star stands for all files.
 QUICK = {
     ".": "errors public quick",
+    "agent": "workers_of_agent",
     "benchmarks": "overload",
     "cli": "output suggestions",
     "client": "collections near_cache shortcuts",

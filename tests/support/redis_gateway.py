@@ -18,6 +18,7 @@ from quorumcache.gateway.redis import RedisGateway, Settings
 from quorumcache.net.http_server import free_ports
 from quorumcache.redis_store.database import DatabaseNames
 from quorumcache.testing import LocalCluster
+from tests.support.agents import with_sessions
 
 NAMESPACES = (NamespaceInfo("maps", type="map"), NamespaceInfo("sets", type="set"))
 #: The namespaces of a cluster that `quorumcache up` makes. A module uses them with `SPACES = WITH_EXACT`.
@@ -30,7 +31,7 @@ class serving:  # noqa: N801
     """A gateway on any free port."""
 
     def __init__(self, client: Client, **settings: Any) -> None:
-        self._gateway = RedisGateway(client, Settings(port=0, **settings))
+        self._gateway = RedisGateway(with_sessions(client), Settings(port=0, **settings))
 
     async def __aenter__(self) -> RedisGateway:
         await self._gateway.start()

@@ -311,7 +311,7 @@ def _has_moved(info: NodeInfo, before: Configuration) -> bool:
 def _refill(console: Console, before: Configuration, after: Configuration, timeout_s: float) -> None:
     """Wait until no node of the new epoch is recovering. Then say which nodes joined, and which may be stopped."""
     from quorumcache.cli.event_loops import run_loop
-    from quorumcache.net.link import printable
+    from quorumcache.errors import printable
     from quorumcache.net.reachability import quorum_margin
     from quorumcache.ops.survey import survey
 

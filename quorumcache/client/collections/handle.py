@@ -27,7 +27,7 @@ from quorumcache.core.types.base import (
 from quorumcache.core.types.ranges import COUNT, Range
 from quorumcache.driver.listing import NO_FIELD
 from quorumcache.driver.namespace.operations import Operations
-from quorumcache.driver.runtime.engine import now_us
+from quorumcache.driver.runtime.clock import now_us
 from quorumcache.driver.runtime.line import unrefused
 from quorumcache.driver.runtime.outcomes import check_all_written, check_written
 from quorumcache.driver.values.arguments import Duration, Key, integer_of, seconds_of

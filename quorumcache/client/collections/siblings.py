@@ -24,6 +24,7 @@ from quorumcache.core.types.base import FieldEntry, field_slot, highest
 from quorumcache.core.types.siblings import SIBLING_FIELD_BYTES, Siblings, encode_seen, visible, with_predecessors
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.runtime.outcomes import check_written
+from quorumcache.driver.runtime.requests import RenewNonce
 from quorumcache.driver.values.arguments import Duration, Key
 from quorumcache.driver.values.interrupts import is_interrupt
 from quorumcache.errors import DeadlineExceeded, InvalidValue, Misuse, PermissionDenied, Unavailable
@@ -240,7 +241,7 @@ class SiblingsHandle(Handle):
         check_written(outcome)
         if len(data) >= SMALL_BYTES_MAX:
             # Continue as another client object. Otherwise no merge of later values could leave this one out.
-            self._operations.engine.knowledge.renew_nonce()
+            self._operations.engine.submit(RenewNonce())
         return True
 
     async def _merged_with(self, data: bytes, refusals: int) -> tuple[bytes, Context] | None:

@@ -67,7 +67,7 @@ class SyncClient(Generic[V]):
     @overload
     def __init__(
         self: SyncClient[bytes],
-        cluster: ClusterSource,
+        cluster: ClusterSource = None,
         *,
         key: KeySource = None,
         serializer: Literal["bytes"] = "bytes",
@@ -77,7 +77,7 @@ class SyncClient(Generic[V]):
     @overload
     def __init__(
         self: SyncClient[str],
-        cluster: ClusterSource,
+        cluster: ClusterSource = None,
         *,
         key: KeySource = None,
         serializer: Literal["str"],
@@ -87,7 +87,7 @@ class SyncClient(Generic[V]):
     @overload
     def __init__(
         self,
-        cluster: ClusterSource,
+        cluster: ClusterSource = None,
         *,
         key: KeySource = None,
         serializer: SerializerName | Serializer,
@@ -96,9 +96,10 @@ class SyncClient(Generic[V]):
 
     def __init__(
         self,
-        cluster: str | os.PathLike[str] | SignedConfiguration,
+        cluster: str | os.PathLike[str] | SignedConfiguration | None = None,
         *,
         key: str | os.PathLike[str] | SigningKey | None = None,
+        agent: str | os.PathLike[str] | None = None,
         namespace: str | None = None,
         serializer: SerializerName | Serializer = "bytes",
         timeout: Duration = 10.0,
@@ -114,6 +115,7 @@ class SyncClient(Generic[V]):
             self._twin = Client(
                 cluster,
                 key=key,
+                agent=agent,
                 namespace=namespace,
                 serializer=serializer,
                 timeout=timeout,
@@ -145,6 +147,7 @@ class SyncClient(Generic[V]):
 
     def close(self) -> None:
         """The client's thread ends too."""
+        self._dispatcher.keeper.close()
         self._thread.end(self._twin.close)
 
     @property

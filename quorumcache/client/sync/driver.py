@@ -18,11 +18,13 @@ from contextvars import Context
 from typing import Any, Final
 
 from quorumcache.client.sync.loop_thread import closed_meanwhile
+from quorumcache.client.sync.runner import LimitReached
 from quorumcache.client.sync.wrappers import Run
 from quorumcache.core import messages as m
 from quorumcache.core.client.outcome import Outcome
 from quorumcache.driver.runtime.bulk import Many, Part
-from quorumcache.driver.runtime.engine import LOOK_ROUNDS, Engine, now_us
+from quorumcache.driver.runtime.clock import now_us
+from quorumcache.driver.runtime.engine import LOOK_ROUNDS, Engine
 from quorumcache.driver.runtime.requests import Request
 from quorumcache.errors import Misuse
 from quorumcache.net.blocking_session import SESSION_FAULTS, BlockingSession
@@ -37,10 +39,6 @@ PAUSE_US_MIN: Final = 10_000
 UNSENT_BYTES_MAX: Final = 4 << 20
 #: After a call that has moved to the next epoch, how long its caller waits until the client's main engine has followed.
 FOLLOW_S_MAX: Final = 1.0
-
-
-class LimitReached(TimeoutError):
-    """The driver's `limit_us` has passed. A signal's handler may raise a TimeoutError too."""
 
 
 class _Wait:
@@ -150,6 +148,13 @@ class BlockingDriver:
             return
         self.is_retired = True
         self._hand_over(wait, lambda: None, in_loop)
+
+    def end_call(self) -> None:
+        """Pass on what a call has found."""
+        if not self.engine.has_begun:
+            self.main.take_findings(self.engine)
+            if self.main.closed:
+                self.close()  # The keeper has left, or will find the driver in use.
 
     def flush_sessions(self) -> None:
         """Send more of the requests for which a socket had no room."""

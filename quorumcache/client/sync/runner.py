@@ -5,22 +5,62 @@ from __future__ import annotations
 import copy
 import math
 import time
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import AbstractAsyncContextManager
-from typing import Any, TypeVar
+from typing import Any, Protocol, TypeVar
 
 from quorumcache.client.client import Client
-from quorumcache.client.sync.driver import BlockingDriver, LimitReached
 from quorumcache.client.sync.wrappers import Run
 from quorumcache.core.client.outcome import Outcome
 from quorumcache.driver.namespace.runners import DirectRunner
+from quorumcache.driver.runtime.base import BaseEngine
+from quorumcache.driver.runtime.clock import now_us
 from quorumcache.driver.runtime.connection import Connection
-from quorumcache.driver.runtime.engine import Engine, now_us
 from quorumcache.driver.runtime.requests import (
     Request,
 )
 
 T = TypeVar("T")
+
+
+class LimitReached(TimeoutError):
+    """The driver's `limit_us` has passed. A signal's handler may raise a TimeoutError too."""
+
+
+class Driver(Protocol):
+    """Runs one call at a time in the caller's thread. `BlockingDriver` explains the members."""
+
+    is_in_use: bool
+    is_retired: bool
+    is_orderly: bool
+    limit_us: float
+
+    @property
+    def engine(self) -> BaseEngine: ...
+    def is_ready(self) -> bool: ...
+    def run(self, requests: Sequence[Request], indexes: Sequence[int], outcomes: list[Any], in_loop: Run) -> None: ...
+    def end_call(self) -> None: ...
+
+
+class Keeper(ABC):
+    """Has the driver of one client in one process."""
+
+    def __init__(self) -> None:
+        self.driver: Driver | None = None
+        #: One item for each short call that is running. Only a thread that finds itself alone may use the driver. This
+        #: is no lock, because an interrupt could leave a lock held.
+        self.callers: list[None] = []
+        #: The calls that ran on a blocking driver.
+        self.calls_count = 0
+
+    @abstractmethod
+    def driver_for(self, main: BaseEngine) -> Driver | None:
+        """Return the driver for a lone call, if there is one. This never waits."""
+
+    @abstractmethod
+    def close(self) -> None:
+        """End the driver, because the client is closed."""
 
 
 class Interrupted(BaseException):
@@ -30,7 +70,7 @@ class Interrupted(BaseException):
         self.fault = fault
 
 
-def client_on(driver: BlockingDriver, client: Client, in_loop: Run) -> Client:
+def client_on(driver: Driver, client: Client, in_loop: Run) -> Client:
     """Return a copy of `client` whose operations block on `driver`."""
     connection = _DriverConnection(client._operations.connection, driver.engine)
     other = copy.copy(client)
@@ -41,7 +81,7 @@ def client_on(driver: BlockingDriver, client: Client, in_loop: Run) -> Client:
 class _DriverConnection(Connection):
     """Shares the counts of a connection, but has the driver's engine, and does not own it."""
 
-    def __init__(self, connection: Connection, engine: Engine) -> None:
+    def __init__(self, connection: Connection, engine: BaseEngine) -> None:
         vars(self).update(vars(connection))
         self.engine = engine
 
@@ -52,12 +92,12 @@ class _DriverConnection(Connection):
 class BlockingRunner(DirectRunner):
     """Runs each operation once, and blocks until it has ended."""
 
-    def __init__(self, connection: Connection, driver: BlockingDriver, in_loop: Run) -> None:
+    def __init__(self, connection: Connection, driver: Driver, in_loop: Run) -> None:
         super().__init__(connection, None)
         self._driver = driver
         self._in_loop = in_loop
 
-    async def open(self) -> Engine:
+    async def open(self) -> BaseEngine:
         return self._driver.engine
 
     async def one(self, request: Request, *, is_write: bool) -> Outcome:
@@ -97,7 +137,7 @@ class _Limit:
 
     __slots__ = ("_driver", "_end_us", "_outer_us")
 
-    def __init__(self, driver: BlockingDriver, end_us: float) -> None:
+    def __init__(self, driver: Driver, end_us: float) -> None:
         self._driver, self._end_us, self._outer_us = driver, end_us, driver.limit_us
 
     async def __aenter__(self) -> None:

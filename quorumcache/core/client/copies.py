@@ -17,6 +17,7 @@ import msgspec
 from quorumcache.core import messages as m
 from quorumcache.core.client.context import Context
 from quorumcache.core.client.outcome import Found, Missed, Outcome
+from quorumcache.core.client.write_queue import WriteQueue
 from quorumcache.core.model import (
     ABSENT_DIGEST,
     VALUE_HASH_AT,
@@ -139,7 +140,7 @@ class Copies:
         seen.add(checksum)
         return False
 
-    def keep(self, context: Context, slot: bytes, outcome: Outcome, data: Any, data_bytes: int) -> None:
+    def keep(self, context: WriteQueue, slot: bytes, outcome: Outcome, data: Any, data_bytes: int) -> None:
         """Keep `data` as the result of the read of `slot` that ended with `outcome`, if copy rule 4 allows that."""
         size_bytes = COPY_BYTES + len(slot) + data_bytes
         if size_bytes > self._bytes_max or (copy := _copy_of(context, slot, outcome)) is None:
@@ -200,7 +201,7 @@ class Copies:
                     self.drop(copy)
 
 
-def _copy_of(context: Context, slot: bytes, outcome: Outcome) -> Copy | None:
+def _copy_of(context: WriteQueue, slot: bytes, outcome: Outcome) -> Copy | None:
     """Return a copy without data, or None unless a fast read with its digest would have had this outcome."""
     configuration = context.configuration
     if configuration.is_primary(slot) or context.is_keyed(slot):

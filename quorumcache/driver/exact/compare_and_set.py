@@ -6,19 +6,28 @@ Each operation gives the core a `Changer`: a function from the slot's current en
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
-from quorumcache.core.client.exact.combined import DIGITS_MAX, Addition, Joining, number_of
+from quorumcache.core.client.exact.combined import DIGITS_MAX, Joining
 from quorumcache.core.client.exact.draft import Change, Changer, Creating
 from quorumcache.core.client.expiry import expiry_at
 from quorumcache.core.client.outcome import Decided, Found, Outcome, Unchanged, Written
-from quorumcache.core.model import PUT, SALT_BYTES, encode_header, header_expires_at, header_stamp, stamp_time
+from quorumcache.core.model import PUT, SALT_BYTES, encode_header, header_stamp, stamp_time
 from quorumcache.driver.exact.turn import Turn
+from quorumcache.driver.namespace.changers import (
+    Increment,
+    InPlaceOf,
+    Present,
+    PutIf,
+    PutIfAbsent,
+    PutIfEqual,
+    present,
+)
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.namespace.paging import is_root
 from quorumcache.driver.runtime.outcomes import error_of
 from quorumcache.driver.values.arguments import Duration, Key, integer_of
-from quorumcache.driver.values.envelope import MAGIC, ROOT_MARK, escape, parse
+from quorumcache.driver.values.envelope import ROOT_MARK, escape, parse
 from quorumcache.errors import InvalidValue, Unavailable
 
 #: The `expected` value of `cas` for a key that must not exist.
@@ -27,27 +36,9 @@ ABSENT: Final[Any] = type("Absent", (), {"__repr__": lambda self: "ABSENT", "__s
 LARGE_CHANGE_TRIES: Final = 16
 
 
-class Present(NamedTuple):
-    """A value as `get` shows it, without its envelope. `data` is None for a loader's None."""
-
-    data: bytes | None
-    expires_at_us: int
-
-
-def present(header: bytes, salted: bytes, cluster_us: int) -> Present | None:
-    """Return the value of an entry. A value that is kept only in case its loader fails counts as none."""
-    stored = parse(salted[SALT_BYTES:])
-    if not header or 0 < stored.fresh_until_us <= cluster_us:
-        return None
-    return Present(stored.data, stored.fresh_until_us or header_expires_at(header))
-
-
 async def add(operations: Operations, key: Key, value: Any, ttl: Duration | None) -> int | None:
     slot, data, expiry = operations.exact_slot(key), operations.encode_whole(value), operations.expiry(ttl)
-
-    def change(header: bytes, salted: bytes, cluster_us: int) -> Change | None:
-        return None if present(header, salted, cluster_us) else Change(PUT, data, expiry_at(expiry, cluster_us))
-
+    change = PutIfAbsent(data, expiry)
     if operations.is_large(data):
         return _token(await change_value(operations, slot, change))
     return _token(await operations.compare_and_set(slot, Creating(change)))
@@ -55,15 +46,9 @@ async def add(operations: Operations, key: Key, value: Any, ttl: Duration | None
 
 async def cas(operations: Operations, key: Key, expected: Any, new: Any, ttl: Duration | None) -> int | None:
     slot, data, expiry = operations.exact_slot(key), operations.encode_whole(new), operations.expiry(ttl)
-    wanted = None if expected is ABSENT else operations.serialize_any_size(expected)
-
-    def change(header: bytes, salted: bytes, cluster_us: int) -> Change | None:
-        if old := present(header, salted, cluster_us):
-            is_expected = expected is None if old.data is None else old.data == wanted
-        else:
-            is_expected = expected is ABSENT
-        return Change(PUT, data, expiry_at(expiry, cluster_us)) if is_expected else None
-
+    change: PutIf = PutIfAbsent(data, expiry)
+    if expected is not ABSENT:
+        change = PutIfEqual(data, expiry, operations.serialize_any_size(expected), expected is None)
     if operations.connection.places and operations.engine.is_ready:
         await _wait_for_own_work(operations, slot)
     return _token(await change_value(operations, slot, change))
@@ -80,16 +65,7 @@ async def _wait_for_own_work(operations: Operations, slot: bytes) -> None:
 async def incr(operations: Operations, key: Key, by: int, ttl: Duration | None) -> int:
     slot, expiry = operations.exact_slot(key), operations.expiry(ttl)
     by = integer_of(by, "by", 1 - 10**DIGITS_MAX, 10**DIGITS_MAX - 1)
-    addition = Addition(by, expiry)
-
-    def change(header: bytes, salted: bytes, cluster_us: int) -> Change | None:
-        if not salted.startswith(MAGIC, SALT_BYTES):
-            return addition(header, salted, cluster_us)
-        old = present(header, salted, cluster_us) or Present(b"0", expiry_at(expiry, cluster_us))
-        number = number_of(old.data or b"")
-        return None if number is None else Change(PUT, b"%d" % (number + by), old.expires_at_us)
-
-    outcome = await operations.compare_and_set(slot, Joining(Creating(change)))
+    outcome = await operations.compare_and_set(slot, Joining(Creating(Increment(b"%d" % by, expiry))))
     if isinstance(outcome, Decided):
         return int(outcome.salted[SALT_BYTES:])
     if isinstance(outcome, Unchanged):
@@ -135,8 +111,9 @@ async def change_value(
         needs_pages |= made is not None and operations.is_large(made.value)
         return None if needs_pages else made
 
-    outcome = await operations.compare_and_set(slot, wrap(if_small))
-    if needs_pages and isinstance(outcome, Unchanged):
+    is_small = isinstance(change, PutIf) and not operations.is_large(change.value)
+    outcome = await operations.compare_and_set(slot, wrap(change if is_small else if_small))
+    if isinstance(outcome, Unchanged) and (needs_pages or is_root(outcome.salted)):
         return await operations.in_loop(lambda space: _change_large(space, slot, change))
     return outcome
 
@@ -159,7 +136,7 @@ async def _change_large_in_turn(operations: Operations, slot: bytes, change: Cha
             if isinstance(outcome, Written):
                 # Callers use only the stamp and the value.
                 return Decided(encode_header(slot, outcome.stamp, PUT, bytes(32), 0, 0), bytes(SALT_BYTES) + made.value)
-        elif isinstance(outcome := await operations.compare_and_set(slot, _in_place_of(header, made)), Decided):
+        elif isinstance(outcome := await operations.compare_and_set(slot, InPlaceOf(header, made)), Decided):
             await operations.release([slot])
         if not isinstance(outcome, Unchanged):
             return outcome
@@ -173,9 +150,3 @@ def _token(outcome: Outcome) -> int | None:
     if isinstance(outcome, Unchanged):
         return None
     raise error_of(outcome)
-
-
-def _in_place_of(before: bytes, change: Change) -> Changer:
-    """Return a `Changer` that applies `change` only if the current header is `before`. A missing key has an empty
-    header."""
-    return lambda header, salted, cluster_us: change if header == before else None

@@ -13,11 +13,16 @@ from types import TracebackType
 from typing import Any, Final, Self
 from weakref import WeakSet
 
-from quorumcache.core.client.exact.draft import Change, Changer, Creating
+from quorumcache.core.client.exact.draft import Creating
+from quorumcache.core.client.expiry import Lifetime
 from quorumcache.core.client.outcome import UNKNOWN, Decided, Failed, Found, Unchanged
 from quorumcache.core.messages.turns import FOR_VACANCY
-from quorumcache.core.model import DELETE, PUT, SALT_BYTES, header_expires_at, header_stamp, stamp_time
+from quorumcache.core.model import SALT_BYTES, header_expires_at, header_stamp, stamp_time
 from quorumcache.driver.exact.turn import Turn
+from quorumcache.driver.namespace.changers import (
+    DeleteIfOwn,
+    PutIfOwn,
+)
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.runtime.bulk import REFUSED
 from quorumcache.driver.runtime.line import unrefused
@@ -295,7 +300,8 @@ class Lock:
         tries, has_waited = 0, turn.has_waited
         while True:
             life_us, hold.was_tried = operations.lifetime_us(self._ttl), True
-            outcome = await operations.compare_and_set(slot, Creating(_taken(hold.data, life_us)))
+            change = PutIfOwn(hold.data, Lifetime(life_us), or_free=True)
+            outcome = await operations.compare_and_set(slot, Creating(change))
             if isinstance(outcome, Decided):
                 turn.leave(outcome)
                 hold.confirm(outcome.header)
@@ -335,7 +341,7 @@ class Lock:
         if may_be_stored and not is_taken_over and engine.is_ready:
             engine.window.enter(1)
             slot = self._operations.exact_slot(self._key)
-            release = engine.start(ChangeSlot(slot, _freed(hold.data), overtakes=False))
+            release = engine.start(ChangeSlot(slot, DeleteIfOwn(hold.data), overtakes=False))
             engine.releases.add(release)
             release.add_done_callback(engine.releases.discard)
 
@@ -370,7 +376,7 @@ class Lock:
             await operations.open()
             # Until the outcome is known, assume that the lock ends at the old or the new expiry, whichever comes first.
             hold.expires_at_us = min(hold.expires_at_us, operations.cluster_us() + life_us)
-            change = _extended(hold.data, life_us)
+            change = PutIfOwn(hold.data, Lifetime(life_us), or_free=False)
             with unrefused():
                 outcome = await operations.compare_and_set(operations.exact_slot(self._key), change)
             if isinstance(outcome, Failed):
@@ -386,7 +392,7 @@ class Lock:
         self._stop(hold)
         try:
             with unrefused():
-                outcome = await operations.compare_and_set(operations.exact_slot(self._key), _freed(hold.data))
+                outcome = await operations.compare_and_set(operations.exact_slot(self._key), DeleteIfOwn(hold.data))
         except (asyncio.CancelledError, DeadlineExceeded):
             self._give_up(hold)
             raise
@@ -422,23 +428,3 @@ def _lock_s(ttl: Duration) -> float:
     if ttl_s == math.inf:
         raise InvalidValue("a lock without an end would stay if its holder dies: give it a ttl")
     return ttl_s
-
-
-def _taken(data: bytes, life_us: int) -> Changer:
-    """Return a `Changer` that takes the lock if it is free, or if an earlier attempt stored the same `data`."""
-
-    def change(header: bytes, salted: bytes, cluster_us: int) -> Change | None:
-        return None if header and salted[SALT_BYTES:] != data else Change(PUT, data, cluster_us + life_us)
-
-    return change
-
-
-def _extended(data: bytes, life_us: int) -> Changer:
-    """Return a `Changer` that extends the lock only while the key has the value `data`."""
-    taken = _taken(data, life_us)
-    return lambda header, salted, cluster_us: taken(header, salted, cluster_us) if header else None
-
-
-def _freed(data: bytes) -> Changer:
-    """Return a `Changer` that deletes the key only while it has the value `data`."""
-    return lambda header, salted, cluster_us: Change(DELETE) if header and salted[SALT_BYTES:] == data else None

@@ -18,7 +18,7 @@ from quorumcache.core.messages.turns import FOR_WORK
 from quorumcache.core.turns import WORK_OP_TIMES_MAX
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.runtime.backoff import backoff_s
-from quorumcache.driver.runtime.engine import now_us
+from quorumcache.driver.runtime.clock import now_us
 from quorumcache.driver.runtime.requests import (
     AwaitTurn,
     LeaveLine,

@@ -15,11 +15,16 @@ from typing import Any, Final
 
 from quorumcache.core.client.exact.combined import Joining
 from quorumcache.core.client.exact.draft import Change, GivingWay
-from quorumcache.core.client.expiry import expiry_at
+from quorumcache.core.client.expiry import Expiry, expiry_at
 from quorumcache.core.client.outcome import Decided, Found, Unchanged
 from quorumcache.core.model import PUT
-from quorumcache.driver.exact.compare_and_set import Present, change_value, present
+from quorumcache.driver.exact.compare_and_set import change_value
 from quorumcache.driver.exact.turn import Turn
+from quorumcache.driver.namespace.changers import (
+    Present,
+    PutIfSame,
+    present,
+)
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.runtime.outcomes import error_of
 from quorumcache.driver.values.arguments import Duration, Key
@@ -106,7 +111,10 @@ class Update:
         except BaseException as error:  # noqa: BLE001 - the caller gets it, and the core must go on
             self._error = error
             return None
-        return None if self._needs_turn else self._change(cluster_us)
+        if self._needs_turn:
+            return None
+        data, expiry = self._result()
+        return Change(PUT, data, expiry_at(expiry, cluster_us))
 
     async def _read_and_replace(self, turn: Turn) -> bool:
         """Return False if another client has changed the key between the two."""
@@ -119,10 +127,7 @@ class Update:
         if self._data is None or old != self._old:
             with turn.around_callers_code():
                 self._keep(old, await self._compute(self._value_of(old)))
-
-        def if_same(header: bytes, _salted: bytes, cluster_us: int) -> Change | None:
-            return self._change(cluster_us) if header == before else None
-
+        if_same = PutIfSame(*self._result(), before)
         outcome = await change_value(
             operations, slot, if_same, GivingWay if not turn.has_waited else lambda change: change
         )
@@ -149,10 +154,9 @@ class Update:
     def _keep(self, old: Present | None, new: Any) -> None:
         self._old, self.new, self._data = old, new, self._operations.encode_whole(new)
 
-    def _change(self, cluster_us: int) -> Change:
+    def _result(self) -> tuple[bytes, Expiry]:
         assert self._data is not None
-        expiry = self._old.expires_at_us if self._old and self._keeps_expiry else self._expiry
-        return Change(PUT, self._data, expiry_at(expiry, cluster_us))
+        return self._data, self._old.expires_at_us if self._old and self._keeps_expiry else self._expiry
 
 
 def _code_of(function: object) -> object:

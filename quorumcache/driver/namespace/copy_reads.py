@@ -9,7 +9,7 @@ from quorumcache.core.client.copies import Copies, Copy
 from quorumcache.core.client.outcome import Found, Missed, Outcome, is_gone
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.namespace.paging import is_root
-from quorumcache.driver.runtime.engine import Engine
+from quorumcache.driver.runtime.base import BaseEngine
 from quorumcache.driver.runtime.outcomes import values_of
 from quorumcache.driver.runtime.requests import (
     ReadCopy,
@@ -32,7 +32,7 @@ class CopyReads:
         self._copies = Copies(count_max, bytes_max)
         #: A blocking driver's engine, and its copies. It shares none, because it runs beside the event loop and may be
         #: interrupted at any step.
-        self._blocking: tuple[Engine, Copies] | None = None
+        self._blocking: tuple[BaseEngine, Copies] | None = None
         self._hits = self._misses = 0
 
     def share(self) -> None:
@@ -108,7 +108,7 @@ class CopyReads:
             copies.note_failure()
         return values_of(found, operations.decode)
 
-    def _copies_of(self, engine: Engine) -> Copies:
+    def _copies_of(self, engine: BaseEngine) -> Copies:
         blocking = self._blocking
         if blocking is None or blocking[0] is not engine:
             blocking = self._blocking = engine, Copies(*self._bounds)

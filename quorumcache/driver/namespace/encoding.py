@@ -25,7 +25,7 @@ from quorumcache.driver.values.serializers import Serializer, serializer_of
 from quorumcache.errors import InvalidKey, InvalidValue, Misuse
 
 #: The longest time to live whose end fits into a header, for any write before the year 10,000.
-_LIFETIME_US_MAX: Final = TIME_US_MAX - 253_402_300_800_000_000
+LIFETIME_US_MAX: Final = TIME_US_MAX - 253_402_300_800_000_000
 
 
 class Settings(NamedTuple):
@@ -233,7 +233,7 @@ class Encoding:
             )
         if ttl_s == math.inf:
             return 0
-        if ttl_s * 1e6 > _LIFETIME_US_MAX:
+        if ttl_s * 1e6 > LIFETIME_US_MAX:
             raise InvalidValue(f"a ttl of {ttl_s:g} s is too long; use None for a value that never expires")
         return math.ceil(ttl_s * 1e6)
 

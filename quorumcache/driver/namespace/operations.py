@@ -10,22 +10,20 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Itera
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from typing import Any, Final, NamedTuple, TypeVar
 
-import msgspec
-
 from quorumcache.core.client.exact.combined import Joining
 from quorumcache.core.client.exact.draft import Change, Changer, Creating, Swap
-from quorumcache.core.client.expiry import Expiry, expiry_at
+from quorumcache.core.client.expiry import Expiry
 from quorumcache.core.client.failures import CLOSED
 from quorumcache.core.client.outcome import Found, Missed, Outcome, Written
 from quorumcache.core.client.pending_write import StampRange
-from quorumcache.core.model import PUT, SALT_BYTES
+from quorumcache.core.model import PUT
+from quorumcache.driver.namespace.changers import Overwrite
 from quorumcache.driver.namespace.encoding import Encoding
 from quorumcache.driver.namespace.encoding import Settings as Settings
 from quorumcache.driver.namespace.paging import LeaseCheck, Paging, is_root
 from quorumcache.driver.namespace.runners import CALL_ATTEMPTS_MAX, DirectRunner, RetryingRunner, Runner, TracingRunner
+from quorumcache.driver.runtime.base import BaseEngine
 from quorumcache.driver.runtime.connection import Connection
-from quorumcache.driver.runtime.door import overtake_loaders
-from quorumcache.driver.runtime.engine import Engine
 from quorumcache.driver.runtime.line import unrefused
 from quorumcache.driver.runtime.outcomes import error_of, failure_of
 from quorumcache.driver.runtime.requests import (
@@ -34,6 +32,7 @@ from quorumcache.driver.runtime.requests import (
     Request,
     WriteSlot,
 )
+from quorumcache.driver.runtime.weights import overtake_loaders
 from quorumcache.driver.values import envelope
 from quorumcache.driver.values.arguments import integer_of, seconds_of
 from quorumcache.driver.values.keyring import Keyring
@@ -102,11 +101,11 @@ class Operations(Encoding):
         return other
 
     @property
-    def engine(self) -> Engine:
+    def engine(self) -> BaseEngine:
         """The connection's engine, which may not be connected yet."""
         return self.connection.engine
 
-    def open(self) -> Awaitable[Engine]:
+    def open(self) -> Awaitable[BaseEngine]:
         """Connect if necessary, and return the engine. Raises Misuse, PermissionDenied and Unavailable."""
         return self._direct.open()
 
@@ -289,7 +288,7 @@ class Operations(Encoding):
         """Return the request for a write in this namespace. The arguments are those of `WriteSlot`."""
         write = WriteSlot(slot, kind, value, expiry, base_expiry, details, self._seal and self._seal_for(value), base)
         if self.is_exact:
-            return ChangeSlot(slot, Joining(Creating(_Overwrite(write, self.paging))), write=write)
+            return ChangeSlot(slot, Joining(Creating(Overwrite(write, self.paging.note))), write=write)
         return write
 
     def _fill_request(self, fill: Fill) -> WriteSlot | ChangeSlot:
@@ -304,19 +303,3 @@ class Operations(Encoding):
         if len(requests) > MANY_MAX:
             raise Misuse(f"{len(requests)} keys in one call; at most {MANY_MAX} are allowed: split it")
         return await self.runner.many(requests, is_write=is_write) if requests else []
-
-
-class _Overwrite(msgspec.Struct, frozen=True):
-    """A plain write or delete as a `Changer` that accepts any current value.
-
-    A missing key gets a tombstone too, which tells the running loaders of other clients about the delete.
-    """
-
-    write: WriteSlot
-    paging: Paging[Operations]
-
-    def __call__(self, header: bytes, salted: bytes, cluster_us: int) -> Change:
-        write = self.write
-        if is_root(salted):
-            self.paging.note(write.slot, salted[SALT_BYTES:])
-        return Change(write.kind, write.value, expiry_at(write.expiry, cluster_us))

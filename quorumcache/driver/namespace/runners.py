@@ -25,14 +25,13 @@ from quorumcache.core.client.outcome import (
 )
 from quorumcache.driver.namespace.tracing import Trace
 from quorumcache.driver.runtime.backoff import backoff_s
+from quorumcache.driver.runtime.base import BaseEngine
 from quorumcache.driver.runtime.bulk import NOT_BEGUN, run_many
 from quorumcache.driver.runtime.connection import Connection
-from quorumcache.driver.runtime.engine import Engine
 from quorumcache.driver.runtime.requests import (
     Request,
 )
-from quorumcache.errors import DeadlineExceeded
-from quorumcache.net.link import printable
+from quorumcache.errors import DeadlineExceeded, printable
 
 T = TypeVar("T")
 
@@ -58,7 +57,7 @@ class DirectRunner:
         self._connection = connection
         self._timeout_s = timeout_s
 
-    async def open(self) -> Engine:
+    async def open(self) -> BaseEngine:
         """Return the connected engine. Raises DeadlineExceeded, and the errors of `Connection.open`."""
         engine = self._connection.engine
         if engine.is_ready:
@@ -139,6 +138,8 @@ class RetryingRunner:
                     for i in left:
                         outcomes[i] = None
         except TimeoutError:
+            if is_write:
+                await engine.settle_departures()
             if all(outcome is NOT_BEGUN for outcome in outcomes):
                 why = "nothing was sent, because the call still waited behind others"
             if not is_write or all(map(_had_no_effect, outcomes)):

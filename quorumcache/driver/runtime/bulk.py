@@ -10,12 +10,12 @@ from typing import Any, Final, Protocol
 
 from quorumcache.core.client.failures import CLOSED
 from quorumcache.core.client.outcome import UNAVAILABLE, Failed, Outcome
-from quorumcache.driver.runtime.door import patience_s_of, weight_of
-from quorumcache.driver.runtime.engine import Engine
+from quorumcache.driver.runtime.base import BaseEngine
 from quorumcache.driver.runtime.line import OVERLOADED, WAIT_S_MAX, has_begun
 from quorumcache.driver.runtime.requests import (
     Request,
 )
+from quorumcache.driver.runtime.weights import patience_s_of, weight_of
 
 #: The outcome of an operation that had not begun when its caller stopped waiting.
 NOT_BEGUN: Final = Failed(UNAVAILABLE, "nothing was sent: the time for the whole call was over first")
@@ -40,7 +40,7 @@ class Many:
 
     __slots__ = ("callers", "future", "left", "outcomes")
 
-    def __init__(self, engine: Engine, future: Receiver, count: int, outcomes: list[Any]) -> None:
+    def __init__(self, engine: BaseEngine, future: Receiver, count: int, outcomes: list[Any]) -> None:
         self.future = future
         self.left = count
         self.outcomes = outcomes
@@ -75,6 +75,10 @@ class Part:
         if not self.done():
             self._many.outcomes[self._index] = NOT_BEGUN if is_queued else None
 
+    def note_unsent(self) -> None:
+        """Note that an agent has dropped the operation unsent, after the caller stopped waiting."""
+        self._many.outcomes[self._index] = NOT_BEGUN
+
     def set_result(self, outcome: Outcome, /) -> None:
         many = self._many
         many.outcomes[self._index] = outcome
@@ -94,7 +98,7 @@ class InLine:
 
     def __init__(
         self,
-        engine: Engine,
+        engine: BaseEngine,
         many: Many,
         requests: Sequence[Request],
         indexes: Sequence[int],
@@ -142,7 +146,12 @@ class InLine:
 
 
 def begin_many(
-    engine: Engine, requests: Sequence[Request], receiver: Receiver, *, may_wait: bool = False, are_reads: bool = False
+    engine: BaseEngine,
+    requests: Sequence[Request],
+    receiver: Receiver,
+    *,
+    may_wait: bool = False,
+    are_reads: bool = False,
 ) -> list[Outcome | None] | None:
     """Start `requests` without a task, and give their outcomes to `receiver` when all have ended.
 
@@ -172,7 +181,7 @@ def begin_many(
 
 
 async def run_many(
-    engine: Engine,
+    engine: BaseEngine,
     requests: Sequence[Request],
     indexes: Sequence[int],
     outcomes: list[Any],
@@ -203,6 +212,7 @@ async def run_many(
         engine.callers.pop(many, None)
         for unsent in waiter.take_rest():
             outcomes[unsent] = NOT_BEGUN
+        engine.note_departure()
         raise
     finally:
         engine.window.count_sequels(-is_sequel)

@@ -6,29 +6,20 @@ The first call opens it. The first call after a fork, or in another event loop, 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import sys
 import warnings
 from collections import Counter
 from collections.abc import Callable
-from contextvars import Context
 from functools import partial
 from typing import Final, NoReturn, Protocol
 from weakref import WeakValueDictionary
 
-from quorumcache.driver.runtime.engine import Engine
+from quorumcache.driver.runtime.base import BaseEngine
 from quorumcache.driver.runtime.loader_limit import LoaderLimit
 from quorumcache.driver.runtime.process import leave_to_parent
 from quorumcache.driver.runtime.single_flight import SharedCall, SingleFlight
-from quorumcache.errors import Misuse, PermissionDenied, Unavailable
-from quorumcache.net.epoch_change import chain_from
+from quorumcache.errors import Misuse
 
-#: For this long after its first session, the client waits for all nodes. Later, it does without the f slowest.
-STRAGGLERS_WAIT_S: Final = 0.25
-#: If nodes are missing for this long, the client asks the connected ones whether there is a later epoch.
-LOOK_S: Final = 1.0
-#: If the cluster file lacks the writer's key, the client asks the nodes for a later epoch, and waits this long.
-LOOK_S_MAX: Final = 2.0
 #: A client reads so many values in pages at a time. Further reads wait for their turn.
 LARGE_READS_MAX: Final = 4
 HINTS_MAX: Final = 4096
@@ -65,14 +56,14 @@ class Hints:
 class Connection:
     """Holds the engine of the clients that share it, and ends the engine when the last of these clients is dropped."""
 
-    def __init__(self, engine: Engine, wait_s_max: float, outage_loaders_max: int) -> None:
+    def __init__(self, engine: BaseEngine, wait_s_max: float, outage_loaders_max: int) -> None:
         """`wait_s_max`: how long a call waits until enough nodes are connected."""
         self._wait_s_max = wait_s_max
         self._outage_loaders_max = outage_loaders_max
         self._is_closed = False
         self._reset(engine)
 
-    def _reset(self, engine: Engine) -> None:
+    def _reset(self, engine: BaseEngine) -> None:
         """Use `engine`, and drop all state that belongs to another process or event loop."""
         self.engine = engine
         self.loader_limit = LoaderLimit(self._outage_loaders_max)
@@ -96,7 +87,7 @@ class Connection:
         self.large_reads = asyncio.Semaphore(LARGE_READS_MAX)
         self._opening: SingleFlight[None] = SingleFlight()
 
-    async def open(self, *, is_patient: bool = False) -> Engine:
+    async def open(self, *, is_patient: bool = False) -> BaseEngine:
         """Return the engine, connected in the caller's event loop.
 
         `is_patient`: wait for nodes that refuse connections, because they may be starting. Otherwise this fails soon if
@@ -176,91 +167,8 @@ class Connection:
         self._reset(engine.renewed())
 
     async def _open(self, is_patient: bool, _flight: SharedCall[None]) -> None:
-        if not self.engine.has_begun:
-            await self._find_key()
-        if not self.engine.has_begun:  # A concurrent call with a different `is_patient` may have come first.
-            # Sessions outlive the call that opens them: they must not keep its context variables.
-            Context().run(self.engine.begin)
-        await self._reach_nodes(is_patient)
-        if self.engine.knowledge.lacks_history:
-            await self._learn_history()
-        if self.engine.closed:
-            raise Unavailable("the client stopped while it connected, and its log says why: try again")
-        self.engine.is_open = True
-
-    async def _find_key(self) -> None:
-        """Move to the epoch that added the writer's key, if that is a later one. Nodes would refuse the session
-        otherwise."""
-        configuration, key = self.engine.configuration, self.engine.key
-        if key is None:
-            return
-        while not configuration.is_client(key.public):
-            later = await chain_from(configuration, timeout_s=min(self._wait_s_max, LOOK_S_MAX))
-            if not later:
-                raise PermissionDenied(
-                    f"the key {key.public.hex()} is not among the {len(configuration.writers)} writers of cluster "
-                    f"{configuration.cluster_id}, epoch {configuration.epoch}: use a key file that was made for this "
-                    "cluster, or have its administrators add the key"
-                )
-            signed = next((each for each in later if each.configuration.is_client(key.public)), later[-1])
-            self.engine = self.engine.renewed(signed)
-            configuration = signed.configuration
-
-    async def _reach_nodes(self, is_patient: bool) -> None:
-        """Wait until each node is connected or known to be unreachable.
-
-        `STRAGGLERS_WAIT_S` after the first session, up to f nodes may be missing. Raises Unavailable if fewer than q
-        nodes are connected at the deadline.
-        """
-        engine, loop = self.engine, self.engine.loop
-        began_s = loop.time()
-        end_s, look_s = began_s + self._wait_s_max, began_s + min(LOOK_S, self._wait_s_max / 4)
-        stragglers_s = end_s
-        while engine.up_count < len(engine.links):
-            present_s, until_s = loop.time(), end_s
-            if engine.up_count:
-                stragglers_s = min(stragglers_s, present_s + STRAGGLERS_WAIT_S)
-            if engine.is_lost and not is_patient:
-                break
-            if engine.up_count >= len(engine.links) - engine.configuration.f:
-                if all(link.up or link.is_away for link in engine.links.values()):
-                    break
-                until_s = stragglers_s
-            else:
-                if present_s < look_s:
-                    until_s = look_s
-                elif engine.up_count:
-                    # A later epoch may have removed the missing nodes, and any connected node can prove that epoch.
-                    # Ask only from `look_s` on: a node that answers falsely loses its session, and the client may need
-                    # that session for a quorum.
-                    engine.ask_for_next_epoch()
-            if present_s >= min(until_s, end_s):
-                break
-            engine.changed.clear()
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(until_s - present_s):
-                    await engine.changed.wait()
-        configuration = engine.configuration
-        if engine.up_count < configuration.q:
-            addresses = {info.name: info.address for info in configuration.nodes}
-            problems = "; ".join(f"{name} at {addresses[name]}: {why}" for name, why in engine.unreachable.items())
-            raise Unavailable(
-                f"only {engine.up_count} of {len(engine.links)} nodes of cluster {configuration.cluster_id} could be "
-                f"reached within {loop.time() - began_s:.1f} s, {configuration.q} are needed. {problems}"
-            )
-
-    async def _learn_history(self) -> None:
-        """Fetch the earlier configurations, which are needed to verify the entries of their epochs."""
-        engine = self.engine
-        end_s = engine.loop.time() + max(self._wait_s_max, 1.0)
-        engine.ask_for_next_epoch()
-        while engine.knowledge.lacks_history:
-            if engine.loop.time() >= end_s:
-                raise Unavailable(
-                    f"no node sent the configurations before epoch {engine.configuration.epoch} of cluster "
-                    f"{engine.configuration.cluster_id}: without them, older values cannot be checked"
-                )
-            await asyncio.sleep(0.01)
+        """Begin the engine if necessary, and return when it is open. Each kind of engine has a subclass for this."""
+        raise NotImplementedError
 
 
 def _works_elsewhere() -> Misuse:

@@ -21,31 +21,24 @@ from typing import Final
 
 from quorumcache.core.client.coordinator import Coordinator
 from quorumcache.core.client.epoch_change import move_to_epoch
-from quorumcache.core.client.outcome import UNKNOWN, Failed, Outcome
+from quorumcache.core.client.outcome import UNKNOWN, Failed
 from quorumcache.core.client.verifying.coordinator import VerifyingCoordinator
 from quorumcache.core.config import Configuration, NodeInfo, SignedConfiguration
 from quorumcache.core.config.succession import valid_configurations
 from quorumcache.core.messages import AnyReply
 from quorumcache.core.proofs.certificate import Verifier
-from quorumcache.driver.runtime.clock import now_us as now_us
+from quorumcache.driver.runtime.clock import now_us
 from quorumcache.driver.runtime.delay import Delay
-from quorumcache.driver.runtime.door import HANDLERS
+from quorumcache.driver.runtime.door import HANDLERS, Host
 from quorumcache.driver.runtime.increments import Adders
 from quorumcache.driver.runtime.knowledge import Knowledge
 from quorumcache.driver.runtime.loop_closing import stop_before_close
 from quorumcache.driver.runtime.pacing import Pace
-from quorumcache.driver.runtime.process import this_process
 from quorumcache.driver.runtime.requests import (
-    AwaitChanges,
-    AwaitTurn,
-    EndWait,
     Request,
 )
-from quorumcache.driver.runtime.single_flight import SingleFlight
-from quorumcache.driver.runtime.statistics import Statistics
-from quorumcache.driver.runtime.tokens import NOBODY, has_left, note_queued
-from quorumcache.driver.runtime.tokens import Token as Token
-from quorumcache.driver.runtime.window import COUNT_IDLE, Window
+from quorumcache.driver.runtime.tokens import NOBODY, Token, has_left, note_queued
+from quorumcache.driver.runtime.window import COUNT_IDLE
 from quorumcache.driver.runtime.witness import Witness
 from quorumcache.errors import OutcomeUnknown
 from quorumcache.net.link import Link
@@ -64,18 +57,14 @@ LOOK_AGAIN_S: Final = 30.0
 LOOK_ROUNDS: Final = 3
 #: If a group has no reachable quorum for this long, calls stop waiting for the unreachable nodes and fail at once.
 QUORUM_GRACE_S: Final = 0.5
-#: How long a client that closes waits for the release of its locks and its transactions' keys.
-RELEASES_S_MAX: Final = 2.0
-_RELEASES_POLL_S: Final = 0.005
 
 _log = logging.getLogger("quorumcache.client")
 
 
-class Engine:
-    """Drives one coordinator, in the event loop and process where it began. Clients hold it through a `Connection`."""
+class Engine(Host):
+    """Drives one coordinator."""
 
-    #: Set by `begin`.
-    loop: asyncio.AbstractEventLoop
+    knowledge: Knowledge
 
     def __init__(
         self,
@@ -91,12 +80,12 @@ class Engine:
 
         `known`: the earlier configurations, the oldest first. `verifies`: the option `verify` of `Client`.
         """
+        super().__init__()
         self.configuration = configuration = signed.configuration
         self.key = key
-        #: The known configurations, by their digests.
         self.signed = {configuration.digest: signed}
         self.cluster_file = cluster_file
-        self._core: Coordinator = (VerifyingCoordinator if verifies else Coordinator)(
+        self._core = (VerifyingCoordinator if verifies else Coordinator)(
             configuration,
             Verifier(verify, valid_configurations(configuration, known)),
             writer=key.public if key is not None else None,
@@ -110,34 +99,16 @@ class Engine:
         self._core.tickets.has_left, self._core.tickets.note_queued = has_left, note_queued
         self.knowledge = Knowledge(self._core)
         self.adders = Adders()
-        self.links: dict[int, Link] = {}
-        #: The running loaders, by slot.
-        self.loads: SingleFlight[bytes | None] = SingleFlight()
-        #: Work in the background, which ends with the engine.
-        self.chores: SingleFlight[None] = SingleFlight()
-        #: A token for each call that waits for the core. A bulk call has one for all its operations.
-        self.callers: dict[Token, None] = {}
-        #: The releases of locks whose callers have left.
-        self.releases: set[asyncio.Future[Outcome]] = set()
-        #: Each operation takes a place here before it begins.
-        self.window = Window(self.callers)
+        self.links = {}
         self._delay = Delay(configuration.f)
         #: The last exception of the core, and a timer that looks for callers which it may have lost.
         self._bug: Exception | None = None
         self._doubt: asyncio.TimerHandle | None = None
-        self.statistics = Statistics(now_us)
         self._peer_log = PeerLog("the client")
-        #: True from the first time that enough nodes were connected, until the engine is closed.
-        self.is_open = False
-        self.closed = False
         #: Set whenever a session comes up or ends.
         self.changed = asyncio.Event()
         #: How often that has happened, or the epoch has changed.
         self.changes_count = 0
-        #: Whether `begin` was called, in whatever process and event loop.
-        self.has_begun = False
-        self._process = this_process()
-        self._stopping: asyncio.Task[None] | None = None
         self.compress = compress
         self._http: Http | None = None
         self._witness: Witness | None = None
@@ -150,7 +121,6 @@ class Engine:
         self._look_at_s = 0.0
         #: Runs while a group has no reachable quorum, and sets `is_lost` after `QUORUM_GRACE_S`.
         self._grace: asyncio.TimerHandle | None = None
-        self.is_lost = False
         #: Tasks that close the links to nodes that left the cluster.
         self._leaving: list[asyncio.Task[None]] = []
 
@@ -261,29 +231,12 @@ class Engine:
         self.kick()  # The unfinished operations are queued again.
 
     @property
-    def is_copied(self) -> bool:
-        """Whether a fork copied this engine. A copy must not write: it would repeat the parent's stamps (protocol
-        2)."""
-        return self._process != this_process()
-
-    @property
-    def is_here(self) -> bool:
-        """Whether the caller runs in the engine's event loop."""
-        return self.has_begun and asyncio._get_running_loop() is self.loop and self._process == this_process()
-
-    @property
-    def is_ready(self) -> bool:
-        """Whether the engine takes operations from the caller."""
-        return self.is_open and asyncio._get_running_loop() is self.loop and self._process == this_process()
-
-    @property
     def up_count(self) -> int:
         """The number of nodes with a session."""
         return sum(link.up for link in self.links.values())
 
     @property
     def unreachable(self) -> dict[str, str]:
-        """The names of the nodes without a session, each with the reason."""
         links = self.links
         return {
             info.name: links[info.index].problem if info.index in links else "not connected yet"
@@ -291,30 +244,7 @@ class Engine:
             if info.index not in links or not links[info.index].up
         }
 
-    async def stop(self) -> None:
-        """Close all sessions, even if the caller is cancelled. Open operations end as Unavailable or OutcomeUnknown."""
-        self.closed, self.is_open = True, False
-        if not self.has_begun:
-            return
-        await asyncio.shield(self._begin_to_stop())
-
-    @property
-    def is_stopped(self) -> bool:
-        """Whether the engine is closed, and no longer needs its event loop."""
-        return self.closed and (self._stopping is None or self._stopping.done())
-
-    def _begin_to_stop(self) -> asyncio.Task[None]:
-        def ended(stopping: asyncio.Task[None]) -> None:
-            if stopping.cancelled():  # The loop is ending.
-                self.abandon()
-
-        if self._stopping is None:
-            self._stopping = self.loop.create_task(self._stop(), name="closing a client")
-            self._stopping.add_done_callback(ended)
-        return self._stopping
-
     def abandon(self) -> None:
-        """Drop all sessions without waiting. Called if the clients were dropped, or their event loop has ended."""
         self.closed, self.is_open = True, False
         self._stop_timers()
         if not self.loop.is_closed():  # A closed loop can no longer cancel a task.
@@ -334,9 +264,7 @@ class Engine:
         self.window.stop()
 
     async def _stop(self) -> None:
-        await self.loads.stop()
-        await self.chores.stop()
-        await self._finish_releases()
+        await self._finish_work()
         self._stop_timers()
         self.abandon_operations()
         if self._witness is not None:
@@ -346,13 +274,10 @@ class Engine:
             await self._http.close()
             self._http = None
 
-    async def _finish_releases(self) -> None:
-        """Wait for the release of abandoned locks, and of the keys of committed transactions."""
-        for _ in range(round(RELEASES_S_MAX / _RELEASES_POLL_S)):
-            is_releasing = self.releases or self._core.transactions.releasing
-            if self._bug or not is_releasing or self.up_count < self.configuration.q:
-                return
-            await asyncio.sleep(_RELEASES_POLL_S)
+    @property
+    def _is_releasing(self) -> bool:
+        can_release = self._bug is None and self.up_count >= self.configuration.q
+        return can_release and bool(self.releases or self._core.transactions.releasing)
 
     def abandon_operations(self) -> None:
         """Give each open operation its outcome, as if all nodes were silent. No further operation may begin."""
@@ -411,36 +336,12 @@ class Engine:
     # --- operations ---
 
     def kick(self) -> None:
-        """Send the queued operations at the end of this turn of the loop."""
         if not self._flushing:
             self._flushing = True
             self.loop.call_soon(self._guarded, self._flush)
 
     def submit(self, request: Request, token: Token = NOBODY) -> None:
-        """Give `request` to the core. An operation needs a place in the window before, and a `kick` afterwards."""
         HANDLERS[type(request)](self, request, token)
-
-    def start(self, request: Request) -> asyncio.Future[Outcome]:
-        """Do `submit` and `kick`, with a future as the token."""
-        future: asyncio.Future[Outcome] = self.loop.create_future()
-        self.submit(request, future)
-        self.callers[future] = None
-        self.kick()
-        return future
-
-    async def take_place(self) -> None:
-        """Wait for a place in the window, even under overload. `start` has to follow at once."""
-        if not self.window.take():
-            await self.window.wait()
-
-    async def wait(self, request: AwaitTurn | AwaitChanges) -> Outcome:
-        """Return the outcome of a wait. It ends with its caller."""
-        future = self.start(request)
-        try:
-            return await future
-        finally:
-            self.callers.pop(future, None)
-            self.submit(EndWait(request))
 
     def flush_at_once(self) -> int:
         """Start the queued operations without pacing, and return the time. The caller sends the outbox."""

@@ -17,8 +17,8 @@ from quorumcache.core.types.checkpoints import (
     CHECKPOINT_PROTOCOL,
 )
 from quorumcache.core.types.counter import CounterTotals
+from quorumcache.driver.runtime.base import Facts
 from quorumcache.driver.runtime.clock import now_us
-from quorumcache.driver.runtime.knowledge import Knowledge
 from quorumcache.driver.runtime.requests import (
     WriteSlot,
 )
@@ -38,7 +38,7 @@ class Submitter(Protocol):
     """The part of `Engine` that adders use."""
 
     configuration: Configuration
-    knowledge: Knowledge
+    knowledge: Facts
     window: Window
     links: dict[int, Link]
     callers: dict[Token, None]

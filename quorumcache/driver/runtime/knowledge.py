@@ -27,6 +27,10 @@ class Knowledge:
         """Return the cluster time in microseconds since 1970."""
         return self._core.clock.time_us(now_us())
 
+    def cluster_us_at(self, at_us: int) -> int:
+        """Do the same for a reading of `now_us`."""
+        return self._core.clock.time_us(at_us)
+
     @property
     def counts(self) -> dict[str, int]:
         """The core's part of `Client.counts`."""
@@ -56,10 +60,6 @@ class Knowledge:
     def nonce(self) -> int:
         """The number that tells this client's stamps from those of its writer's other clients."""
         return self._core.nonce
-
-    def renew_nonce(self) -> None:
-        """Go on as another client object."""
-        self._core.renew_nonce()
 
     # --- keys ---
 

@@ -25,8 +25,8 @@ from quorumcache.errors import (
     PermissionDenied,
     QuorumCacheError,
     Unavailable,
+    printable,
 )
-from quorumcache.net.link import printable
 
 K = TypeVar("K", bound=str | bytes)
 S = TypeVar("S")

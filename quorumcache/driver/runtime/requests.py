@@ -171,6 +171,10 @@ class LeaveLine(Struct, frozen=True):
     outcome: Outcome | None
 
 
+class RenewNonce(Struct, frozen=True):
+    """Go on as another client object."""
+
+
 Request = (
     ReadEntry
     | ReadSlot
@@ -189,4 +193,5 @@ Request = (
     | EndWait
     | RenewTurn
     | LeaveLine
+    | RenewNonce
 )

@@ -67,6 +67,12 @@ class OnlyHead:
         self._token.set_result(outcome)
 
 
+def tell(token: Token, outcome: Outcome) -> None:
+    """Give `token` its outcome, unless its caller has left."""
+    if not token.done():
+        token.set_result(outcome)
+
+
 def has_left(token: Token | Callback) -> bool:
     """Return whether the caller of a token has stopped waiting."""
     caller = token.caller if isinstance(token, Callback) else token

@@ -115,12 +115,21 @@ class Window:
             self._resize(max(min(2 * self.size, COUNT_IDLE), 4 * used))
         must_rest = self._has_lasted(delay_s) and self.size == COUNT_MIN
         self._rest_s = min(REST_FACTOR * (lasting_s - REST_DELAY_S), REST_S_MAX) if must_rest else 0.0
+        self._admit_after_measuring()
+
+    def _admit_after_measuring(self) -> None:
         self.leave(0)
         self._wary_count = LARGE_STEPS if self.is_busy else max(0, self._wary_count - 1)
         if self._large_line.waiters:
             has_room = self._is_free() and not self._wary_count
             self._large_count_max = LARGE_CALLS_MIN + (self._large_count if has_room else 0)
             self._leave_large(0)
+
+    def follow(self, size: int, delay_s: float) -> None:
+        """Take the size and the delay from an agent, which shares its window out among its workers."""
+        self.delay_s = delay_s
+        self._resize(max(COUNT_MIN, size))
+        self._admit_after_measuring()
 
     def _has_lasted(self, delay_s: float) -> bool:
         """Return whether a long delay began after another had ended. One pause delays many requests together."""

@@ -44,7 +44,8 @@ def encryption_for(configuration: Configuration, namespace: str, keyring: Keyrin
 
     Raises KeyFileError. Raises Misuse if data keys are missing, or if they are given but no namespace uses them.
     """
-    if keyring is not None and not any(info.encryption == "client" for info in configuration.namespaces):
+    is_expected = keyring is not None and keyring.is_given
+    if is_expected and not any(info.encryption == "client" for info in configuration.namespaces):
         raise Misuse(
             "data keys are given, but no namespace of the cluster has encryption = 'client': values stay unencrypted"
         )

@@ -22,6 +22,8 @@ class Keyring:
     """The data keys of a client, for any namespace."""
 
     __slots__ = ("_read", "_source")
+    #: Whether the program has named the keys, and so expects its values to be encrypted.
+    is_given = True
 
     def __init__(self, source: DataKeysSource) -> None:
         """Read a file at once. A function is called later, for each namespace. Raises as `__call__` does."""

@@ -30,6 +30,8 @@ class Call:
     #: The round trips that it may take alone, and the time of the program's own code in it.
     trips: int
     work_s: float = 0
+    #: The agent of the client, if it has one.
+    sender: str = ""
     takes_turns: bool = False
     places: int = 1
     limit_s: float | None = None
@@ -98,7 +100,7 @@ def delays(calls: Sequence[Call], trip_s: float, now_s: float) -> Iterator[str]:
 
 def _full_windows_count(call: Call, others: Sequence[Call]) -> int:
     """Return how often the client's open calls fill its window. All waiters for one key count as one call."""
-    own = [each for each in (call, *others) if each.client == call.client]
+    own = [each for each in (call, *others) if (each.sender or each.client) == (call.sender or call.client)]
     places = {each.key if each.takes_turns else id(each): each.places for each in own}
     return sum(places.values()) // WINDOW_PLACES
 
@@ -133,7 +135,8 @@ def false_doubts(calls: Sequence[Call], writes: Sequence[Write], trip_s: float) 
         return call.began_s <= write.at_s <= call.ended_s + call.alone_s(trip_s)
 
     for call in calls:
-        if isinstance(call.error, OutcomeUnknown) and not any(explains(x, call) for x in sent[call.client, call.key]):
+        own = sent[call.sender or call.client, call.key]
+        if isinstance(call.error, OutcomeUnknown) and not any(explains(x, call) for x in own):
             yield f"{call} raises OutcomeUnknown at {call.ended_s:.3f} s, although no write was under way"
 
 

@@ -6,6 +6,7 @@ import asyncio
 import re
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Final, TypeVar
 
 from quorumcache.client import Client
@@ -13,6 +14,7 @@ from quorumcache.core import messages as m
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.core.model import header_expires_at, header_is_delete, header_is_mark, header_slot
 from quorumcache.errors import Unavailable
+from sim.product.agents import SimulatedAgent
 from sim.product.cluster import Cluster
 from sim.product.day.loops import ProgramProcess
 from sim.product.day.promises import Write
@@ -35,12 +37,14 @@ class Server:
 
     process: ProgramProcess
     cache: Client
+    #: The name of its agent, if it has one.
+    sender: str = ""
 
 
 class Site:
     """The cluster and the servers of one day."""
 
-    def __init__(self, stage: Stage) -> None:
+    def __init__(self, stage: Stage, *, has_agents: bool = False) -> None:
         self.stage, self.plan = stage, stage.plan
         self.draw = stage.world.random("day")
         self.now_s = stage.director.time
@@ -51,6 +55,9 @@ class Site:
         stage.network.set_latency(round(_JITTER * self._one_way_us))
         self._cluster = Cluster(stage, more=[NamespaceInfo("siblings", type="siblings")], has_real_times=True)
         stage.patches.wrap(NodeProgram, "_answer", self._noting_writes)
+        self._draw_agent = draw = stage.world.random("agents")
+        names = [f"agent {number}" for number in range(draw.choice((1, 1, 2, 4)) * has_agents)]
+        self._agents = [SimulatedAgent(self._cluster, partial(self._process, name)) for name in names]
 
     async def connect(self, count: int, name: str = "client") -> list[Server]:
         """Start `count` servers. Return none after a violation."""
@@ -69,13 +76,18 @@ class Site:
         first, *more = list(problems) or [""]
         self.stage.report.verdict(checker, f"{first} (and {len(more)} more)" if more else first)
 
-    async def _connect(self, name: str) -> Server:
+    def _process(self, name: str) -> ProgramProcess:
         process = self.stage.process(name, kind=ProgramProcess)
         assert isinstance(process, ProgramProcess)
         process.distance_us = round((1 - _JITTER) * self._one_way_us)
+        return process
+
+    async def _connect(self, name: str) -> Server:
+        process, agent = self._process(name), self._draw_agent.choice(self._agents) if self._agents else None
         process.is_eager = self.plan.task_start == "eager"
-        client = await self.stage.run_in(process, lambda: self._cluster.client().__aenter__())
-        return Server(process, client.namespace(serializer="json"))
+        make = self._cluster.client if agent is None else agent.worker
+        client = await self.stage.run_in(process, lambda: make().__aenter__())
+        return Server(process, client.namespace(serializer="json"), "" if agent is None else agent.process.name)
 
     def _noting_writes(self, answer: Callable[..., list[bytes]]) -> Callable[..., list[bytes]]:
         def note_and_answer(node: NodeProgram, session: Any, requests: list[m.AnyRequest]) -> list[bytes]:

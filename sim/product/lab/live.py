@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable
 from typing import Final, NamedTuple, Self
 
 from quorumcache.client import Client
+from quorumcache.driver.runtime.node_connection import own_engine
 from quorumcache.errors import OutcomeUnknown, Unavailable
 from quorumcache.testing.behaviours import BEHAVIOURS
 from sim.mutants.base import Patches
@@ -176,7 +177,7 @@ class LiveCluster:
         for verifies in (False, True):
             self._readers[verifies] = reader = await connect(None, serializer="str", strict=True, verify=verifies)
             # After some smooth reads, a client asks only three nodes. The lie of the fourth would stay unseen.
-            reader._operations.connection.engine._core.ranking.smooth_count_min = sys.maxsize
+            own_engine(reader._operations.connection)._core.ranking.smooth_count_min = sys.maxsize
         keys = {kind: make() for kind, make in KEY_KINDS.items()}
         self._meanings = {kind: Meanings(key, key.slot(reader)) for kind, key in keys.items()}
         await self._write_at_once(LAB_WRITERS[:1])
@@ -208,7 +209,7 @@ class LiveCluster:
 
     async def _read(self) -> None:
         reader, meanings, patches = self._readers[self.verifies], self._meanings[self.kind], Patches()
-        listener = Listener(reader._operations.connection.engine._core, self._simulation.nodes, meanings, patches)
+        listener = Listener(own_engine(reader._operations.connection)._core, self._simulation.nodes, meanings, patches)
         try:
             call = await self._time("read", meanings.key.read(reader))
             ended_us = self._simulation.world.now_us

@@ -16,7 +16,8 @@ from functools import partial
 from types import SimpleNamespace
 from typing import Any, TypeVar
 
-from quorumcache.client.sync import caller_thread, client, dispatcher
+from quorumcache.client.sync import caller_thread, client
+from quorumcache.client.sync import keeper as keepers
 from quorumcache.client.sync.loop_thread import closed_meanwhile
 from quorumcache.driver.runtime import process
 from quorumcache.errors import Misuse
@@ -44,7 +45,7 @@ def simulate_blocking_clients(patches: Patches, simulation: Simulation) -> None:
         return clients.entries_for(options)
 
     patches.set(client, "LoopThread", partial(_LoopThread, loop))
-    patches.set(dispatcher, "LONE_CALLS_MIN", math.inf)
+    patches.set(keepers, "LONE_CALLS_MIN", math.inf)
     patches.set(caller_thread, "queue", SimpleNamespace(SimpleQueue=partial(_Jobs, loop)))
     patches.set(process, "os", SimpleNamespace(getpid=lambda: loop.number))  # Threads and loop are one process.
     patches.set(clients, "_shared", _OfEachLife())

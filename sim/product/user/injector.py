@@ -10,7 +10,8 @@ from typing import Any, Final
 
 from quorumcache.core import messages as m
 from quorumcache.driver.exact.locks import Lock
-from quorumcache.driver.runtime.engine import Engine, Token
+from quorumcache.driver.runtime.engine import Engine
+from quorumcache.driver.runtime.tokens import Token
 from quorumcache.net.liveness import RETRY_S_MAX
 from sim.product.plan import step_of
 from sim.product.user.faults import CALL_BEGINS, CALL_ENDS, ClientCall, PlannedFault

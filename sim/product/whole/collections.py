@@ -198,7 +198,12 @@ async def _size(t: Turn) -> None:
 
 @ACTIONS.on(*NAMED)
 async def _scan(t: Turn) -> None:
-    handle, limit, cursor, found = _handle(t), t.draw.choice((1, 3, 1000)), None, dict[str, object]()
+    if await _scan_in_pages(t, _handle(t), limit := t.draw.choice((1, 3, 1000))) > 1 and limit > 1:
+        await _scan_in_pages(t, _handle(t), 1)  # Few keys have enough names for a second page.
+
+
+async def _scan_in_pages(t: Turn, handle: Any, limit: int) -> int:
+    cursor, found = None, dict[str, object]()
     while True:
         items, cursor = await handle.scan(limit, cursor)
         t.expect(found.keys().isdisjoint(items), f"two pages of {t.key.name} have the same name")
@@ -207,6 +212,7 @@ async def _scan(t: Turn) -> None:
             break
     for name in sorted({*_NAMES, *found}):
         saw_field(t, t.key, name, found.get(name, MISSING))
+    return len(found)
 
 
 @ACTIONS.on("maps", weight=3)

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Any, TypeVar
 
 from quorumcache.client import Client, DataKeys
 from quorumcache.errors import QuorumCacheError
+from sim.product.agents import SimulatedAgent
 from sim.product.cluster import DATA_SECRETS, Cluster
 from sim.product.environment import FastKey
+from sim.product.process import Process
 from sim.product.whole.records import Records
 
 T = TypeVar("T")
@@ -45,6 +47,21 @@ class Program:
             "verify": records.stage.world.random("verify").random() < 0.2,
             "outage_loaders_max": draw.choice((1, 16)),
         }
+        self._agent: SimulatedAgent | None = None
+        if records.has_agents and writer and cluster is None:
+            self._use_agent(records, writer)
+
+    def _use_agent(self, records: Records, writer: str) -> None:
+        if writer not in records.agents:
+            new_process = partial(records.stage.process, f"agent of {writer}")
+            records.agents[writer] = SimulatedAgent(self._cluster, new_process, writer, verify=self._options["verify"])
+        self._agent = self._options["agent"] = records.agents[writer]
+        for name in ("key", "compress", "data_keys", "verify"):
+            del self._options[name]
+
+    def victim(self) -> Process:
+        """Return the process for a fault during the next call: its own, or that of its agent."""
+        return self._agent.process if self._agent and self._draw.random() < 0.5 else self.process
 
     @property
     def is_ready(self) -> bool:
@@ -54,11 +71,11 @@ class Program:
     @cached_property
     def client(self) -> Client:
         """The client, which connects at its first call."""
-        return self._cluster.adopt(Client(self._cluster.signed, **self._options))
+        return self._cluster.adopt(Client(None if self._agent else self._cluster.signed, **self._options))
 
     async def connect(self) -> Client:
         """Return a further client."""
-        return self._cluster.adopt(await Client.connect(self._cluster.signed, **self._options))
+        return self._cluster.adopt(await Client.connect(None if self._agent else self._cluster.signed, **self._options))
 
     async def enter(self) -> None:
         """Begin an `async with` statement, in which transactions answer early. A failure closes the client."""

@@ -7,6 +7,7 @@ from itertools import count
 from typing import Any, Final, NamedTuple
 
 from quorumcache.core.config import NamespaceInfo
+from sim.product.agents import SimulatedAgent
 from sim.product.cluster import Cluster
 from sim.product.history import NEVER
 from sim.product.whole.model import Life, Span, Step, unexplained
@@ -89,6 +90,9 @@ class Records:
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
+        #: Whether programs with a key are workers, and the agent of each key.
+        self.has_agents = False
+        self.agents: dict[str, SimulatedAgent] = {}
         self.stage = cluster.stage
         self.draw = draw = self.stage.world.random("actions")
         self.numbers = count(1)

@@ -124,9 +124,9 @@ class Users:
             await asyncio.sleep(draw.uniform(0, 8 * self._stage.plan.latency_us / 1e6))
             program, family = shared if shared and shared.is_ready else self._pick(), self.records.family(space)
             if draw.random() < self._danger:
-                self._hazards.aim_at(program.process, is_exact=space in ("exact", "locks"))
+                self._hazards.aim_at(program.victim(), is_exact=space in ("exact", "locks"))
             elif draw.random() < self._danger / 2 or space == "locks":  # Pauses are the main danger for a lock.
-                self._stage.endanger(program.process)
+                self._stage.endanger(program.victim())
             # Calls that begin together share batches.
             chosen = self._some(acts, draw.choice((1, 1, 1, 2, 3))) if draw.random() < 0.8 else self._some(acts, 1) * 3
             calls = [self._stage.spawn(self._call(act, program, family)) for act in chosen]

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
+from functools import partial
 from typing import Any, Final
 
 from sim.product.stage import Stage
 from sim.product.workloads import (
+    agents,
     backends,
     backups,
     behind,
@@ -74,12 +76,17 @@ WORKLOADS: Final[dict[str, Callable[[Stage], Coroutine[Any, Any, None]]]] = {
     "takeover": takeover.run,
     "windows": windows.run,
     "day": day.run,
+    "workers-day": partial(day.run, has_agents=True),
     "recipes": recipes.run,
+    "agents": agents.run,
+    "workers": partial(whole.run, has_agents=True),
     "whole": whole.run,
     **dict.fromkeys(PARTS_OF_WHOLE, whole.run),
 }
 #: These workloads have no faults, and run only if they are named.
-WITHOUT_FAULTS: Final = ("day", "recipes")
+WITHOUT_FAULTS: Final = ("day", "workers-day", "recipes")
+#: No seed chooses these workloads.
+ONLY_BY_NAME: Final = (*WITHOUT_FAULTS, "agents", "workers")
 #: These workloads keep the product's real limits.
 WITH_REAL_LIMITS: Final = ("peaks", *WITHOUT_FAULTS)
 #: One seed in so many runs another workload than `whole`. They take turns, and the costly ones get fewer turns.
@@ -88,7 +95,7 @@ _COSTLY: Final = ("full", "peaks")
 #: These reach rules of the core that `whole` rarely does.
 _OF_CORE: Final = ("wear", "former", "skew", "wear", "disks", "wear")
 _REST: Final = [
-    name for name, run in WORKLOADS.items() if run is not whole.run and name not in _COSTLY + _OF_CORE + WITHOUT_FAULTS
+    name for name, run in WORKLOADS.items() if run is not whole.run and name not in _COSTLY + _OF_CORE + ONLY_BY_NAME
 ]
 _TURNS: Final = [*(*_OF_CORE, *_REST) * 4, *_COSTLY]
 

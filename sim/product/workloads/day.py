@@ -35,8 +35,8 @@ _SPENT_TRIPS: Final = 5
 _EXPIRING: Final = ("page", "quota", "lock", "lease")
 
 
-async def run(stage: Stage) -> None:
-    site = Site(stage)
+async def run(stage: Stage, *, has_agents: bool = False) -> None:
+    site = Site(stage, has_agents=has_agents)
     if servers := await site.connect(stage.plan.client_count):
         day = _Day(site)
         await day.work(servers)
@@ -97,6 +97,7 @@ class _Day:
         site, process, report = self._site, server.process, self._site.stage.report
         work_s = self._plan.work_s
         call = Call(action.name, process.name, key, process.time(), action.trips, action.runs * work_s + action.pause_s)
+        call.sender = server.sender
         call.takes_turns, call.places = action.namespace == "exact" or action.kind == "report", action.places
         if impatience == "timeout":
             call.limit_s = log_uniform(self._draw, 0.1, 10) * call.alone_s(site.trip_s)

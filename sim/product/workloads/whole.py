@@ -53,12 +53,13 @@ async def _sweep(t: Turn) -> None:
     t.records.stage.report.verdict("pages-freed")
 
 
-async def run(stage: Stage) -> None:
+async def run(stage: Stage, *, has_agents: bool = False) -> None:
     """Check all results against the model, during the faults and after them."""
     draw_limits(stage)
     draw, plan = stage.world.random("workload"), stage.plan
     main, other = draw.choice(_SPACES[plan.focus]), draw.choice((*VALUES, "exact", *COLLECTIONS))
     records = Records(Cluster(stage, more=MORE_SPACES))
+    records.has_agents = has_agents
     users = Users(records, (main, other) if main == "locks" else (main, main, other))
     watchers = [Watcher(records, space) for space in (main, other) if space != "locks" and draw.random() < 0.3]
 

@@ -11,9 +11,10 @@ from quorumcache.client import Client, OpenTelemetry
 from quorumcache.core.client.outcome import UNAVAILABLE, UNKNOWN, Failed, Missed, Outcome, Written
 from quorumcache.core.model import slot_parts
 from quorumcache.driver.namespace.runners import DirectRunner
-from quorumcache.driver.runtime.engine import Token
+from quorumcache.driver.runtime.tokens import Token
 from quorumcache.errors import DeadlineExceeded, InvalidValue, Misuse, OutcomeUnknown, Unavailable
 from quorumcache.testing import LocalCluster
+from tests.support.agents import with_sessions
 
 DOWN = Failed(UNAVAILABLE, "2 of 4 nodes answered")
 
@@ -33,7 +34,7 @@ class Script:
 
 
 def scripted(client: Client, monkeypatch: pytest.MonkeyPatch, script: Script, **options: Any) -> Client:
-    core = type(client._engine._core)
+    core = type(with_sessions(client)._engine._core)
     monkeypatch.setattr(core, "read", lambda _, slot, token, **named: script.begin(slot, token))
     monkeypatch.setattr(core, "write", lambda _, slot, *rest, **named: script.begin(slot, rest[3]))
     return client.namespace(**options)

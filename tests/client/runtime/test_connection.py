@@ -17,7 +17,7 @@ from collections.abc import Callable
 import pytest
 
 from quorumcache.client import Client, SyncClient
-from quorumcache.driver.runtime import connection
+from quorumcache.driver.runtime import node_connection
 from quorumcache.errors import Misuse, Unavailable
 from quorumcache.net.link import Link
 from quorumcache.testing import LocalCluster
@@ -155,7 +155,7 @@ async def test_a_slow_start_does_not_use_up_the_wait_for_the_last_node(monkeypat
 
     async def late(link: Link) -> object:
         session = await open_session(link)
-        await asyncio.sleep(connection.STRAGGLERS_WAIT_S + 0.1 * (link.node.index == 3))
+        await asyncio.sleep(node_connection.STRAGGLERS_WAIT_S + 0.1 * (link.node.index == 3))
         return session
 
     async with LocalCluster(tls=False) as cluster:

@@ -21,6 +21,7 @@ import pytest
 
 from quorumcache.client import SyncClient
 from quorumcache.client.sync import dispatcher, driver
+from quorumcache.client.sync import keeper as keepers
 from quorumcache.core.config import NamespaceInfo, amend
 from quorumcache.errors import DeadlineExceeded, InvalidKey, Misuse, OutcomeUnknown, Unavailable
 from quorumcache.testing import LocalCluster
@@ -89,7 +90,7 @@ def test_lone_calls_need_no_other_thread_and_count_as_the_clients(cache: SyncCli
 
 def test_an_unused_driver_closes_its_sessions(cache: SyncClient, monkeypatch: pytest.MonkeyPatch) -> None:
     sessions = list(open_driver(cache)._sessions.values())
-    monkeypatch.setattr(dispatcher, "DRIVER_IDLE_S", 0.01)
+    monkeypatch.setattr(keepers, "DRIVER_IDLE_S", 0.01)
     _until(lambda: all(session.socket.fileno() < 0 for session in sessions))
     assert cache.get("unused") is None
 
@@ -122,7 +123,11 @@ def _at_line(count: int, strike: Callable[[], object]) -> Iterator[None]:
     def trace(frame: Any, event: str, _: object) -> Any:
         nonlocal count
         # An exception at the end of a `with` block would leave the tests' clock locked.
-        if event == "line" and frame.f_code.co_filename not in (dispatcher.__file__, virtual_time.__file__):
+        if event == "line" and frame.f_code.co_filename not in (
+            dispatcher.__file__,
+            keepers.__file__,
+            virtual_time.__file__,
+        ):
             count -= 1
             if not count:
                 strike()
@@ -159,7 +164,7 @@ def _interrupt_writes(cache: SyncClient, seeds: range) -> None:
 def test_an_interrupt_at_any_line_harms_no_later_call(
     cache: SyncClient, seeds: range, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(dispatcher, "REOPEN_S_MAX", 0.02)
+    monkeypatch.setattr(keepers, "REOPEN_S_MAX", 0.02)
     _interrupt_writes(cache, seeds)
 
 
@@ -260,7 +265,7 @@ def test_closing_leaks_no_session_while_a_driver_stops_after_a_handover(
         stopping.set()
         await asyncio.Event().wait()
 
-    monkeypatch.setattr(engine, "_finish_releases", slowly)
+    monkeypatch.setattr(engine, "_finish_work", slowly)
     monkeypatch.setattr(driver, "HAND_OVER_US", 0)
     cache.get("k")
     assert stopping.wait(60)

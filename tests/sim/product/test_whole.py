@@ -18,7 +18,7 @@ from quorumcache.client.loaders.cached import CachedFunction
 from sim.product.runner import run_seed
 from sim.product.whole.model import FOR_EVER, Life, Span, Step, Value, unexplained
 from sim.product.whole.turn import MISSING, has
-from sim.product.workloads import PARTS_OF_WHOLE, WITHOUT_FAULTS, WORKLOADS, workload_of
+from sim.product.workloads import ONLY_BY_NAME, PARTS_OF_WHOLE, WORKLOADS, workload_of
 
 HANDLES = (CounterHandle, SetHandle, MapHandle, SiblingsHandle)
 PUBLIC = (Client, Lock, NearCache, Transaction, Watch, CachedFunction, *HANDLES)
@@ -55,7 +55,8 @@ def test_seeds_use_each_public_method_and_give_each_option_another_value(monkeyp
             if not name.startswith("_"):
                 spy_on(owner, name, unused, monkeypatch)
     for seed in range(80):
-        result = run_seed(seed, "whole", long_chance=0, node_fault_s=0, admin_command="nothing")
+        workload = "workers" if seed % 4 == 3 else "whole"
+        result = run_seed(seed, workload, long_chance=0, node_fault_s=0, admin_command="nothing")
         assert not result.violations, result.replay
         if not unused:
             return
@@ -64,7 +65,7 @@ def test_seeds_use_each_public_method_and_give_each_option_another_value(monkeyp
 
 def test_seeds_choose_each_workload_and_mostly_whole() -> None:
     names = list(map(workload_of, range(1000)))
-    assert set(names) == WORKLOADS.keys() - PARTS_OF_WHOLE - set(WITHOUT_FAULTS)
+    assert set(names) == WORKLOADS.keys() - PARTS_OF_WHOLE - set(ONLY_BY_NAME)
     assert names.count("whole") > 100 * names.count("peaks")
 
 

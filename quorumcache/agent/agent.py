@@ -1,0 +1,111 @@
+"""The life of an agent. It opens no socket itself, so the simulator runs the same class."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import Counter
+from collections.abc import Callable
+from typing import Final
+
+from quorumcache.agent.session import Session
+from quorumcache.agent.shared import Shared
+from quorumcache.client import Client
+from quorumcache.client.metrics import client_metrics
+from quorumcache.core.client.outcome import UNAVAILABLE, Failed
+from quorumcache.driver.runtime.node_connection import own_engine
+from quorumcache.driver.runtime.requests import AwaitChanges, AwaitTurn
+from quorumcache.driver.worker.messages import BEATS, Description
+from quorumcache.errors import Unavailable
+from quorumcache.telemetry.prometheus import Metrics
+
+BEAT_S_MAX: Final = 1.0
+_DRAIN_POLL_S: Final = 0.01
+_STOPPING: Final = Failed(UNAVAILABLE, "nothing was sent, because the agent is stopping: try again", True)
+
+_log: Final = logging.getLogger("quorumcache.agent")
+
+
+class Agent:
+    """Runs the requests of workers on `client`. `describe` gets the description at the start, and in each epoch."""
+
+    _shared: Shared
+
+    def __init__(self, client: Client, describe: Callable[[Description], None]) -> None:
+        self.client = client
+        self._describe = describe
+        self._sessions: dict[Session, None] = {}
+        self._events = Counter({"refused": 0, "dropped": 0})
+
+    @property
+    def problem(self) -> str:
+        """Why the agent has not reached the cluster yet, or an empty string."""
+        return "" if self._shared.problem is None else self._shared.problem.detail
+
+    async def start(self) -> None:
+        """Try to connect. Workers may come even if that fails. Raises PermissionDenied for an unknown key."""
+        operations, problem = self.client._operations, None
+        try:
+            await operations.connection.open()
+        except Unavailable as error:
+            problem = Failed(UNAVAILABLE, f"nothing was sent, because the agent has no quorum yet: {error}", True)
+        engine = own_engine(operations.connection)
+        engine.knowledge.answer_commits_early()
+        if problem is None or not hasattr(self, "_shared") or self._shared.engine is not engine:
+            self._shared = Shared(engine, operations._keyring, problem, self._events)
+            self._describe(self._shared.description)
+            self._close_sessions()
+
+    def session(self) -> Session:
+        """Return the protocol for a new connection."""
+        return Session(self._shared, self._sessions)
+
+    async def run(self) -> None:
+        """Keep the workers informed, and the client connected, until this is cancelled."""
+        described = self._shared.description
+        while True:
+            shared = self._shared
+            await asyncio.sleep(min(BEAT_S_MAX, shared.engine.configuration.op_time_us / BEATS / 1e6))
+            shared.refresh()
+            shared.describe_state()
+            for session in list(self._sessions):
+                if shared.engine.closed or session.shared is not shared:
+                    session.close()
+                else:
+                    session.beat()
+            if shared.engine.closed:
+                shared.problem = _STOPPING
+            if not shared.engine.is_open:
+                await self.start()
+            elif shared.description != described:
+                described = shared.description
+                try:
+                    self._describe(described)
+                except OSError as fault:
+                    _log.warning("new workers learn of this epoch only at their first call: %s", fault)
+
+    async def stop(self) -> None:
+        """Refuse further requests, finish the open operations within op_time, and end all connections."""
+        self._shared.problem = _STOPPING
+        for _ in range(round(self._shared.engine.configuration.op_time_us / 1e6 / _DRAIN_POLL_S)):
+            requests = (job.request for session in self._sessions for job in session.jobs.values())
+            if all(isinstance(request, AwaitTurn | AwaitChanges) for request in requests):
+                break
+            await asyncio.sleep(_DRAIN_POLL_S)
+        self._close_sessions()
+        await asyncio.sleep(0)  # Their places in lines are given up in the loop's next turn.
+
+    def _close_sessions(self) -> None:
+        for session in list(self._sessions):
+            session.close()
+
+    def metrics(self) -> Metrics:
+        """Return the metrics of the agent and its client."""
+        metrics, sessions = client_metrics(self.client), self._sessions
+        number = metrics.number
+        number("agent_connections", "Connections of workers.", len(sessions))
+        number("agent_connections_blocked", "Connections that do not read.", sum(x.is_blocked for x in sessions))
+        number("agent_requests_open", "Requests without an answer.", sum(len(x.jobs) for x in sessions))
+        number("agent_requests_waiting", "Requests that wait for a place.", sum(len(x.backlog) for x in sessions))
+        metrics.by_label("agent_connections_ended_total", "Connections that the agent ended.", "reason", self._events)
+        return metrics

@@ -1,0 +1,302 @@
+"""Serves one connection of a worker."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import OrderedDict
+from collections.abc import Iterable
+from functools import partial
+from typing import Any, Final, cast
+
+from quorumcache.agent.feeds import Relay
+from quorumcache.agent.requests import check_range, require
+from quorumcache.agent.rota import Job
+from quorumcache.agent.shared import Shared
+from quorumcache.agent.turns import WorkerTurns
+from quorumcache.core.client.outcome import UNAVAILABLE, UNKNOWN, Conflict, Failed, Heard, Outcome, Unchanged, Written
+from quorumcache.core.client.pending_write import StampRange
+from quorumcache.core.config.model import EXACT
+from quorumcache.core.messages import ChangesReply
+from quorumcache.core.model import slot_of, slot_parts
+from quorumcache.driver.runtime import requests as r
+from quorumcache.driver.runtime.bulk import NOT_BEGUN
+from quorumcache.driver.runtime.clock import now_us
+from quorumcache.driver.runtime.outcomes import failure_of
+from quorumcache.driver.worker import messages as w
+from quorumcache.errors import InvalidValue, PermissionDenied, printable
+from quorumcache.version import VERSION
+
+CONNECTIONS_MAX: Final = 4096
+#: The open requests of one connection have at most this size together.
+OPEN_BYTES_MAX: Final = 2 * w.FRAME_BYTES_MAX
+#: While a worker has left so many bytes unread, none of its requests begins.
+UNREAD_BYTES_MAX: Final = 16 << 20
+
+_WITHDRAWN: Final = Failed(UNKNOWN, "the caller has stopped waiting")
+_TOO_OLD: Final = Failed(UNAVAILABLE, "nothing was sent, because the call took too long to reach the agent: try again")
+_TOO_MUCH: Final = Failed(UNAVAILABLE, "nothing was sent, because too many bytes of this client wait at the agent")
+
+_log: Final = logging.getLogger("quorumcache.agent")
+
+
+class Session(asyncio.Protocol):
+    """A member of `sessions` for as long as it is connected."""
+
+    _transport: asyncio.Transport
+
+    def __init__(self, shared: Shared, sessions: dict[Session, None]) -> None:
+        self.shared, self._engine, self._sessions = shared, shared.engine, sessions
+        self._loop = asyncio.get_running_loop()
+        self._frames = w.Frames(w.FRAME_BYTES_MAX)
+        self.jobs: dict[int, Job] = {}
+        self.backlog: OrderedDict[Job, None] = OrderedDict()
+        self._turns = WorkerTurns(shared.engine, shared.working)
+        self._watches: dict[int, r.AwaitChanges] = {}
+        self._answers: list[bytes] = []
+        self._open_bytes = self._beats_count = 0
+        self._is_greeted = self._is_over = self.is_blocked = False
+        #: The news that the worker has.
+        self._epoch_frame = self._state_frame = b""
+        self._version: object = None
+
+    # --- the connection ---
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast(asyncio.Transport, transport)
+        self._transport.set_write_buffer_limits(UNREAD_BYTES_MAX)
+        self._sessions[self] = None
+
+    def data_received(self, data: bytes) -> None:
+        self.shared.refresh()
+        try:
+            for message, number, sent_us in self._frames.take(data):
+                if self._is_over:
+                    return
+                if not self._is_greeted:
+                    self._greet(message)
+                elif sent_us:
+                    self._take_request(message, number, sent_us)
+                else:
+                    self._take_notice(message, number)
+        except Exception as fault:  # noqa: BLE001 - it is logged, and ends only the worker that has caused it
+            self.drop(fault)
+
+    def pause_writing(self) -> None:
+        self.is_blocked = True
+        self._transport.pause_reading()
+
+    def resume_writing(self) -> None:
+        self.is_blocked = False
+        if not self._is_over:
+            self._transport.resume_reading()
+            self.shared.rota.resume(self)
+
+    def connection_lost(self, error: Exception | None) -> None:
+        self._is_over = True
+        del self._sessions[self]
+        if not self._engine.closed:
+            for number in list(self.jobs):
+                self._withdraw(number)
+            for watch in list(self._watches):
+                self._end_watch(watch)
+            self._turns.leave_all()
+
+    def drop(self, fault: Exception) -> None:
+        _log.warning("a worker loses its connection: %s", printable(repr(fault)[:300]))
+        self.shared.events["dropped"] += 1
+        self.close()
+
+    def close(self) -> None:
+        """Send the answers for which the socket has room, and end the connection."""
+        if self._answers:
+            self._flush()
+        self._is_over = True
+        self._transport.abort()
+
+    def beat(self) -> None:
+        """Show a waiting worker that the agent lives, and tell an idle one important news."""
+        self._beats_count += 1
+        self._turns.sweep()
+        if not self._is_greeted:
+            if self._beats_count > w.BEATS:
+                self.drop(w.BadFrame("no greeting"))
+        elif (self.jobs or self._version != self.shared.version) and not self._transport.get_write_buffer_size():
+            self._flush()
+
+    def _greet(self, hello: object) -> None:
+        if not isinstance(hello, w.Hello):
+            raise w.BadFrame("no greeting")
+        if refusal := self._refusal_of(hello):
+            self.shared.events["refused"] += 1
+            self._transport.write(w.frame_of(w.Refusal(refusal)))
+            self.close()
+        else:
+            self._is_greeted = True
+            self._flush()
+
+    def _refusal_of(self, hello: w.Hello) -> str:
+        if hello.version != VERSION:
+            return (
+                f"the agent runs quorumcache {VERSION}, and this program {hello.version[:40]}: install the same "
+                "version for both, and restart them"
+            )
+        if hello.cluster_id != (cluster_id := self._engine.configuration.cluster_id):
+            return (
+                f"the agent serves the cluster {cluster_id} now, and not {hello.cluster_id[:80]}: restart this program"
+            )
+        if hello.verify and not self._engine.knowledge.verifies:
+            return "this client asks for verify, but its agent checks no signatures: start the agent with --verify"
+        if len(self._sessions) > CONNECTIONS_MAX:
+            return f"the agent has {CONNECTIONS_MAX} connections: close unused clients, or start a second agent"
+        return ""
+
+    # --- requests ---
+
+    def _take_request(self, message: Any, number: int, sent_us: int) -> None:
+        require(number and number not in self.jobs and len(self.jobs) < w.OPEN_MAX, "number")
+        job = self.jobs[number] = Job(self, number, self._frames.last_bytes)
+        self._open_bytes += job.size_bytes
+        try:
+            outcome = self._obstacle(sent_us) or self._begin(job, message)
+        except (PermissionDenied, InvalidValue) as error:
+            outcome = failure_of(error)
+        if outcome is not None:
+            self.end_job(job, outcome)
+
+    def _obstacle(self, sent_us: int) -> Failed | None:
+        if now_us() - sent_us >= self._engine.configuration.op_time_us:
+            return _TOO_OLD  # The agent has slept. The worker has given up, and the write could undo later ones.
+        return _TOO_MUCH if self._open_bytes > OPEN_BYTES_MAX else self.shared.problem
+
+    def _begin(self, job: Job, message: Any) -> Outcome | None:
+        """Begin a request, or return its outcome."""
+        shared = self.shared
+        if isinstance(message, w.WaitForTurn | w.Listen | w.AskFeeds):
+            return self._begin_wait(job, message)
+        request = job.request = shared.requests.of(message, job.note_root)
+        if type(request) is r.WriteSlot:
+            job.sibling_of = self._key_of_sibling(request.slot)
+        elif shared.working:
+            if isinstance(ordered := self._turns.in_order(request), Unchanged | Conflict):
+                return ordered
+            job.request = ordered
+        shared.rota.add(job)
+        return None
+
+    def _key_of_sibling(self, slot: bytes) -> bytes:
+        namespace, key, field = slot_parts(slot)
+        return slot_of(namespace, key) if field and self.shared.requests.type_of(slot) == "siblings" else b""
+
+    def _begin_wait(self, job: Job, message: w.WaitForTurn | w.Listen | w.AskFeeds) -> Outcome | None:
+        engine = self._engine
+        if isinstance(message, w.WaitForTurn):
+            self.shared.requests.type_of(message.slot, (EXACT,))
+            if engine.knowledge.writer is None or not engine.knowledge.has_line(message.slot):
+                return Heard({})
+            job.request = self._turns.wait_for(message)
+        elif (message.start if isinstance(message, w.Listen) else message).digest != engine.configuration.digest:
+            return Heard({})
+        elif isinstance(message, w.Listen):
+            job.request = self._watch_of(message)
+        else:
+            job.request = r.AskChanges(Relay(engine.configuration, message, partial(self._feed, -1)), now_us())
+            self.shared.rota.add(job)
+            return None
+        engine.submit(job.request, job)
+        engine.kick()
+        return None
+
+    def _watch_of(self, listen: w.Listen) -> r.AwaitChanges:
+        if listen.watch not in self._watches:
+            require(len(self._watches) < 2 * w.OPEN_MAX, "number of watches")
+            relay = Relay(self._engine.configuration, listen.start, partial(self._feed, listen.watch))
+            self._watches[listen.watch] = r.AwaitChanges(relay)
+        cast(Relay, self._watches[listen.watch].watching).is_blocked = False
+        return self._watches[listen.watch]
+
+    def _feed(self, watch: int, replies: dict[int, ChangesReply], answered_us: int) -> bool:
+        self._send(w.Fed(watch, replies, answered_us))
+        return self.is_blocked
+
+    def _take_notice(self, notice: object, number: int) -> None:
+        match notice:
+            case w.Withdraw():
+                self._withdraw(number)
+            case w.Renew(ticket):
+                self._turns.renew(ticket)
+            case w.Leave(ticket, header):
+                self._turns.leave(ticket, header)
+            case w.EndWatch(watch):
+                self._end_watch(watch)
+            case r.RenewNonce():
+                self._engine.submit(notice)
+            case StampRange():
+                check_range(notice)
+                if number in self.jobs and (own := _range_of(self.jobs[number])) is not None:
+                    own.latest_us, own.is_moving = max(own.latest_us, notice.latest_us), notice.is_moving
+            case _:
+                require(False, "kind")
+
+    def _end_watch(self, watch: int) -> None:
+        if watch in self._watches:
+            self._engine.submit(r.EndWait(self._watches.pop(watch), is_final=True))
+
+    def _withdraw(self, number: int) -> None:
+        if (job := self.jobs.get(number)) is None:
+            return
+        if isinstance(job.request, r.AwaitTurn | r.AwaitChanges):
+            self._engine.submit(r.EndWait(job.request))
+        elif (stamp_range := _range_of(job)) is not None:
+            stamp_range.is_moving = False
+        self.shared.rota.remove(job)
+        self.end_job(job, NOT_BEGUN if job.is_queued else _WITHDRAWN)
+
+    # --- answers ---
+
+    def end_job(self, job: Job, outcome: Outcome) -> None:
+        if job.has_ended:
+            return
+        job.has_ended, request = True, job.request
+        del self.jobs[job.number]
+        self._open_bytes -= job.size_bytes
+        answer: object = outcome
+        if type(request) is r.AwaitTurn:
+            ticket = request.ticket
+            answer = w.Called(ticket.until_us, ticket.turn_us, ticket.needs_us, ticket.is_crowded, ticket.entry)
+        elif job.root and type(outcome) is Written:
+            answer = w.Replaced(outcome, job.root)
+        for slot in _changed_by(request):
+            if self._turns.meets_others(slot):
+                self._send(w.Crowded(slot))
+        self._send(answer, job.number)
+
+    def _send(self, message: object, number: int = 0) -> None:
+        if not self._answers:
+            self._loop.call_soon(self._flush)
+        self._answers.append(w.frame_of(message, number))
+
+    def _flush(self) -> None:
+        shared, engine, frames = self.shared, self._engine, []
+        answers, self._answers = self._answers, []
+        if self._is_over or self._transport.is_closing():
+            return
+        shared.refresh()
+        if self._epoch_frame is not shared.epoch_frame:
+            frames.append(shared.epoch_frame)
+        if self._state_frame is not shared.state_frame:
+            frames.append(shared.state_frame)
+        self._epoch_frame, self._state_frame, self._version = shared.epoch_frame, shared.state_frame, shared.version
+        at_us = now_us()
+        beat = w.Beat(engine.knowledge.cluster_us_at(at_us), shared.rota.share, engine.window.delay_s)
+        self._transport.write(b"".join([*frames, w.frame_of(beat, 0, at_us), *answers]))
+
+
+def _range_of(job: Job) -> StampRange | None:
+    return job.request.stamp_range if type(job.request) is r.WriteSlot else None
+
+
+def _changed_by(request: r.Request) -> Iterable[bytes]:
+    if type(request) is r.ChangeSlot:
+        return (request.slot,)
+    return request.writes if type(request) is r.CommitWrites else ()

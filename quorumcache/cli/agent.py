@@ -1,0 +1,117 @@
+"""`quorumcache agent`: one client for all worker processes of this machine."""
+
+from __future__ import annotations
+
+from contextlib import AsyncExitStack
+from pathlib import Path
+from typing import Annotated, Any
+
+import typer
+
+from quorumcache.cli.logs import LogFormatOption, SlowOption, announce, service_log
+from quorumcache.cli.options import (
+    ClusterOption,
+    DataKeysOption,
+    KeyOption,
+    MetricsListenOption,
+    TimeoutOption,
+    VerifyOption,
+    cluster_path,
+    key_path,
+    listen_address,
+    monitored,
+    read_data,
+    read_key,
+)
+from quorumcache.errors import Misuse
+from quorumcache.telemetry.timings import SLOW_MS_DEFAULT
+
+
+def agent(
+    socket: Annotated[Path, typer.Option(help="The path of the Unix socket for the workers.", show_default=False)],
+    cluster: ClusterOption = None,
+    key_file: KeyOption = None,
+    group: Annotated[
+        str | None,
+        typer.Option(help="A group whose members may connect too. Default: only this user.", show_default=False),
+    ] = None,
+    read_only: Annotated[
+        bool, typer.Option("--read-only", help="Use no writer's key, so that workers can only read.")
+    ] = False,
+    data_keys: DataKeysOption = None,
+    verify: VerifyOption = False,
+    compress: Annotated[bool, typer.Option("--compress", help="Compress large messages, if the nodes agree.")] = False,
+    timeout: TimeoutOption = 10.0,
+    metrics_listen: MetricsListenOption = None,
+    log_format: LogFormatOption = "text",
+    slow_ms: SlowOption = SLOW_MS_DEFAULT,
+    watch_stdin: Annotated[bool, typer.Option("--watch-stdin", hidden=True)] = False,
+) -> None:
+    """Send the calls of this machine's worker processes together, until Ctrl-C or SIGTERM.
+
+    Workers use SyncClient(agent=PATH), and need no key. Everybody who can open the socket writes with the key that you
+    give here, and gets the data keys.
+
+    Example: [bold]quorumcache agent --cluster mycluster --socket /run/quorumcache/agent.sock[/bold]
+    """
+    from quorumcache.cli.event_loops import run_loop
+
+    with service_log(log_format, slow_ms):
+        metrics, path = listen_address("--metrics-listen", metrics_listen), cluster_path(cluster)
+        group_id = None if group is None else _group_id(group)
+        writer = None if read_only else read_key(key_path(path, key_file))
+        options = {"key": writer, "data_keys": read_data(data_keys), "verify": verify, "compress": compress}
+        run_loop(_serve(path, options | {"timeout": timeout}, socket, group_id, watch_stdin, metrics, log_format))
+
+
+def _group_id(group: str) -> int:
+    import grp
+
+    if group.isascii() and group.isdigit() and len(group) < 10:
+        return int(group)
+    try:
+        return grp.getgrnam(group).gr_gid
+    except (KeyError, ValueError):
+        raise Misuse(f"--group {group[:80]}: this machine has no such group. Give its name or its number") from None
+
+
+async def _serve(
+    cluster: Path,
+    options: dict[str, Any],
+    socket: Path,
+    group_id: int | None,
+    watch_stdin: bool,
+    metrics: tuple[str, int] | None,
+    log_format: str,
+) -> None:
+    import asyncio
+    import logging
+
+    from quorumcache.agent.listening import serving
+    from quorumcache.cli.event_loops import end_of_service
+    from quorumcache.cli.exit_codes import CannotListen
+    from quorumcache.cli.service_manager import report_started
+    from quorumcache.client import Client
+    from quorumcache.gateway.monitoring import Monitoring
+    from quorumcache.node.garbage_collection import collect_seldom, freeze_existing_objects
+
+    end = end_of_service(with_stdin=watch_stdin)
+    collect_seldom()
+    async with AsyncExitStack() as stack:
+        stack.push_async_callback((client := Client(cluster, **options)).close)
+        try:
+            running = await stack.enter_async_context(serving(client, socket, group_id))
+        except OSError as problem:
+            raise CannotListen(f"cannot listen at --socket {socket}: {problem.strerror or problem}") from None
+        await stack.enter_async_context(monitored(Monitoring(client, running.metrics), metrics))
+        if running.problem:
+            logging.getLogger("quorumcache.agent").warning("calls fail for now: %s", running.problem)
+        may = "read only" if client.writer is None else "read and write"
+        announce(log_format, f"Serving cluster {client.configuration.cluster_id} ({may}) to workers at {socket}")
+        freeze_existing_objects()
+        report_started()
+        work = asyncio.create_task(running.run())
+        work.add_done_callback(lambda _: end.set())
+        await end.wait()
+        if not work.cancel():
+            work.result()

@@ -1,0 +1,150 @@
+"""The blocking driver of a worker: a lone short call waits on a socket of its own, and needs no thread.
+
+If that socket cannot take the call, it goes to the event loop. So outages and their errors exist only there.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import select
+from collections.abc import Sequence
+from typing import Any, Final
+
+from quorumcache.client.sync.runner import Keeper, LimitReached
+from quorumcache.client.sync.wrappers import Run
+from quorumcache.driver.runtime.base import BaseEngine
+from quorumcache.driver.runtime.bulk import NOT_BEGUN, run_many
+from quorumcache.driver.runtime.clock import now_us
+from quorumcache.driver.runtime.connection import Connection
+from quorumcache.driver.runtime.outcomes import failure_of
+from quorumcache.driver.runtime.requests import Request
+from quorumcache.driver.worker import messages as w
+from quorumcache.driver.worker.blocking import BlockingLine, LineFailed
+from quorumcache.driver.worker.channel import SETTLE_S_MAX
+from quorumcache.driver.worker.engine import WorkerEngine
+from quorumcache.driver.worker.translation import message_of, outcome_of
+from quorumcache.errors import Unavailable
+
+#: If the agent takes longer to greet, the call goes to the event loop.
+_GREETING_US_MAX: Final = 500_000
+
+
+class AgentKeeper(Keeper):
+    """Keeps the driver of one client in one process."""
+
+    driver: AgentDriver | None
+
+    def __init__(self, connection: Connection) -> None:
+        super().__init__()
+        self._connection = connection
+        self._is_closed = False
+
+    def driver_for(self, main: BaseEngine) -> AgentDriver | None:
+        assert isinstance(main, WorkerEngine)
+        if self._is_closed or main.lacks_agent or not hasattr(select, "poll"):
+            return None
+        if self.driver is None or self.driver.is_retired or self.driver.engine is not main:
+            self.driver = AgentDriver(self._connection, main)
+        return self.driver
+
+    def close(self) -> None:
+        self._is_closed = True
+        if (driver := self.driver) is not None:
+            driver.is_retired = True
+            if not driver.is_in_use:
+                driver.end_call()
+
+
+class AgentDriver:
+    """See `Driver`."""
+
+    def __init__(self, connection: Connection, engine: WorkerEngine) -> None:
+        self._connection = connection
+        self.engine = engine
+        self.is_in_use = self.is_retired = False
+        self.is_orderly = True
+        self.limit_us = math.inf
+        self._line: BlockingLine | None = None
+
+    def is_ready(self) -> bool:
+        return not self.is_retired
+
+    def end_call(self) -> None:
+        if self.is_retired or not self.is_orderly:
+            self._hang_up()
+
+    def run(self, requests: Sequence[Request], indexes: Sequence[int], outcomes: list[Any], in_loop: Run) -> None:
+        # No request of an earlier call is open, so the numbers can begin again.
+        left = {i + 1: message_of(requests[i]) for i in indexes}
+        self.is_orderly = False
+        is_taken = None not in left.values() and self._ask(left, requests, outcomes)
+        self.is_orderly = True
+        if not is_taken:
+            in_loop(self._run_in_loop(requests, indexes, outcomes))
+
+    def _ask(self, left: dict[int, object], requests: Sequence[Request], outcomes: list[Any]) -> bool:
+        """Get the outcomes of the messages in `left`. Return False if nothing was sent."""
+        if (line := self._line or self._connect()) is None:
+            return False
+        try:
+            agent_us = now_us() + line.clock.lead_us
+            line.send(b"".join([w.frame_of(each, number, agent_us) for number, each in left.items()]), self.limit_us)
+            while left and line.wait(self.limit_us):
+                for answer, number in line.receive():
+                    del left[number]
+                    outcome = outcomes[number - 1] = outcome_of(requests[number - 1], answer)
+                    self.engine.statistics.ended(((None, outcome),))
+            if left:
+                self._withdraw(line, left, outcomes)
+        except LineFailed:
+            self._hang_up()
+            if now_us() >= self.limit_us:
+                raise LimitReached from None
+            if not line.has_sent:
+                return False
+            for number, message in left.items():
+                outcomes[number - 1] = self.engine.knowledge.address.lost(message)
+        return True
+
+    def _withdraw(self, line: BlockingLine, left: dict[int, object], outcomes: list[Any]) -> None:
+        """Find out which writes the agent has not sent, and raise LimitReached."""
+        self.limit_us = min(self.limit_us, now_us())
+        if any(isinstance(message, w.WRITES) for message in left.values()):
+            until_us = now_us() + SETTLE_S_MAX * 1e6
+            line.send(b"".join([w.frame_of(w.Withdraw(), number) for number in left]), until_us)
+            while left and line.wait(until_us):
+                for answer, number in line.receive():
+                    del left[number]
+                    outcomes[number - 1] = NOT_BEGUN if answer == NOT_BEGUN else None
+        self._hang_up()
+        raise LimitReached
+
+    def _connect(self) -> BlockingLine | None:
+        try:
+            self._line = BlockingLine(self.engine.knowledge)
+            self._line.greet(min(self.limit_us, now_us() + _GREETING_US_MAX))
+        except LineFailed:
+            self._hang_up()  # The event loop tries again, and reports the reason.
+        return self._line
+
+    def _hang_up(self) -> None:
+        line, self._line = self._line, None
+        if line is not None:
+            line.close()
+
+    async def _run_in_loop(self, requests: Sequence[Request], indexes: Sequence[int], outcomes: list[Any]) -> None:
+        engine = None
+        try:
+            async with asyncio.timeout(None if self.limit_us == math.inf else (self.limit_us - now_us()) / 1e6):
+                await run_many(engine := await self._connection.open(), requests, indexes, outcomes, may_refuse=True)
+        except Unavailable as error:
+            for i in indexes:
+                outcomes[i] = failure_of(error)
+        except TimeoutError:
+            if engine is None:
+                for i in indexes:
+                    outcomes[i] = NOT_BEGUN
+            else:
+                await engine.settle_departures()
+            raise LimitReached from None

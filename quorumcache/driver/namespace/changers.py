@@ -1,0 +1,135 @@
+"""The frequent `Changer`s, as data. An agent can run these for its workers, and no others."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+from msgspec import Struct
+
+from quorumcache.core.client.exact.combined import Addition, number_of
+from quorumcache.core.client.exact.draft import Change
+from quorumcache.core.client.expiry import Expiry, expiry_at
+from quorumcache.core.model import DELETE, PUT, SALT_BYTES, header_expires_at
+from quorumcache.driver.namespace.paging import is_root
+from quorumcache.driver.runtime.requests import WriteSlot
+from quorumcache.driver.values.envelope import MAGIC, parse
+
+
+class Present(NamedTuple):
+    """A value as `get` shows it, without its envelope. `data` is None for a loader's None."""
+
+    data: bytes | None
+    expires_at_us: int
+
+
+def present(header: bytes, salted: bytes, cluster_us: int) -> Present | None:
+    """Return the value of an entry. A value that is kept only in case its loader fails counts as none."""
+    stored = parse(salted[SALT_BYTES:])
+    if not header or 0 < stored.fresh_until_us <= cluster_us:
+        return None
+    return Present(stored.data, stored.fresh_until_us or header_expires_at(header))
+
+
+class Overwrite(Struct, frozen=True):
+    """A plain write or delete, which accepts any current value.
+
+    A missing key gets a tombstone too, which tells the running loaders of other clients about the delete.
+    """
+
+    write: WriteSlot
+    #: Takes the slot, and the root of a large value that the write replaces.
+    note_root: Callable[[bytes, bytes], None]
+
+    def __call__(self, header: bytes, salted: bytes, cluster_us: int) -> Change:
+        write = self.write
+        if is_root(salted):
+            self.note_root(write.slot, salted[SALT_BYTES:])
+        return Change(write.kind, write.value, expiry_at(write.expiry, cluster_us))
+
+
+class Increment(Struct, frozen=True, array_like=True, tag=True):
+    """An `Addition` that also knows a loader's envelope. `by` is text, because it may have more than 64 bits."""
+
+    by: bytes
+    expiry: Expiry
+
+    def __call__(self, header: bytes, salted: bytes, cluster_us: int) -> Change | None:
+        if not salted.startswith(MAGIC, SALT_BYTES):
+            return Addition(int(self.by), self.expiry)(header, salted, cluster_us)
+        old = present(header, salted, cluster_us) or Present(b"0", expiry_at(self.expiry, cluster_us))
+        number = number_of(old.data or b"")
+        return None if number is None else Change(PUT, b"%d" % (number + int(self.by)), old.expires_at_us)
+
+
+class PutIf(Struct, frozen=True, array_like=True, tag=True):
+    """Stores `value` if the condition of a subclass holds. It never replaces a root, whose pages it cannot see."""
+
+    value: bytes
+    expiry: Expiry
+
+    def __call__(self, header: bytes, salted: bytes, cluster_us: int) -> Change | None:
+        if is_root(salted) or not self._holds(header, salted, cluster_us):
+            return None
+        return Change(PUT, self.value, expiry_at(self.expiry, cluster_us))
+
+    def _holds(self, header: bytes, salted: bytes, cluster_us: int) -> bool:
+        raise NotImplementedError
+
+
+class PutIfAbsent(PutIf, frozen=True):
+    """For `add`."""
+
+    def _holds(self, header: bytes, salted: bytes, cluster_us: int) -> bool:
+        return present(header, salted, cluster_us) is None
+
+
+class PutIfEqual(PutIf, frozen=True):
+    """For `cas`. `expects_none` says whether a loader's None counts as `expected`."""
+
+    expected: bytes
+    expects_none: bool
+
+    def _holds(self, header: bytes, salted: bytes, cluster_us: int) -> bool:
+        old = present(header, salted, cluster_us)
+        return old is not None and (self.expects_none if old.data is None else old.data == self.expected)
+
+
+class PutIfSame(PutIf, frozen=True):
+    """Replaces the entry with `header`, which is empty for a missing key."""
+
+    header: bytes
+
+    def _holds(self, header: bytes, salted: bytes, cluster_us: int) -> bool:
+        return header == self.header
+
+
+class PutIfOwn(PutIf, frozen=True):
+    """Extends a lock that has `value`. With `or_free`, it also takes a free one."""
+
+    or_free: bool
+
+    def _holds(self, header: bytes, salted: bytes, cluster_us: int) -> bool:
+        return salted[SALT_BYTES:] == self.value if header else self.or_free
+
+
+class DeleteIfOwn(Struct, frozen=True, array_like=True, tag=True):
+    """Releases a lock that has `value`."""
+
+    value: bytes
+
+    def __call__(self, header: bytes, salted: bytes, cluster_us: int) -> Change | None:
+        return Change(DELETE) if header and salted[SALT_BYTES:] == self.value else None
+
+
+class InPlaceOf(Struct, frozen=True, array_like=True, tag=True):
+    """Applies `change` to the entry with `header`, even to a root. Without a change, it only shows the entry."""
+
+    header: bytes
+    change: Change | None
+
+    def __call__(self, header: bytes, salted: bytes, cluster_us: int) -> Change | None:
+        return self.change if header == self.header else None
+
+
+Portable = Increment | PutIfAbsent | PutIfEqual | PutIfSame | PutIfOwn | DeleteIfOwn | InPlaceOf

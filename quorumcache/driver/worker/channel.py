@@ -1,0 +1,252 @@
+"""Carries a worker's messages to its agent in an event loop. It connects when it has to, and sends nothing twice."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+import math
+from collections.abc import Callable
+from contextvars import Context
+from typing import Any, Final, NamedTuple, cast
+
+from quorumcache.core.client.outcome import MISMATCH, TOO_LARGE, UNAVAILABLE, Failed
+from quorumcache.driver.runtime.bulk import NOT_BEGUN
+from quorumcache.driver.runtime.clock import now_us
+from quorumcache.driver.worker import messages as w
+from quorumcache.driver.worker.view import AgentClock, AgentView
+
+#: For so long after the loss of the agent, calls wait for it. Later they fail at once, as without a quorum.
+AGENT_GRACE_S: Final = 0.5
+RECONNECT_PAUSE_S: Final = 0.05
+#: After a write's timeout, its caller waits so long at most to learn whether the agent had sent it.
+SETTLE_S_MAX: Final = 0.05
+
+_TOO_MANY: Final = Failed(UNAVAILABLE, f"nothing was sent: {w.OPEN_MAX} calls of this client wait at the agent already")
+_TOO_LARGE: Final = Failed(TOO_LARGE, f"a transaction of more than {w.FRAME_BYTES_MAX >> 20} MiB: split it")
+
+
+class _Asked(NamedTuple):
+    message: object
+    has_left: Callable[[], bool]
+    then: Callable[[Any], None]
+
+
+class Channel:
+    """`on_news(message)` gets each `Beat`, `Crowded` and `Fed`."""
+
+    def __init__(self, view: AgentView, on_news: Callable[[Any], None]) -> None:
+        self._view = view
+        self._on_news = on_news
+        self._loop = asyncio.get_running_loop()
+        self._numbers = itertools.count(1)
+        self._unsent: dict[int, _Asked] = {}
+        self._sent: dict[int, _Asked] = {}
+        self._withdrawn: set[int] = set()
+        self._settled = asyncio.Event()
+        #: Requests and notices in their order, each with its number.
+        self._outgoing: list[tuple[int, object | None]] = []
+        self._line: _Line | None = None
+        self._connecting: asyncio.Task[None] | None = None
+        self._timer: asyncio.TimerHandle | None = None
+        self._is_flushing = self._has_departures = self.is_up = False
+        self._silent_beats = 0
+        self._closed: Failed | None = None
+        #: The agent's clock minus the worker's.
+        self.lead_us = 0
+        #: Why the last attempt to connect has failed, and since when the agent is out of reach.
+        self.problem: Failed | None = None
+        self.lost_s = math.inf
+
+    # --- requests ---
+
+    def ask(self, message: object, has_left: Callable[[], bool], then: Callable[[Any], None]) -> int:
+        """Queue a request, and return its number. `then` gets its one answer, which may be `Failed`."""
+        self._unsent[number := next(self._numbers)] = _Asked(message, has_left, then)
+        self._outgoing.append((number, None))
+        self._kick()
+        return number
+
+    def tell(self, notice: object, number: int = 0) -> None:
+        """Queue a message without an answer. It is about this connection, so it ends with it."""
+        if self.is_up:
+            self._outgoing.append((number, notice))
+            self._kick()
+
+    def is_open(self, number: int) -> bool:
+        """Return whether a request still waits for its answer."""
+        return number in self._sent or number in self._unsent
+
+    def note_departure(self) -> None:
+        """Withdraw the requests whose callers have left, at the end of this turn of the loop."""
+        self._has_departures = True
+        self._kick()
+
+    async def settle(self) -> None:
+        """Return when the withdrawn requests have their answers, or after `SETTLE_S_MAX`."""
+        self._flush()
+        if self._withdrawn:
+            self._settled.clear()
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(SETTLE_S_MAX):
+                    await self._settled.wait()
+
+    def _kick(self) -> None:
+        if not self._is_flushing:
+            self._is_flushing = True
+            self._loop.call_soon(self._flush, context=Context())
+
+    def _flush(self) -> None:
+        self._is_flushing = False
+        frames = self._withdrawals() if self._has_departures else []
+        if self._closed is not None:
+            self._fail_unsent(self._closed)
+        elif self._line is not None and self.is_up:
+            outgoing, self._outgoing, agent_us = self._outgoing, [], now_us() + self.lead_us
+            for number, notice in outgoing:
+                frames.append(self._hand_over(number, agent_us) if notice is None else w.frame_of(notice, number))
+            self._line.transport.write(b"".join(frames))
+            if self._timer is None and self._sent:
+                self._listen_for_beats()
+        elif self._unsent:
+            self.connect()
+
+    def _hand_over(self, number: int, agent_us: int) -> bytes:
+        if (asked := self._unsent.pop(number, None)) is None:
+            return b""
+        frame = w.frame_of(asked.message, number, agent_us)
+        if len(frame) > w.FRAME_BYTES_MAX or len(self._sent) >= w.OPEN_MAX:
+            asked.then(_TOO_LARGE if len(frame) > w.FRAME_BYTES_MAX else _TOO_MANY)
+            return b""
+        self._sent[number] = asked
+        return frame
+
+    def _withdrawals(self) -> list[bytes]:
+        self._has_departures = False
+        for number in [number for number, asked in self._unsent.items() if asked.has_left()]:
+            self._unsent.pop(number).then(NOT_BEGUN)
+        left = [number for number, asked in self._sent.items() if asked.has_left() and number not in self._withdrawn]
+        self._withdrawn.update(left)
+        return [w.frame_of(w.Withdraw(), number) for number in left]
+
+    def _fail_unsent(self, failed: Failed) -> None:
+        unsent, self._unsent, self._outgoing = self._unsent, {}, []
+        for asked in unsent.values():
+            asked.then(failed)
+
+    # --- the connection ---
+
+    def connect(self) -> asyncio.Task[None]:
+        """Return a task that ends when the channel is up, or has a `problem`."""
+        if self._connecting is None or self._connecting.done():
+            self._connecting = self._loop.create_task(self._connect(), name="reaching the agent", context=Context())
+        return self._connecting
+
+    async def _connect(self) -> None:
+        while not self.is_up and self._closed is None:
+            line = self._line = _Line(self._take, self._lose)
+            try:
+                async with asyncio.timeout(self._view.configuration.op_time_us / 1e6):
+                    await self._view.address.connect(line)
+                    line.transport.write(self._view.hello)
+                    await line.is_answered.wait()
+                if not self.is_up:
+                    raise ConnectionResetError("it has ended the connection")
+            except OSError as fault:
+                if line is self._line and line.clock.is_known:
+                    return  # The answer came together with the timeout, after a pause of this process.
+                self._lose(line)
+                self.problem = line.refusal or self._view.address.unreachable(fault)
+                if line.refusal or self._loop.time() >= self.lost_s + AGENT_GRACE_S:
+                    self._fail_unsent(self.problem)
+                    return
+                await asyncio.sleep(RECONNECT_PAUSE_S)
+
+    def _take(self, line: _Line, data: bytes) -> None:
+        self._silent_beats = 0
+        for message, number, agent_us in line.frames.take(data):
+            if (asked := self._sent.pop(number, None)) is not None:
+                asked.then(message)
+                self._withdrawn.discard(number)
+            elif type(message) is w.Beat:
+                self._take_beat(line, message, agent_us)
+            elif isinstance(message, w.Epoch | w.State):
+                line.news.append(message)
+            elif isinstance(message, w.Refusal):
+                line.refusal = Failed(MISMATCH, message.detail)
+            else:
+                self._on_news(message)
+        if not self._withdrawn:
+            self._settled.set()
+
+    def _take_beat(self, line: _Line, beat: w.Beat, agent_us: int) -> None:
+        line.clock.note(agent_us)
+        self.lead_us = line.clock.lead_us
+        self._view.take(line.news, beat, agent_us - self.lead_us)
+        if not self.is_up:
+            self.is_up, self.problem, self.lost_s = True, None, math.inf
+            line.is_answered.set()
+            self._kick()
+        self._on_news(beat)
+
+    def _listen_for_beats(self) -> None:
+        # Count the looks and not the time, so that a pause of this process is no silence of the agent.
+        self._timer, self._silent_beats = None, self._silent_beats + 1 if self._sent else 0
+        if self._line is not None and self._silent_beats > w.BEATS:
+            self._lose(self._line)
+        elif self._sent:
+            pause_s = self._view.configuration.op_time_us / w.BEATS / 1e6
+            self._timer = self._loop.call_later(pause_s, self._listen_for_beats)
+
+    def _lose(self, line: _Line) -> None:
+        if line is not self._line:
+            return
+        line.end()
+        self._line, self.is_up, self.lost_s = None, False, min(self.lost_s, self._loop.time())
+        sent, self._sent = self._sent, {}
+        self._withdrawn.clear()
+        self._outgoing = [(number, None) for number in self._unsent]
+        for asked in sent.values():
+            asked.then(self._view.address.lost(asked.message))
+
+    def close(self, failed: Failed) -> None:
+        """End all requests. The unsent and the later ones get `failed`."""
+        self._closed = failed
+        for waiting in (self._timer, self._connecting):
+            if waiting is not None:
+                waiting.cancel()
+        if self._line is not None:
+            self._lose(self._line)
+        self._fail_unsent(failed)
+
+
+class _Line(asyncio.Protocol):
+    """One connection."""
+
+    transport: asyncio.Transport
+
+    def __init__(self, take: Callable[[_Line, bytes], None], lose: Callable[[_Line], None]) -> None:
+        self._take, self._lose = take, lose
+        self._is_made = False
+        self.frames, self.clock = w.Frames(), AgentClock()
+        self.news: list[w.Epoch | w.State] = []
+        self.refusal: Failed | None = None
+        self.is_answered = asyncio.Event()
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self.transport, self._is_made = cast(asyncio.Transport, transport), True
+
+    def data_received(self, data: bytes) -> None:
+        try:
+            self._take(self, data)
+        except w.BadFrame as fault:
+            self.refusal = Failed(MISMATCH, f"the socket belongs to no agent of this version, because it sent {fault}")
+            self._lose(self)
+
+    def connection_lost(self, error: Exception | None) -> None:
+        self._lose(self)
+
+    def end(self) -> None:
+        self.is_answered.set()
+        if self._is_made:
+            self.transport.abort()

@@ -1,0 +1,63 @@
+"""The data keys that an agent lends its workers. They decrypt and hide keys themselves, and the agent encrypts."""
+
+from __future__ import annotations
+
+import math
+from contextlib import closing
+
+from quorumcache.driver.values.keyring import Keyring
+from quorumcache.driver.worker.blocking import BlockingLine, LineFailed
+from quorumcache.driver.worker.view import AgentView
+from quorumcache.errors import Misuse, Unavailable
+from quorumcache.files.data_keys import DataKeys
+
+
+class AgentKeyring(Keyring):
+    """Always gives the keys that the agent has sent last."""
+
+    is_given = False
+
+    def __init__(self, view: AgentView) -> None:
+        super().__init__(lambda namespace: _LentKeys(view, namespace))
+
+
+class _LentKeys(DataKeys):
+    has_names = True  # The agent has checked that.
+
+    def __init__(self, view: AgentView, namespace: str) -> None:
+        self._view, self._namespace = view, namespace
+        self._check()
+
+    @property
+    def ids(self) -> tuple[str, ...]:
+        return self._present().ids
+
+    def hidden_name(self, key: bytes) -> bytes:
+        return self._present().hidden_name(key)
+
+    def seal(self, place: bytes, stamp: bytes, value: bytes) -> bytes:
+        return self._present().seal(place, stamp, value)
+
+    def open(self, place: bytes, stamp: bytes, sealed: bytes) -> bytes:
+        return self._present().open(place, stamp, sealed)
+
+    def __repr__(self) -> str:
+        return "the agent's data keys"
+
+    def _present(self) -> DataKeys:
+        view = self._view
+        if self._namespace not in view.data_keys:  # A hidden key is needed before the first call connects.
+            try:
+                with closing(BlockingLine(view)) as line:
+                    line.greet(math.inf)
+            except LineFailed as fault:
+                raise Unavailable(str(fault)) from None
+            self._check()
+        return view.data_keys[self._namespace]
+
+    def _check(self) -> None:
+        if self._namespace not in self._view.encrypted:
+            raise Misuse(
+                f"clients encrypt the values of the namespace {self._namespace!r}, and the agent lacks its data keys: "
+                "start the agent with --data-keys"
+            )

@@ -1,0 +1,132 @@
+"""What a worker has heard from its agent: configurations, cluster time, data keys and the state of the nodes."""
+
+from __future__ import annotations
+
+import itertools
+import time
+from collections.abc import Callable, Collection, Sequence
+from functools import lru_cache
+from typing import Any, Final
+
+from quorumcache.core.client.copies import Copies
+from quorumcache.core.client.outcome import Outcome
+from quorumcache.core.client.tickets import Ticket, Tickets
+from quorumcache.core.client.write_queue import WriteQueue
+from quorumcache.core.config import Configuration, SignedConfiguration
+from quorumcache.core.config.files import parse_toml
+from quorumcache.core.proofs.evidence import DoubleGrant, Equivocation
+from quorumcache.driver.runtime.clock import now_us
+from quorumcache.driver.worker import messages as w
+from quorumcache.driver.worker.address import AgentAddress
+from quorumcache.errors import Misuse
+from quorumcache.files.data_keys import DataKeys
+from quorumcache.version import VERSION
+
+_parsed: Final = lru_cache(maxsize=256)(parse_toml)
+
+
+class AgentClock:
+    """The agent's clock, as one connection knows it. A container may have another clock than its host."""
+
+    def __init__(self) -> None:
+        self._hello_us = now_us()
+        self.is_known = False
+        #: The agent's clock minus the worker's. It is never too high.
+        self.lead_us = 0
+
+    def note(self, agent_us: int) -> None:
+        """Take the time of a `Beat`. It may have waited in the socket for long."""
+        least_us = agent_us - now_us()
+        if least_us > self.lead_us or (not self.is_known and agent_us < self._hello_us):
+            self.lead_us = least_us
+        self.is_known = True
+
+
+class AgentView:
+    """The `Facts` of a worker. Its event loop and its blocking driver both add to them."""
+
+    is_releasing = False
+
+    def __init__(self, address: AgentAddress, verify: bool) -> None:
+        """Raises Unavailable and ConfigurationError."""
+        self.address = address
+        self._epoch = w.Epoch(address.description(), [], [], {})
+        self.configuration = _parsed(self._epoch.description.cluster).configuration
+        self._take_epoch(self._epoch)
+        self.hello = w.frame_of(w.Hello(VERSION, self.configuration.cluster_id, verify))
+        self.state = w.State(None, False, {node.name: "not connected yet" for node in self.configuration.nodes}, {}, [])
+        self.tickets = Tickets(self.configuration.op_time_us)
+        self._names = itertools.count()
+        self._offset_us = time.time_ns() // 1000 - now_us()
+        self._last_us = self._heard_us = 0
+
+    def take(self, news: list[w.Epoch | w.State], beat: w.Beat, sent_us: int) -> None:
+        """Take a beat and the `news` before it, unless another connection has brought later ones."""
+        if sent_us >= self._heard_us:
+            self._offset_us = beat.cluster_us - sent_us
+            if not self._heard_us or self.state.problem is not None:
+                self._last_us = 0  # The time was only a guess.
+            self._heard_us = sent_us
+            for each in news:
+                if isinstance(each, w.State):
+                    self.state = each
+                else:
+                    self._take_epoch(each)
+        news.clear()
+
+    def _take_epoch(self, epoch: w.Epoch) -> None:
+        description = epoch.description
+        if (configuration := _parsed(description.cluster).configuration).digest != self.configuration.digest:
+            self.configuration = configuration
+        self._epoch, self._kinds = epoch, WriteQueue(self.configuration, None, None)
+        self.writer, self.verifies, self.encrypted = description.writer, description.verifies, description.encrypted
+        self.data_keys = {name: DataKeys(keys, names=names) for name, (keys, names) in epoch.data_keys.items()}
+
+    @property
+    def signed(self) -> dict[bytes, SignedConfiguration]:
+        """See `BaseEngine.signed`."""
+        texts = (*self._epoch.signed, self._epoch.description.cluster)
+        return {each.configuration.digest: each for each in map(_parsed, texts)}
+
+    @property
+    def counts(self) -> dict[str, int]:
+        return self.state.counts
+
+    @property
+    def evidence(self) -> Collection[Equivocation | DoubleGrant]:
+        return self.state.evidence
+
+    @property
+    def earlier_configurations(self) -> Sequence[Configuration]:
+        return [_parsed(text).configuration for text in self._epoch.earlier]
+
+    def cluster_us(self) -> int:
+        time_us = self._last_us = max(now_us() + self._offset_us, self._last_us)
+        return time_us
+
+    def knows_generation(self, base: bytes) -> bool:
+        """Return True, because the agent reads a base if it has to."""
+        return True
+
+    def note_miss(self, base: bytes) -> None:
+        """Do nothing, because the miss would be old when it reaches the agent."""
+
+    def keep_copy(self, copies: Copies, slot: bytes, outcome: Outcome, data: Any, data_bytes: int) -> None:
+        copies.keep(self._kinds, slot, outcome, data, data_bytes)
+
+    def is_crowded(self, slot: bytes) -> bool:
+        return self.tickets.is_crowded(slot, now_us())
+
+    def has_line(self, slot: bytes) -> bool:
+        """Return True. Without a line, the agent ends the wait at once."""
+        return True
+
+    def new_ticket(self, slot: bytes, wish: int, work_us: int) -> Ticket:
+        """Return a stand-in for the agent's ticket. It gets its times with the call."""
+        return Ticket(slot, next(self._names).to_bytes(8), wish, 0, self.configuration.op_time_us, work_us)
+
+    def answer_commits_early(self) -> None:
+        """Do nothing, because an agent always does that."""
+
+    def make_room_with(self, on_full: Callable[[bytes, int, int], bool]) -> None:
+        raise Misuse("a Redis gateway needs its own sessions: give its client a cluster and a key, and no agent")

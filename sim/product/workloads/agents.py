@@ -1,0 +1,216 @@
+"""Workers of two agents change the same keys, while both are killed and paused. Then each trap of an agent is set."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+from collections import Counter
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any, Final, TypeVar
+
+from quorumcache.client import Client
+from quorumcache.core.client.write_queue import WriteQueue
+from quorumcache.core.config import NamespaceInfo
+from quorumcache.core.model import slot_parts
+from quorumcache.errors import CannotOpen, ConfigurationMismatch, OutcomeUnknown, Unavailable
+from sim.product.agents import RESTART_S, SimulatedAgent
+from sim.product.cluster import Cluster
+from sim.product.plan import CLOCK_SKEW_US, OP_TIME_US
+from sim.product.stage import HEALING_S_MAX, Died, Stage
+
+T = TypeVar("T")
+
+_SPACES: Final = (NamespaceInfo("siblings", type="siblings"), NamespaceInfo("secret", encryption="client"))
+_OP_TIME_S: Final = OP_TIME_US / 1e6
+#: A worker's own clock says nothing about cluster time.
+_WORKER_OFFSET_US: Final = -3_600_000_000
+#: Each adds the item with a number to its key.
+_CHANGES: Final[dict[str, Callable[[Client, int], Awaitable[object]]]] = {
+    "siblings": lambda cache, number: cache.siblings("k", merge=_union).write([number]),
+    "update": lambda cache, number: cache.namespace("exact").update("k", lambda old: [*(old or []), number]),
+}
+
+
+def _union(values: list[list[int]]) -> list[int]:
+    return sorted({each for value in values for each in value})
+
+
+class _Worker:
+    def __init__(self, stage: Stage, agent: SimulatedAgent) -> None:
+        self._stage, self.agent = stage, agent
+        self.process = stage.process(f"worker{len(stage.processes)}", _WORKER_OFFSET_US)
+        self._cache: Client | None = None
+
+    async def call(self, work: Callable[[Client], Awaitable[T]]) -> T:
+        def begin() -> Awaitable[T]:
+            self._cache = self._cache or self.agent.worker(serializer="json", strict=True)
+            return work(self._cache)
+
+        self._stage.report.result.counts["calls"] += 1
+        result = await self._stage.run_in(self.process, begin)
+        self._stage.report.result.counts["replies"] += 1
+        return result
+
+    async def attempt(self, work: Callable[[Client], Awaitable[object]]) -> None:
+        with contextlib.suppress(Died, Unavailable, OutcomeUnknown):
+            await self.call(work)
+
+    async def insist(self, work: Callable[[Client], Awaitable[T]]) -> T:
+        async with asyncio.timeout(HEALING_S_MAX):
+            while True:
+                with contextlib.suppress(Unavailable, OutcomeUnknown):
+                    return await self.call(work)
+                await asyncio.sleep(0.25)
+
+
+async def run(stage: Stage) -> None:
+    cluster = Cluster(stage, more=_SPACES)
+    agents = [SimulatedAgent(cluster, partial(stage.process, f"agent{number}")) for number in range(2)]
+    _forbid_overlapping_siblings(stage)
+    stage.hasten(stage.plan.load_s / 3)
+    await _Worker(stage, agents[0]).insist(lambda cache: cache.set("first", 0))
+    await _change_together(stage, cluster, agents)
+    await cluster.recovered()
+    for trap in (_keys_stay_with_agent, _state_is_fresh, _greedy_worker, _dead_worker, _sleeping_agent, _dead_agent):
+        workers = [_Worker(stage, agents[number]) for number in (0, 0, 1)]
+        for worker in workers:
+            await worker.insist(lambda cache: cache.set("first", 0))
+        stage.report.verdict("agent", await trap(stage, *workers))
+
+
+def _forbid_overlapping_siblings(stage: Stage) -> None:
+    """Check §6: a client object writes one sibling of a key at a time. A loss would need a read between two."""
+
+    def is_sibling(slot: bytes) -> bool:
+        return slot_parts(slot)[0] == b"siblings" and bool(slot_parts(slot)[2])
+
+    def checked(write: Callable[..., None]) -> Callable[..., None]:
+        def check_and_write(core: WriteQueue, slot: bytes, *rest: Any, **named: Any) -> None:
+            if is_sibling(slot) and any(is_sibling(each.slot) for each, _ in core.unwritten()):
+                stage.report.verdict("agent", "two siblings of one key are written at once, with the same nonce")
+            write(core, slot, *rest, **named)
+
+        return check_and_write
+
+    stage.patches.wrap(WriteQueue, "write", checked)
+
+
+async def _change_together(stage: Stage, cluster: Cluster, agents: list[SimulatedAgent]) -> None:
+    draw, numbers = stage.world.random("workers"), itertools.count()
+    #: The least and the most times that each item may be in its key.
+    bounds: dict[tuple[str, int], tuple[int, int]] = {}
+
+    async def change(worker: _Worker) -> None:
+        kind, number = item = draw.choice(sorted(_CHANGES)), next(numbers)
+        bounds[item] = 0, 1
+        try:
+            await worker.call(lambda cache: _CHANGES[kind](cache, number))
+            bounds[item] = 1, 1
+        except Unavailable:
+            bounds[item] = 0, 0
+        except (Died, OutcomeUnknown) as error:
+            stage.report.event(f"{kind} of {number} may have failed: {error!r}")
+
+    stage.start_faults()
+    cluster.start_faults()
+    workers, calls = [_Worker(stage, agents[number % 2]) for number in range(6)], []
+    while stage.is_faulty:
+        workers = [_Worker(stage, each.agent) if each.process.is_dead else each for each in workers]
+        stage.endanger(draw.choice([each.process for each in workers] + [each.process for each in agents] * 2))
+        calls += [stage.spawn(change(each)) for each in workers if not each.process.is_paused]
+        await asyncio.sleep(draw.uniform(0.1, 0.5))
+    await stage.healed()
+    await asyncio.gather(*calls)
+    reader = _Worker(stage, agents[0])
+    siblings = await reader.insist(lambda cache: cache.siblings("k", merge=_union).value([]))
+    updates = await reader.insist(lambda cache: cache.namespace("exact").get("k", []))
+    found = Counter([*(("siblings", each) for each in siblings), *(("update", each) for each in updates)])
+    for item, (least, most) in bounds.items():
+        stage.report.verdict("agent", "" if least <= found[item] <= most else f"{item} is there {found[item]} times")
+
+
+# Each trap gets two workers of one agent, and one of the other. It returns the problem that it has found.
+
+
+async def _keys_stay_with_agent(stage: Stage, one: _Worker, other: _Worker, distant: _Worker) -> str:
+    await one.insist(lambda cache: cache.namespace("secret").set("k", 1))
+    try:
+        await distant.insist(lambda cache: cache.namespace("secret").get("k"))
+    except CannotOpen as error:
+        return f"a worker's value is not encrypted: {error}"
+    with contextlib.suppress(ConfigurationMismatch):
+        await other.call(lambda _: other.agent.worker(verify=True).get("none"))
+        return "a worker that asks for verify gets less"
+    return ""
+
+
+async def _state_is_fresh(stage: Stage, one: _Worker, other: _Worker, distant: _Worker) -> str:
+    near = await one.call(lambda cache: asyncio.sleep(0, cache.near()))
+    for value in range(3):
+        await distant.insist(partial(Client.set, key="near", value=value))
+        if (found := await one.insist(lambda _: near.get("near"))) != value:
+            return f"a near cache shows {found} after a write of {value}"
+    off_us = await other.call(lambda cache: asyncio.sleep(0, cache.time_us - stage.world.now_us))
+    return "" if abs(off_us) <= 2 * CLOCK_SKEW_US else f"a worker's cluster time is off by {off_us / 1e6:.3f} s"
+
+
+async def _greedy_worker(stage: Stage, one: _Worker, other: _Worker, _distant: _Worker) -> str:
+    ended: list[object] = []
+
+    async def flood(cache: Client) -> None:
+        await asyncio.gather(*(read(cache, number) for number in range(2500)))
+
+    async def read(cache: Client, number: int) -> None:
+        cache._engine.window.follow(1024, 0)
+        cache._engine.window.enter(-1)  # It ignores its share.
+        ended.append(await cache.get(f"none {number % 5}"))
+
+    flooding = stage.spawn(one.attempt(flood))
+    await asyncio.sleep(0.0001)
+    await other.insist(lambda cache: cache.get("first"))
+    count = len(ended)
+    await flooding
+    return "" if count < 2500 else f"a worker's read waits for all {count} of another"
+
+
+async def _dead_worker(stage: Stage, one: _Worker, other: _Worker, distant: _Worker) -> str:
+    def lock(cache: Client) -> Awaitable[int]:
+        return cache.namespace("exact").lock("job", 2 * _OP_TIME_S, wait=5 * _OP_TIME_S, renew=True).acquire()
+
+    await one.insist(lock)
+    stage.spawn(other.attempt(lock))
+    await asyncio.sleep(_OP_TIME_S / 2)
+    for worker in (one, other):
+        stage.kill(worker.process)
+    await asyncio.sleep(_OP_TIME_S / 2)
+    assert one.agent._agent is not None
+    agents_own = one.agent._agent.client.namespace("exact")._operations
+    if agents_own.engine.knowledge.is_crowded(agents_own.slot("job")):
+        return "a dead worker keeps its place in line"
+    try:
+        await distant.call(lock)
+    except Unavailable as error:
+        return f"the lock of a dead worker does not end: {error}"
+    stage.kill(distant.process)
+    return ""
+
+
+async def _sleeping_agent(stage: Stage, one: _Worker, _other: _Worker, distant: _Worker) -> str:
+    stage.pause(one.agent.process, 2 * OP_TIME_US)
+    await one.attempt(lambda cache: cache.set("late", "older"))
+    await distant.insist(lambda cache: cache.set("late", "newer"))
+    await asyncio.sleep(2 * _OP_TIME_S)
+    found = await one.insist(lambda cache: cache.get("late"))
+    return "" if found == "newer" else "an agent wakes up, and sends a write that its worker has given up"
+
+
+async def _dead_agent(stage: Stage, one: _Worker, _other: _Worker, distant: _Worker) -> str:
+    await one.insist(lambda cache: cache.counter("once").add())
+    before = await distant.insist(lambda cache: cache.counter("once").value())
+    one.agent.process.after(4, "Commit", partial(stage.kill, one.agent.process))
+    await one.attempt(lambda cache: cache.counter("once").add())
+    await asyncio.sleep(2 * RESTART_S)
+    added = await one.insist(lambda cache: cache.counter("once").value()) - before
+    return "" if added <= 1 else f"one add counts {added} times"
