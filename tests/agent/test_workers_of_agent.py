@@ -26,7 +26,6 @@ from tests.support.agents import LocalAgent
 from tests.support.monitoring import until
 
 SPACES = [
-    NamespaceInfo("default"),
     *(NamespaceInfo(kind, type=kind) for kind in ("exact", "siblings", "counter", "map")),
     NamespaceInfo("secret", encryption="client"),
 ]

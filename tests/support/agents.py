@@ -36,7 +36,6 @@ OWN_SESSIONS_ONLY = (
     "test_one_read_of_a_key_at_a_time",
     "test_missing_or_unsuitable_data_keys_are_misuse",
     "test_the_race_catches_a_lease_that_stores_anyway",
-    "test_a_verifying_reader_takes_no_forgery_from_all_four_nodes",
     "test_a_deadline_holds_for_compare_and_set_too",  # A worker knows that its `append` was never sent.
 )
 

@@ -125,7 +125,7 @@ async def _change_together(stage: Stage, cluster: Cluster, agents: list[Simulate
     await asyncio.gather(*calls)
     reader = _Worker(stage, agents[0])
     siblings = await reader.insist(lambda cache: cache.siblings("k", merge=_union).value([]))
-    updates = await reader.insist(lambda cache: cache.namespace("exact").get("k", []))
+    updates: list[int] = await reader.insist(lambda cache: cache.namespace("exact").get("k", []))
     found = Counter([*(("siblings", each) for each in siblings), *(("update", each) for each in updates)])
     for item, (least, most) in bounds.items():
         stage.report.verdict("agent", "" if least <= found[item] <= most else f"{item} is there {found[item]} times")
