@@ -8,7 +8,8 @@ RUN python -m venv /opt/quorumcache \
     && /opt/quorumcache/bin/pip install --no-cache-dir --constraint constraints.txt '.[cli,scripts]'
 
 FROM python:3.11-slim
-RUN useradd --uid 10001 --user-group --no-log-init --home-dir /var/lib/quorumcache --create-home quorumcache
+RUN useradd --uid 10001 --user-group --no-log-init --home-dir /var/lib/quorumcache --create-home quorumcache \
+    && install --directory --owner 10001 --group 10001 --mode 750 /run/quorumcache
 COPY --from=build /opt/quorumcache /opt/quorumcache
 COPY deploy/healthcheck.py /opt/quorumcache/
 ENV PATH=/opt/quorumcache/bin:$PATH \

@@ -1,4 +1,4 @@
-# Four nodes, a Redis gateway, Prometheus and Grafana on one machine: see docs/operate/deployment.md.
+# Four nodes, a Redis gateway, an agent, Prometheus and Grafana on one machine: see docs/operate/deployment.md.
 name: quorumcache
 
 x-service: &service
@@ -56,6 +56,12 @@ services:
     ports: ["127.0.0.1:6379:6379"]
     volumes: ["gateway:/var/lib/quorumcache"]
 
+  agent:  # A sidecar for Python workers, which mount the volume sockets. It has the gateway's key.
+    <<: *service
+    command: agent --socket /run/quorumcache/agent.sock --group 10001 --metrics-listen 0.0.0.0:7413 --log-format json
+    environment: {HEALTH_URL: "http://127.0.0.1:7413/healthz"}
+    volumes: ["gateway:/var/lib/quorumcache:ro", "sockets:/run/quorumcache"]
+
   admin:  # docker compose run --rm admin status
     <<: *service
     profiles: [admin]
@@ -82,4 +88,4 @@ services:
       - ./grafana/datasource.yml:/etc/grafana/provisioning/datasources/prometheus.yml:ro
       - ./grafana/quorumcache.json:/etc/grafana/quorumcache.json:ro
 
-volumes: {admin: {}, gateway: {}, n0: {}, n1: {}, n2: {}, n3: {}, prometheus: {}}
+volumes: {admin: {}, gateway: {}, n0: {}, n1: {}, n2: {}, n3: {}, prometheus: {}, sockets: {}}

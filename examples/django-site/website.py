@@ -15,22 +15,22 @@ ATTEMPTS_MAX = 3
 WINDOW_S = 3600
 
 
-def configure(cluster, key):
-    """Set Django up. In settings.py, `cluster` is the cluster's directory, and `key` a writer's key file."""
+def configure(cluster=None, key=None, *, agent=None, database=":memory:"):
+    """Set Django up, with the cluster's directory and a writer's key file, or with the socket of an agent."""
     settings.configure(
         CACHES={
             "default": {
                 "BACKEND": "quorumcache.frameworks.django.QuorumCache",
                 "LOCATION": cluster,
                 # No IGNORE_EXCEPTIONS here, because an outage must not lift the limit.
-                "OPTIONS": {"key": key, "namespace": "exact", "serializer": "json", "attempts": 3},
+                "OPTIONS": {"key": key, "agent": agent, "namespace": "exact", "serializer": "json", "attempts": 3},
             }
         },
         SESSION_ENGINE="django.contrib.sessions.backends.cache",
         SECRET_KEY=secrets.token_hex(),
-        ALLOWED_HOSTS=["testserver"],
+        ALLOWED_HOSTS=["testserver", "127.0.0.1"],
         ROOT_URLCONF=__name__,
-        DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}},
+        DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": database}},
         INSTALLED_APPS=["django.contrib.auth", "django.contrib.contenttypes"],
         MIDDLEWARE=[
             "django.contrib.sessions.middleware.SessionMiddleware",

@@ -85,7 +85,7 @@ class Requests:
         """Return the operation for `message`."""
         match message:
             case r.ReadEntry():
-                self.type_of(message.slot)
+                self.type_of(message.slot, (EXACT,) if message.shows_mark else _ANY)
             case w.ExactWrite():
                 write = self._write(message, (EXACT,))
                 return r.ChangeSlot(write.slot, Joining(Creating(Overwrite(write, note_root))), write=write)

@@ -1,4 +1,4 @@
-"""What the connections of an agent share: its engine, and the news for all workers."""
+"""The state that the connections of an agent share: its engine, and the news for all workers."""
 
 from __future__ import annotations
 

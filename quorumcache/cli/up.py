@@ -92,6 +92,7 @@ def up(
     with_dashboard: Annotated[
         bool, typer.Option("--dashboard/--no-dashboard", help="Serve the dashboard too, for a browser.")
     ] = True,
+    with_agent: Annotated[bool, typer.Option("--agent/--no-agent", help="Serve worker processes too.")] = True,
 ) -> None:
     """Run a cluster on this machine until Ctrl-C: at least 3f+1 node processes, on loopback.
 
@@ -110,6 +111,7 @@ def up(
     # Check these options here. Otherwise every node process would report the same mistake.
     storage_of(storage, None if storage == "memory" else Path(), durability)
     wanted = {"http": with_http, "gateway": with_redis, "dashboard": with_dashboard}
+    wanted["agent"] = with_agent and sys.platform != "win32"
     servers = [name for name, is_wanted in wanted.items() if is_wanted]
     if directory is not None:
         run_loop(_up(directory.resolve(), f, (nodes, zones), base_port, servers, tls, kept, key_file))
@@ -238,14 +240,16 @@ async def _up(
         elif troubled.done():
             raise Misuse(f"the cluster did not start: {', '.join(children.given_up)} failed. See the messages above")
         if not told.done():
+            socket = await _start_agent(directory, cluster, writer, children) if "agent" in servers else None
+            servers = [name for name in servers if name in _ADDRESSES]
             numbers = free_ports(len(servers)) if base_port is None else itertools.count(base_port + len(nodes))
             ports = dict(zip(servers, numbers, strict=False))
             for name in servers:
                 arguments = ["--cluster", str(cluster), "--key", str(writer), "--port", str(ports[name])]
                 await children.start(name, [name, *arguments])
-            for port in ports.values():
-                await _listening(port, children)
-            _explain(directory, cluster, writer, signed, ports)
+            for place in filter(None, [*ports.values(), socket]):
+                await _listening(place, children)
+            _explain(directory, cluster, writer, signed, ports, socket)
             await told
         say("Stopping.", err=True)
     finally:
@@ -253,6 +257,17 @@ async def _up(
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
         await children.stop()
+
+
+async def _start_agent(directory: Path, cluster: Path, writer: Path, children: Children) -> Path | None:
+    """Start the agent, and return its socket."""
+    from quorumcache.agent.listening import PATH_BYTES_MAX
+
+    if len(bytes(socket := directory / "agent.sock")) > PATH_BYTES_MAX:
+        say("The directory's path is too long for a socket. For an agent: quorumcache agent --socket PATH", err=True)
+        return None
+    await children.start("agent", ["agent", "--cluster", str(cluster), "--key", str(writer), "--socket", str(socket)])
+    return socket
 
 
 async def _write_once(signed: SignedConfiguration, writer: Path, with_redis: bool) -> None:
@@ -310,15 +325,18 @@ async def _wait_for_compare_and_set(client: Client) -> None:
             return
 
 
-async def _listening(port: int, children: Children) -> None:
-    """Wait until a process listens on the port, or until a child process has failed too often."""
+async def _listening(place: int | Path, children: Children) -> None:
+    """Wait until a process listens on the port or socket, or until a child process has failed too often."""
     import asyncio
 
     for _ in range(round(START_S_MAX / 0.05)):
         if children.troubled.is_set():
             return
         try:
-            _, writer = await asyncio.open_connection("127.0.0.1", port)
+            if isinstance(place, Path):
+                _, writer = await asyncio.open_unix_connection(place)
+            else:
+                _, writer = await asyncio.open_connection("127.0.0.1", place)
         except OSError:
             await asyncio.sleep(0.05)
         else:
@@ -326,7 +344,14 @@ async def _listening(port: int, children: Children) -> None:
             return
 
 
-def _explain(directory: Path, cluster: Path, writer: Path, signed: SignedConfiguration, ports: dict[str, int]) -> None:
+def _explain(
+    directory: Path,
+    cluster: Path,
+    writer: Path,
+    signed: SignedConfiguration,
+    ports: dict[str, int],
+    socket: Path | None,
+) -> None:
     from quorumcache.cli.options import CLUSTER_VARIABLE, KEY_VARIABLE
 
     configuration = signed.configuration
@@ -351,6 +376,8 @@ def _explain(directory: Path, cluster: Path, writer: Path, signed: SignedConfigu
     for name, port in ports.items():
         title, address = _ADDRESSES[name]
         console.print(f"  {title:<11}{address.format(port=port, namespace=configuration.namespaces[0].name)}")
+    if socket is not None:
+        console.print(f"  {'Agent':<11}{socket}", markup=False)
     console.print("\nNext, in another terminal:")
     console.print(f"  source {shlex.quote(str(environment))}", markup=False)
     console.print("  quorumcache set hello world && quorumcache get hello")

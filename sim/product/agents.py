@@ -22,7 +22,7 @@ RESTART_S: Final = 0.3
 
 
 class _Pipe(asyncio.Transport):
-    """One end of a connection. What it has written arrives even if its process dies."""
+    """One end of a connection. Written bytes arrive even if its process dies."""
 
     peer: _Pipe
     protocol: asyncio.Protocol

@@ -12,6 +12,7 @@ import pytest
 import typer.main
 import yaml
 
+from quorumcache.agent.agent import Agent
 from quorumcache.cli.app import app
 from quorumcache.gateway.http import HttpGateway
 from quorumcache.gateway.redis import RedisGateway, Settings
@@ -28,11 +29,15 @@ async def test_queries_and_docs_name_the_metrics_that_are_served() -> None:
         pages = (await get(f"http://{cluster.node(0).info.address}/metrics"))[1]
         pages += HttpGateway(client, host="127.0.0.1", port=0)._metrics().page().decode()
         pages += redis_metrics(RedisGateway(client, Settings())).page().decode()
+        pages += Agent(client, print).metrics().page().decode()
     served = set(re.findall(r"# TYPE quorumcache_(\w+)", pages))
     queries = " ".join([*grafana_queries(), *(rule["expr"] for rule in alert_rules())])
     assert set() < set(re.findall(r"(?<!:)quorumcache_(\w+?)(?:_bucket|_count)?\b", queries)) <= served
     assert set(re.findall(r"\w+:\w+:\w+", queries)) == {rule["record"] for rule in alert_rules() if "record" in rule}
-    assert set(re.findall(r"`((?:node|client|redis|http)_\w+)", (DOCS / "reference/metrics.md").read_text())) == served
+    assert (
+        set(re.findall(r"`((?:node|client|agent|redis|http)_\w+)", (DOCS / "reference/metrics.md").read_text()))
+        == served
+    )
 
 
 def test_each_alert_has_a_test_and_a_paragraph_with_a_command() -> None:

@@ -9,8 +9,9 @@ import pytest
 
 
 @pytest.mark.thorough
-def test_the_example_keeps_logins_and_limits_through_faults(tmp_path: Path) -> None:
+@pytest.mark.parametrize(("script", "count"), [([], 4), (["workers"], 2)])
+def test_the_example_keeps_logins_and_limits_through_faults(tmp_path: Path, script: list[str], count: int) -> None:
     run = Path(__file__).parents[2] / "examples/django-site/run"
     environment = os.environ | {"PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"}
-    said = subprocess.check_output([run], cwd=tmp_path, env=environment, text=True)
-    assert said.count("Ada is logged in, the guesser is locked out") == 4
+    said = subprocess.check_output([run, *script], cwd=tmp_path, env=environment, text=True)
+    assert said.count("Ada is logged in, the guesser is locked out") == count

@@ -18,6 +18,7 @@ from quorumcache.testing import LocalCluster
 #: The beginnings of the ids of the tests that also run through an agent.
 THROUGH_AGENT = (
     "tests/client/",
+    "tests/e2e/test_epochs.py",
     "tests/e2e/test_proofs.py",
     "tests/e2e/test_rights.py",
     "tests/e2e/test_sealed.py",

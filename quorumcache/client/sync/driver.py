@@ -150,7 +150,7 @@ class BlockingDriver:
         self._hand_over(wait, lambda: None, in_loop)
 
     def end_call(self) -> None:
-        """Pass on what a call has found."""
+        """Pass on the lies that a call has found."""
         if not self.engine.has_begun:
             self.main.take_findings(self.engine)
             if self.main.closed:

@@ -1,4 +1,4 @@
-"""What a worker has heard from its agent: configurations, cluster time, data keys and the state of the nodes."""
+"""A worker's news from its agent: configurations, cluster time, data keys and the state of the nodes."""
 
 from __future__ import annotations
 
