@@ -17,6 +17,7 @@ from quorumcache.core.messages.floors import FLOORS_PROTOCOL, Floors
 from quorumcache.core.node.held_requests import MAY_WAIT
 from quorumcache.core.proofs.ballots import PROOF_BYTES_MAX
 from quorumcache.net.fair_turns import SLICE_NS, Turns
+from quorumcache.net.group_commit import GroupCommit, Stored
 from quorumcache.telemetry.timings import Timings
 from quorumcache.wire import codec
 from quorumcache.wire import handshake as h
@@ -50,7 +51,7 @@ class Responder(Protocol):
     def sign(self) -> None:
         """Sign all replies in that list with one signature."""
 
-    def stored(self, answered: Sequence[Request] = ()) -> Awaitable[None] | bool:
+    def stored(self, answered: Sequence[Request] = ()) -> Stored:
         """Store the effects of all answers since the last call.
 
         Return True if all that the replies to `answered` show is stored, or an awaitable that ends when it is. Return
@@ -78,6 +79,7 @@ class Answers:
         "_began_ns",
         "_channel",
         "_encode",
+        "_group",
         "_handled",
         "_handler",
         "_late",
@@ -102,6 +104,7 @@ class Answers:
         wrap: Callable[[bytes], Awaitable[bytes | None]] | None,
         may_hold: Callable[[Request, Reply], bool] = lambda request, reply: False,
         protocol: int = FLOORS_PROTOCOL,
+        group: GroupCommit | None = None,
     ) -> None:
         self._encode: Callable[[Reply], bytes] = codec.encode if protocol >= FLOORS_PROTOCOL else _encode_with_one_floor
         self._handler = handler
@@ -111,6 +114,7 @@ class Answers:
         self._send_bytes = send_bytes
         self._wrap = wrap
         self._may_hold = may_hold
+        self._group = group
         self._parts: list[bytes] = []
         self._handled: list[Request] = []
         self._late: list[tuple[int, Request]] = []
@@ -160,10 +164,11 @@ class Answers:
             await turn
         self.begin()
 
-    async def send(self) -> bool:
+    async def send(self, frame_bytes: int = 0) -> bool:
         """Send the replies when they are signed, and when everything that they confirm is stored.
 
         If storage fails, handle the requests again, send those replies instead, and return False.
+        `frame_bytes` is the size of the frame that these replies complete. Only such replies may join a group commit.
         """
         parts, client = self._parts, self._channel.client
         self._handler.sign()
@@ -172,7 +177,8 @@ class Answers:
         if self._late:
             parts = self._completed(parts, self._late)
         self._turns.used(client, time.perf_counter_ns() - self._began_ns)
-        stored = self._handler.stored(self._handled)
+        written = self._join_group(frame_bytes) if frame_bytes and self._turns.has_waiting(client) else None
+        stored = self._handler.stored(self._handled) if written is None else await written
         # There may be no replies yet, for example during a `pause` in the middle of a large request. Then do not wait
         # for storage: the next `send` that has replies will wait.
         if stored is not True and (parts or stored is False):
@@ -182,6 +188,11 @@ class Answers:
             frame = self._channel.sealer.seal(codec.join(parts))
             await (self._send_bytes(frame) if self._wrap is None and len(frame) < _SHORT_BYTES else self._send(frame))
         return stored is not False
+
+    def _join_group(self, frame_bytes: int) -> asyncio.Future[Stored] | None:
+        if self._group is None or self._late:  # Fetched values exceed the limit of memory until `stored` is called.
+            return None
+        return self._group.join(self._handled, frame_bytes + self._size)
 
     def _count_durations(self) -> None:
         took_ns, weight = time.perf_counter_ns() - self._began_ns, 1
@@ -202,9 +213,10 @@ class Answers:
         # If a value cannot be loaded, the node does not answer the request.
         return [part for part in parts if part]
 
-    async def _when_stored(self, stored: Awaitable[None] | bool, parts: list[bytes]) -> list[bytes]:
+    async def _when_stored(self, stored: Stored, parts: list[bytes]) -> list[bytes]:
         """Return the replies when everything that they confirm is stored, or other replies if storage fails."""
         if stored is False:
+            self._handler.sign()  # Another session may have broken off after its `gather`.
             parts, late = [], []
             for request in self._handled:
                 reply = self._handler.handle(request, self._channel.client)
@@ -218,7 +230,7 @@ class Answers:
             stored = self._handler.stored()
         if not isinstance(stored, bool):
             await stored
-        return parts
+        return [] if stored is False else parts
 
     async def _send(self, frame: bytes) -> None:
         if self._wrap is not None:

@@ -130,6 +130,10 @@ class Turns:
         self._schedule()
         return turn
 
+    def has_waiting(self, key: bytes) -> bool:
+        """Return whether a session of the key waits for its turn."""
+        return key in self._waiting
+
     def used(self, key: bytes, time_ns: int) -> None:
         """Count time that a session of the key has used."""
         used_ns = self._used_ns[key] = self._used_ns.get(key, 0) + time_ns

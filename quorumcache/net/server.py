@@ -29,6 +29,7 @@ from quorumcache.net.answers import Answers, Responder
 from quorumcache.net.at_once import AtOnce
 from quorumcache.net.backlog import Backlog
 from quorumcache.net.fair_turns import Turns
+from quorumcache.net.group_commit import GroupCommit
 from quorumcache.net.held_answers import HeldAnswers
 from quorumcache.net.http_server import Connection, Listener, error
 from quorumcache.net.open_files import OpenFiles
@@ -153,6 +154,8 @@ class NodeServer:
         self.epochs: Epochs | None = None
         #: Changes the replies to clients that would return the data of revoked writers.
         self.for_earlier_client: Callable[[Request, Reply | None], Reply | None] = lambda request, reply: reply
+        #: Lets sessions share a transaction, if the node has storage.
+        self.group: GroupCommit | None = None
         self._key = key
         self._handler = handler
         self._compress = compress
@@ -451,7 +454,7 @@ class NodeServer:
 
         pinger = asyncio.create_task(cut_when_silent(websocket, lambda: connection.received_bytes), name="pings")
         try:
-            await self._answer(websocket, channel, connection, handler, Answers(*sends, may_hold, protocol))
+            await self._answer(websocket, channel, connection, handler, Answers(*sends, may_hold, protocol, self.group))
             if pinger.done():
                 pinger.result()  # `cancel` would hide its exception.
         finally:
@@ -503,7 +506,7 @@ class NodeServer:
                     await answers.pause()
             if waiting:
                 waiting.pop(websocket, None)
-            await answers.send()
+            await answers.send(len(payload))
 
         at_once = AtOnce(websocket, connection, answer)
         self._at_once.add(at_once)

@@ -18,15 +18,21 @@ _LAST_SESSIONS_WAIT_S: Final = 0.25
 
 
 class JobTasks:
-    """The tasks of one node. `after_step` is called after each step of a job, before its requests are sent."""
+    """The tasks of one node. A job's step runs between `before_step` and `after_step`. Then its requests leave."""
 
     def __init__(
-        self, lifecycle: Lifecycle, key: SigningKey, clock_us: Callable[[], int], after_step: Callable[[], None]
+        self,
+        lifecycle: Lifecycle,
+        key: SigningKey,
+        clock_us: Callable[[], int],
+        after_step: Callable[[], None],
+        before_step: Callable[[], None] = lambda: None,
     ) -> None:
         self._lifecycle = lifecycle
         self._key = key
         self._clock_us = clock_us
         self._after_step = after_step
+        self._before_step = before_step
         self._running: dict[Job, asyncio.Task[None]] = {}
         #: Cancelled tasks that may still be closing their sessions.
         self._ending: list[asyncio.Task[None]] = []
@@ -67,6 +73,7 @@ class JobTasks:
                 peers.send(_understood(peers, outbox))
 
             def receive(peer: int, reply: m.Reply) -> None:
+                self._before_step()
                 send(lifecycle.receive(job, peer, reply, clock_us()))
 
             work = asyncio.Event()
@@ -76,6 +83,7 @@ class JobTasks:
                 await peers.up(len(peers.links), wait_s_max=_LAST_SESSIONS_WAIT_S)
             while True:
                 await peers.background.give_way()
+                self._before_step()
                 with peers.background.working():
                     send(lifecycle.wake(job, clock_us()))
                 pause_us = job.pause_us(clock_us())

@@ -7,7 +7,7 @@ import contextlib
 import logging
 import os
 import time
-from collections.abc import Awaitable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from itertools import chain
 from typing import Any, Final
 
@@ -25,6 +25,7 @@ from quorumcache.core.node.store.journal import Journal
 from quorumcache.core.node.store.values import Values
 from quorumcache.errors import DiskFailed
 from quorumcache.files.sealrecord import SealRecord
+from quorumcache.net.group_commit import GroupCommit, Stored
 from quorumcache.net.held_answers import HeldAnswers
 from quorumcache.net.server import NodeServer
 from quorumcache.net.testimonies import routes_of
@@ -120,7 +121,9 @@ class RunningNode:
         )
         self.server.epochs = self.membership
         self.server.for_earlier_client = lambda request, reply: for_earlier_client(self.node, request, reply)
-        self._tasks = JobTasks(self.lifecycle, key, self.clock_us, self._after_job_step)
+        #: It is written before any background work, which must not rely on changes that may still be undone.
+        self._group = self.server.group = GroupCommit(self._has_changes, self.stored)
+        self._tasks = JobTasks(self.lifecycle, key, self.clock_us, self._after_job_step, self._group.write)
         self._accusations = Accusations(key, lambda: self.configuration, self.clock_us)
         self._peer_watch = PeerWatch(self.membership, key, self.clock_us, self._accusations.note_lie)
         self._background: asyncio.Task[None] | None = None
@@ -339,6 +342,7 @@ class RunningNode:
                 for task in (watching, testifying):
                     if task.done():
                         task.result()
+                self._group.write()
                 if self.node.slots.frozen:
                     self._thaw()
                 self.node.has_outdated_sessions = self.server.outdated_count > 0
@@ -368,7 +372,7 @@ class RunningNode:
 
     # --- storage ---
 
-    def stored(self, answered: Sequence[m.Request] = ()) -> Awaitable[None] | bool:
+    def stored(self, answered: Sequence[m.Request] = ()) -> Stored:
         """Write all changes since the last call to storage.
 
         Return True if everything that was answered so far is as durable as it has to be. Otherwise return an awaitable
@@ -377,6 +381,18 @@ class RunningNode:
 
         If the caller has `answered` only `Read` requests, only the state of their keys has to be durable.
         """
+        if not self._write_changes():
+            self._group.end(lambda _: False)
+            return False
+        if self._journal is None:
+            return True
+        self._group.end(self._synced)
+        return self._synced(answered)
+
+    def _has_changes(self) -> bool:
+        return bool(self._journal) and not self.node.slots.frozen
+
+    def _write_changes(self) -> bool:
         journal, values, ended = self._journal, self.node.slots.values, self.membership.ended
         if self.lifecycle.is_stuck:
             return False
@@ -387,7 +403,7 @@ class RunningNode:
             values.settle()
         if ended is not None and ended.node.slots.values is not None:
             ended.node.slots.values.settle()
-        if journal and not self.node.slots.frozen:
+        if self._has_changes():
             try:
                 self.storage.write(journal, self.node.slots)
             except NotStored as fault:
@@ -396,6 +412,9 @@ class RunningNode:
             if values is not None and journal.reported_bytes:
                 values.cool_excess()
             journal.clear()
+        return True
+
+    def _synced(self, answered: Sequence[m.Request]) -> Stored:
         reads = [request for request in answered if isinstance(request, m.Read)]
         if reads and len(reads) == len(answered):
             synced = self.storage.synced([*chain.from_iterable([read.slots for read in reads])])

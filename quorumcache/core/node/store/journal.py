@@ -1,6 +1,6 @@
 """Records what changed in a node's slots, and what was there before.
 
-After each frame, storage writes what the journal names. If that fails, `Slots.undo` takes the changes back.
+Before replies leave, storage writes what the journal names. If that fails, `Slots.undo` takes the changes back.
 """
 
 from __future__ import annotations
