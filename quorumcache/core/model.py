@@ -287,7 +287,7 @@ def header_metadata(raw: bytes) -> bytes:
 
 
 def header_slot(raw: bytes) -> bytes:
-    """Return the slot in a header's canonical bytes. The header must have been parsed before."""
+    """Return the slot in a header's canonical bytes. Unparsed bytes give any result, or raise Malformed."""
     return raw[_FIXED_BYTES : _slot_end(raw, _FIXED_BYTES)]
 
 

@@ -81,9 +81,8 @@ class Place(NamedTuple):
 
 def moves_to(configuration: Configuration, namespace: str) -> str | None:
     """Return the exact namespace to which gateways move the keys of `namespace`, or None if they never move."""
-    first = {info.type: info for info in reversed(configuration.namespaces)}
-    moving = [first[kind].name for kind in ("map", "set") if kind in first]
-    return first[EXACT].name if EXACT in first and namespace in moving else None
+    first = configuration.first_of_type
+    return first.get(EXACT) if namespace in (first.get("map"), first.get("set")) else None
 
 
 def is_empty(record: Record) -> bool:

@@ -288,9 +288,8 @@ def _of_type(operations: Operations, kind: str) -> Operations:
     """
     if operations.type == kind:
         return operations
-    for info in operations.configuration.namespaces:
-        if info.type == kind:
-            return operations.with_settings(name=info.name)
+    if (name := operations.configuration.first_of_type.get(kind)) is not None:
+        return operations.with_settings(name=name)
     raise Misuse(
         f"the namespace {operations.namespace!r} is of type {operations.type}, and the cluster has none of type "
         f"{kind}: have its administrators add one"

@@ -195,7 +195,6 @@ class SharedHandle(Handle):
     async def _follow_from(self, write: _Write, root_slot: bytes, root: Found | Missed, began_us: int) -> list[Outcome]:
         """Go on with `_follow`, which began at `began_us` and has read `root`."""
         outcomes = list[Outcome]()
-        done: list[Outcome] = [Written(b"")] * len(write.changes or [None])
         try:
             for _ in range(_ATTEMPTS_MAX):
                 if self._is_root(root):
@@ -208,6 +207,7 @@ class SharedHandle(Handle):
                             return outcomes
                         items = missed
                     if await write.in_root(items):
+                        done: list[Outcome] = [Written(b"")] * len(write.changes or [None])
                         # If only a part was repeated, a field that failed may be in neither home.
                         return [
                             each if isinstance(each, Failed) and name not in items else done[0]

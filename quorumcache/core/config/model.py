@@ -234,6 +234,11 @@ class Configuration:
         """Return the namespace of this name, or None."""
         return self._namespaces_by_name.get(name)
 
+    @cached_property
+    def first_of_type(self) -> dict[str, str]:
+        """The name of the first namespace of each type."""
+        return {info.type: info.name for info in reversed(self.namespaces)}
+
     def is_known_namespace(self, name: bytes) -> bool:
         """Return whether the configuration has a namespace of this name."""
         return name in self._namespaces_by_name

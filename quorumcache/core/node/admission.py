@@ -89,13 +89,19 @@ def has_room_for_all(slots: Slots, headers: list[Header]) -> bool:
     A prepare stores no entries, so `may_store` sees the same free room for every header. Room for one entry of the
     largest size is therefore enough.
     """
+    headers_bytes = sum([len(header.raw) for header in headers])
+    return has_spare_room(slots, headers[0].writer, len(headers), headers_bytes)
+
+
+def has_spare_room(slots: Slots, writer: bytes, count: int = 1, headers_bytes: int = HEADER_BYTES_MAX) -> bool:
+    """Do the same as `has_room_for_all` for any `count` headers of `writer` that have `headers_bytes` together."""
     memory = slots.memory
     return (
         not slots.frozen
         and (slots.values is None or slots.values.fits(_COST_MAX))
-        and len(slots.promises) + len(headers) <= slots.promises_max
+        and len(slots.promises) + count <= slots.promises_max
         and memory.fits_any_key(_COST_MAX + HOT_OVERHEAD_BYTES)
-        and memory.fits_promises(headers[0].writer, len(headers), sum([len(header.raw) for header in headers]))
+        and memory.fits_promises(writer, count, headers_bytes)
     )
 
 

@@ -25,7 +25,7 @@ from quorumcache.core.node.store.field_keys import Key
 from quorumcache.core.node.store.held import Promise
 from quorumcache.core.node.store.large_keys import CheckpointDraft
 from quorumcache.core.node.store.wear import Wear
-from quorumcache.core.types.base import FieldType, base_slot_of, checkpoint_slot, is_base_slot, is_dead
+from quorumcache.core.types.base import FieldType, base_slot_of, checkpoint_slot, is_dead
 from quorumcache.core.types.checkpoints import CHECKPOINT_FIELD, Checkpoint, is_checkpoint_slot
 
 UNSURE: Final = "it waits for the key's next checkpoint"
@@ -207,14 +207,17 @@ def _end_grants(node: NodeState, base_slot: bytes) -> None:
 
 def confirmation(node: NodeState, header: Header) -> int:
     """Return the code for a commit to which the other rules say OK."""
-    kind = node.slots.type_of(header.slot)
-    key = None if kind is None else node.slots.keys.get(base_slot_of(header.slot))
-    if kind is None or key is None or is_base_slot(header.slot):
+    key = node.slots.keys.get(base_slot := base_slot_of(header.slot))
+    if key is None or header.slot == base_slot:
         return m.OK
-    if is_checkpoint_slot(header.slot) or is_doomed(kind, key, header):
+    if is_checkpoint_slot(header.slot):
+        return m.REVOKED
+    if key.wear is None or (kind := node.slots.type_of(base_slot)) is None:
+        return m.OK
+    if is_doomed(kind, key, header):
         return m.REVOKED
     # After a restart, the node no longer knows which entries are doomed.
-    is_unpledged = key.wear is not None and key.wear.granted is None
+    is_unpledged = key.wear.granted is None
     return m.RECOVERING if key.is_unsure and is_unpledged else m.OK
 
 

@@ -4,7 +4,15 @@ from __future__ import annotations
 
 from quorumcache.core import messages as m
 from quorumcache.core.messages.verification import check_leaves, check_position
-from quorumcache.core.model import SLOT_WITHOUT_METADATA_AT, STAMP_AT, Header, Malformed, digest_of, stamp_time
+from quorumcache.core.model import (
+    SLOT_WITHOUT_METADATA_AT,
+    STAMP_AT,
+    Header,
+    Malformed,
+    digest_of,
+    header_slot,
+    stamp_time,
+)
 from quorumcache.core.node import checkpoints, exact, fields, misbehaviour, primary
 from quorumcache.core.node.state import NodeState
 from quorumcache.core.node.store import bulk
@@ -46,18 +54,16 @@ def commit_bundle(
     # The fast path: slot -> entry and promise, for entries that every rule allows. The promise is the slot's only one,
     # the key has no fields, and the stamp is above the current entry and all floors.
     fast: dict[bytes, tuple[Held, Promise]] = {}
-    is_plain = (
-        is_this_epoch
-        and bool(certificate.grants)
-        and not certificate.ballot
-        and bulk.may_store_all(slots)
-        and not configuration.is_revoked(writer)
-    )
+    is_by_promises = is_this_epoch and bool(certificate.grants) and not certificate.ballot
+    may_have_fields = is_by_promises and bool(types)
+    is_plain = is_by_promises and bulk.may_store_all(slots) and not configuration.is_revoked(writer)
     try:
         for item in bundle.items:
             position, raw, salted = item.position, item.header, item.salted
             slot = raw[SLOT_WITHOUT_METADATA_AT]
             here = open_.get(slot, ())
+            if not here and may_have_fields:
+                here = open_.get(slot := header_slot(raw), ())  # The header of a field has metadata.
             header = promise = None
             for promise in here:
                 # The header was parsed, hashed and checked when it was prepared, under the same configuration.
@@ -94,7 +100,8 @@ def commit_bundle(
                     codes.append(m.OK)
                     floors.append(0)
                     continue
-            _store_fast(node, fast, now_us, codes, floors)
+            if fast:
+                _store_fast(node, fast, now_us, codes, floors)
             _note_code(node, offer(node, header, held, now_us, is_urgent=True), header, codes, floors)
     finally:
         _store_fast(node, fast, now_us, codes, floors)
@@ -108,7 +115,9 @@ def offer(node: NodeState, header: Header, held: Held, now_us: int, *, is_urgent
     end needs holders too.
     """
     is_orphan = node.verifier.needs_holders(held.header, held.batch.certificate, held.position)
-    if is_orphan or fields.is_late_base(node, header, now_us) or fields.is_late_end(node, header, now_us):
+    is_of_base = header.slot in node.slots.keys
+    is_late = is_of_base and (fields.is_late_base(node, header, now_us) or fields.is_late_end(node, header, now_us))
+    if is_orphan or is_late:
         before = node.slots.current.get(header.slot)
         is_news = before is None or before.digest != held.digest
         if is_news and not is_dropped(node.configuration, header.raw):

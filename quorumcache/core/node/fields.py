@@ -65,7 +65,8 @@ def refusal_of(node: NodeState, kind: FieldType, wanted: Promise, now_us: int) -
     slots = node.slots
     slot, stamp = header.slot, header.stamp
     base_slot = base_slot_of(slot)
-    _withdraw_bases(node, header)
+    if base_slot in slots.open:
+        _withdraw_bases(node, header)
     held = slots.current.get(slot)
     if held is not None:
         if held.digest == header.digest and misbehaviour.has_granted(node, held):
@@ -114,7 +115,7 @@ def refusal_of(node: NodeState, kind: FieldType, wanted: Promise, now_us: int) -
         header,
         held.header if is_current and held is not None else None,
         # Promises of a future generation count too, because they will be stored once it begins.
-        [p.header for p in here if p.header.metadata[:GENERATION_BYTES] == generation],
+        [p.header for p in here if p.header.metadata[:GENERATION_BYTES] == generation] if here else (),
     )
     if fault:
         return m.Refusal(position, m.DENIED, 0, None, fault)
@@ -134,14 +135,15 @@ def _lack_of_room(kind: FieldType, key: Key, header: Header, held: Held | None, 
     Tombstones count only towards limits that are twice as high, so that writes need not wait for a checkpoint.
     """
     size = len(header.raw) + header.size
-    growth = size - (0 if held is None else held.size)
     if header.kind != DELETE and (fault := _excess_of_put(kind, key, header, held, size)):
         does_room_come = key.removed_count if kind.replaces else key.has_expired_fields(now_us)
         return KEY_IS_FULL + fault + (ROOM_COMES if does_room_come else "")
+    if not key.removed_count:
+        return ""
+    growth = size - (0 if held is None else held.size)
     has_too_many = held is None and len(key.fields) >= 2 * kind.fields_max
     grows_too_large = growth > 0 and key.size + growth > 2 * KEY_SIZE_MAX
-    is_over_twice = has_too_many or grows_too_large
-    if key.removed_count and is_over_twice:
+    if has_too_many or grows_too_large:
         return KEY_IS_FULL + "the key has too many removed fields" + ROOM_COMES
     return ""
 
@@ -153,6 +155,8 @@ def _excess_of_put(kind: FieldType, key: Key, header: Header, held: Held | None,
         count = len(key.fields) - key.removed_count
         if not (kind.fits(header, list(key.headers())) if kind.replaces else count < kind.fields_max):
             return kind.full_detail
+    if key.size + size <= KEY_SIZE_MAX:
+        return ""
     growth = size - (0 if present is None else present.size)
     is_too_large = growth > 0 and key.size - key.removed_size + growth > KEY_SIZE_MAX
     if is_too_large and growth > _replaced_bytes(kind, key, header):
@@ -226,7 +230,8 @@ def _withdraw_bases(node: NodeState, header: Header) -> None:
 
 def is_contested(node: NodeState, header: Header) -> bool:
     """Return whether the node must not confirm a field yet, because a base that it has granted may still end it."""
-    if node.slots.type_of(header.slot) is None or is_base_slot(header.slot):
+    base_slot = base_slot_of(header.slot)
+    if base_slot == header.slot or base_slot not in node.slots.open:
         return False
     return bool(_later_bases(node, header))
 
@@ -309,7 +314,7 @@ def store(node: NodeState, kind: FieldType, header: Header, held: Held, now_us: 
     elif key is not None and slot != base_slot:
         if before is not None:
             _note_replaced(node, key, before.header, header.time_us)
-        if kind.replaces:
+        if kind.may_replace(header):
             for other, field in list(key.fields.items()):
                 if other != slot and kind.replaced(field.header, (header.raw,)):
                     _note_replaced(node, key, field.header, header.time_us)

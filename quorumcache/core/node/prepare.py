@@ -97,7 +97,6 @@ def _refusal_for_room(node: NodeState, wanted: Promise, now_us: int) -> m.Refusa
     """Apply prepare rule 7 and the writer's limits, and check that there is room for the entry."""
     position, header = wanted.position, wanted.header
     slots = node.slots
-    shard = slots.shard(header.slot)
     here = slots.open.get(header.slot, ())
     if here:
         own = [p for p in here if p.header.writer == header.writer and not p.is_prolonged]
@@ -128,6 +127,9 @@ def _refusal_for_room(node: NodeState, wanted: Promise, now_us: int) -> m.Refusa
             node.denied(header.writer, "limit")
         if over:
             return m.Refusal(position, code, 0, None, over)
+    if admission.has_spare_room(slots, header.writer):
+        return None
+    shard = slots.shard(header.slot)
     floor_us = shard.floor_us
     if not admission.may_promise(slots, header.writer, now_us):
         return m.Refusal(position, m.BUSY, 0, None, _NO_MORE_PROMISES)
@@ -209,7 +211,7 @@ def promise(
     current, open_ = slots.current, slots.open
     ahead_us = now_us + configuration.max_skew_us
     has_room, fast = admission.has_room_for_all(slots, headers), list[Promise]()
-    namespace, size_max, key_at = b"", -1, 0
+    namespace, size_max, key_at, needs_all_rules = b"", -1, 0, False
     # The slot and stamp of each denied header of this batch -> why it was denied.
     denied: dict[tuple[bytes, bytes], str] = {}
     for each in refusals:
@@ -222,6 +224,8 @@ def promise(
         if header.namespace != namespace:
             namespace = header.namespace
             size_max, key_at = admission.plain_size_max(node, writer, namespace), 3 + len(namespace)
+            # For a key with fields, `admits` does no more than make room.
+            needs_all_rules = has_room and slots.type_of(slot) is not None
         promise = Promise(header, now_us, group.id, request.signature, leaves, position)
         # The fast path is for a put of a plain key that its namespace allows, without metadata or field.
         is_fast = (
@@ -231,19 +235,21 @@ def promise(
             and not header.metadata
             and len(slot) == key_at + 2 + (slot[key_at - 2] << 8 | slot[key_at - 1])
         )
-        if not is_fast:
+        if not is_fast and fast:
             bulk.promise_all(slots, fast)
             fast.clear()
         if (
-            slot in open_
+            needs_all_rules
+            or slot in open_
             or (held is not None and header.stamp <= held.header[STAMP_AT])
             or not (is_fast or admission.admits(node, header, held, now_us))
             # Check the floor last, because making room may have raised floors.
             or not slots.floors.max_us < header.time_us <= ahead_us
             or header.time_us <= slots.floors.register_barrier_us
         ):
-            bulk.promise_all(slots, fast)
-            fast.clear()
+            if fast:
+                bulk.promise_all(slots, fast)
+                fast.clear()
             promise.is_leading = request.id >= m.LEADING_IDS
             refusal = _denied_with_its_base(promise, denied) if denied and header.metadata else None
             refusal = refusal or refusal_of(node, promise, now_us)

@@ -161,6 +161,8 @@ class FieldType:
     handle_method: ClassVar[str]
     #: Whether each field belongs to one writer, so that no other writer may replace it.
     has_own_fields: ClassVar[bool] = False
+    #: Whether a field of this type can replace another.
+    replaces: ClassVar[bool] = False
     #: The most fields of a key.
     fields_max: ClassVar[int] = KEY_FIELDS_MAX
     #: The most open promises in one key, of all writers together.
@@ -221,9 +223,8 @@ class FieldType:
         """Return whether a new field fits into the key beside `others`, the headers of its present fields."""
         return len(others) < self.fields_max
 
-    @property
-    def replaces(self) -> bool:
-        """Return whether a field of this type can replace another."""
+    def may_replace(self, header: Header) -> bool:
+        """Return False if the field of `header` replaces no other, whatever its key holds."""
         return False
 
     def waste_count(self, headers: Iterable[bytes], count: int, mortal_count: int) -> int:

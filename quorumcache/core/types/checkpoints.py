@@ -46,7 +46,7 @@ class Checkpoint(NamedTuple):
 
 def is_checkpoint_slot(slot: bytes) -> bool:
     """Return whether a well-formed slot is that of a checkpoint."""
-    return slot.endswith(CHECKPOINT_FIELD)
+    return len(slot) >= FIELD_BYTES_MAX and slot.endswith(CHECKPOINT_FIELD)
 
 
 def is_checkpoint(raw: bytes) -> bool:

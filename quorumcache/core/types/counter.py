@@ -175,7 +175,7 @@ class Counter(FieldType):
 
     def fault_beside(self, header: Header, current: bytes | None, promised: Sequence[Header]) -> str:
         """Require that totals rise with the stamps, compared with the current entry and with each open promise."""
-        added, taken = totals_of(header.raw)
+        added, taken = _totals_in(header.metadata[GENERATION_BYTES:])
         if current is not None:
             here_added, here_taken = totals_of(current)
             if added < here_added or taken < here_taken:

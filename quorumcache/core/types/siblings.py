@@ -13,6 +13,7 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache
 from itertools import pairwise
+from operator import itemgetter
 from typing import ClassVar, Final, NamedTuple
 
 from quorumcache.core.model import (
@@ -21,6 +22,7 @@ from quorumcache.core.model import (
     METADATA_BYTES_MAX,
     SALT_BYTES,
     STAMP_AT,
+    TIME_AT,
     WRITER_AND_NONCE_AT,
     WRITER_AT,
     Header,
@@ -46,6 +48,7 @@ SIBLINGS_MAX: Final = 256
 #: This limit keeps one writer from filling a key.
 SIBLINGS_OF_WRITER_MAX: Final = 64
 _ITEM: Final = struct.Struct(">40sQ")
+_NEVER: Final = bytes(8)
 #: As many client objects as the metadata has room for.
 SEEN_MAX: Final = (METADATA_BYTES_MAX - GENERATION_BYTES) // _ITEM.size
 
@@ -68,7 +71,8 @@ def author_of(raw: bytes) -> bytes:
 @lru_cache(maxsize=2 * SIBLINGS_MAX)
 def seen_of(raw: bytes) -> Mapping[bytes, int]:
     """Return the vector in a header. It is cached, because each write is compared with all siblings."""
-    return dict(_ITEM.iter_unpack(metadata_of(raw)[GENERATION_BYTES:]))
+    details = metadata_of(raw)[GENERATION_BYTES:]
+    return dict(_ITEM.iter_unpack(details)) if details else {}
 
 
 def decode_seen(details: bytes) -> Seen:
@@ -114,7 +118,7 @@ def covers(seen: Mapping[bytes, int], raw: bytes) -> bool:
 
 def standing(headers: Iterable[bytes]) -> list[bytes]:
     """Return the headers that no other one in `headers` replaces, in the order of their stamps."""
-    known = sorted(set(headers), key=lambda raw: (raw[STAMP_AT], raw))
+    known = _in_order(headers)
     vectors = [seen_of(raw) for raw in known]
     left = []
     for raw, own in zip(known, vectors, strict=True):
@@ -131,9 +135,16 @@ def visible(headers: Iterable[bytes]) -> list[bytes]:
 
     The tombstone of a revoked sibling is left out, but still hides others.
     """
-    known = sorted(set(headers), key=lambda raw: (raw[STAMP_AT], raw))
-    seen = join(map(seen_of, known)) if len(known) > 1 else {}
-    return [raw for raw in known if seen.get(author_of(raw), 0) < header_time(raw) and raw[KIND_AT] != DELETE]
+    known = _in_order(headers)
+    seen = join(filter(None, map(seen_of, known))) if len(known) > 1 else {}
+    # This runs for each commit, so it compares times as bytes.
+    latest = {author: time_us.to_bytes(8) for author, time_us in seen.items()}.get
+    return [raw for raw in known if latest(raw[WRITER_AND_NONCE_AT], _NEVER) < raw[TIME_AT] and raw[KIND_AT] != DELETE]
+
+
+def _in_order(headers: Iterable[bytes]) -> list[bytes]:
+    """Return the distinct `headers`, sorted by stamp and then by their bytes."""
+    return sorted(sorted(set(headers)), key=itemgetter(STAMP_AT))
 
 
 def with_predecessors(fields: list[FieldEntry], later: list[FieldEntry]) -> list[FieldEntry]:
@@ -159,6 +170,7 @@ class Siblings(FieldType):
     name: ClassVar[str] = "siblings"
     handle_method: ClassVar[str] = "siblings"
     has_own_fields: ClassVar[bool] = True
+    replaces: ClassVar[bool] = True
     fields_max: ClassVar[int] = SIBLINGS_MAX
     promised_max: ClassVar[int] = SIBLINGS_MAX // 4
     waste_min: ClassVar[int] = 1
@@ -202,7 +214,7 @@ class Siblings(FieldType):
 
     def replaced(self, raw: bytes, others: Iterable[bytes]) -> bool:
         """Return whether one of `others` has seen `raw` and everything that it had seen."""
-        return any(other != raw and covers(seen_of(other), raw) for other in others)
+        return any(other != raw and covers(seen_of(other), raw) for other in filter(seen_of, others))
 
     def standing(self, headers: Iterable[bytes]) -> list[bytes]:
         """Return the headers that no other one in `headers` replaces."""
@@ -210,6 +222,8 @@ class Siblings(FieldType):
 
     def fits(self, header: Header, others: Collection[bytes]) -> bool:
         """Return whether key and writer stay within their bounds, without the siblings that `header` replaces."""
+        if len(others) < SIBLINGS_OF_WRITER_MAX:
+            return True
         seen = seen_of(header.raw)
         standing = [raw for raw in others if not covers(seen, raw)]
         if len(standing) < SIBLINGS_OF_WRITER_MAX:
@@ -223,10 +237,9 @@ class Siblings(FieldType):
         """Return the error text for a sibling that does not fit."""
         return f"the key has {SIBLINGS_MAX} siblings, or {SIBLINGS_OF_WRITER_MAX} of this writer: merge some first"
 
-    @property
-    def replaces(self) -> bool:
-        """Return True: siblings replace each other."""
-        return True
+    def may_replace(self, header: Header) -> bool:
+        """Return whether the author of `header` had seen any sibling."""
+        return len(header.metadata) > GENERATION_BYTES
 
     def waste_count(self, headers: Iterable[bytes], count: int, mortal_count: int) -> int:
         """Return the number of hidden and revoked siblings."""

@@ -258,3 +258,16 @@ def test_counter_totals_never_fall_even_in_a_generation_that_the_node_does_not_k
     assert node.grants(increment(NOW + 1, 10))
     assert m.REFUSALS[node.refusal(increment(NOW + 2, 5)).code] == "DENIED"
     assert node.grants(increment(NOW + 3, 10))
+
+
+def test_a_promise_spares_a_field_no_check_of_its_value_or_header() -> None:
+    node = alone()
+    node.commit(base(node, NOW - 1000))
+    promised = field(node, NOW, stamp(NOW - 1000))
+    assert node.grants(promised)
+    (raw,), (salted,) = promised.headers, promised.salted
+    for wrong in (m.Item(0, raw, salted + b"!"), m.Item(0, raw[:-1] + b"!", salted), m.Item(0, raw[:97], salted)):
+        commit = promised.commit()
+        commit.bundles[0].items[0] = wrong
+        assert node.rejected(commit).code == m.BAD_FORM
+    assert node.commit(promised) == ["OK"]

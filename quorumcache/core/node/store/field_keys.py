@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
+from operator import attrgetter
+from typing import Final
 
 from quorumcache.core.model import (
     ABSENT_DIGEST,
@@ -43,6 +45,8 @@ from quorumcache.core.types.digests import (
 )
 from quorumcache.core.types.ranges import EXPIRIES_MARK, Range, digest_of_sums
 from quorumcache.core.types.revoked import header_as_read
+
+_header_of: Final = attrgetter("header")
 
 
 class Key:
@@ -170,6 +174,8 @@ class Key:
 
     def headers(self) -> Iterator[bytes]:
         """Yield the headers of the fields, without the checkpoint."""
+        if self.checkpoint_held is None:
+            return map(_header_of, self.fields.values())
         return (held.header for held in self.fields.values() if held is not self.checkpoint_held)
 
     def raise_barrier(self, time_us: int) -> None:
@@ -197,8 +203,8 @@ class Key:
 
     def put(self, slot: bytes, held: Held) -> None:
         """Make `held` a field's entry, or the checkpoint."""
-        if held.time_us > self.newest_us:
-            self.newest_us, self.is_given_up = held.time_us, False
+        if (time_us := held.time_us) > self.newest_us:
+            self.newest_us, self.is_given_up = time_us, False
         if self.wear is not None:
             self.wear.note_stored(held.header)
         if is_checkpoint_slot(slot):

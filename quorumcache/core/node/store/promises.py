@@ -248,9 +248,10 @@ class Promises:
             self._count_in_key(promise.header, -1)
 
     def _count_in_key(self, header: Header, count: int) -> None:
-        if self.type_of(header.slot) is None or is_base_slot(header.slot):
-            return
         base_slot = base_slot_of(header.slot)
+        is_keyed = base_slot in self.keys or self.type_of(base_slot) is not None
+        if base_slot == header.slot or not is_keyed:
+            return
         promised = self.promised_in_key.setdefault(base_slot, [0, 0])
         promised[0] += count
         promised[1] += count * (len(header.raw) + header.size)

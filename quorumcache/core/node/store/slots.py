@@ -274,7 +274,7 @@ class Slots(Promises):
             self._place_in_key(slot, place, held)
         # Only comparisons after this moment can show that peers have the end of a key too (§7, rule 6).
         self._place(slot, held, now_us - self.promise_age_us + 1 if keyed else 0)
-        if not (keyed and is_checkpoint_slot(slot)):
+        if not is_of_checkpoint:
             self.feed.note(held.header)
         return True
 
@@ -346,6 +346,8 @@ class Slots(Promises):
         key, kind = self.keys[base_slot], self.type_of(base_slot)
         assert kind is not None
         count = kind.waste_count(key.as_read(key.headers()), len(key.fields), key.removed_count + key.expiring_count)
+        if not count:
+            return False
         has_dead_values = key.expiring_count or key.revoked_count
         is_large_with_waste = has_dead_values and key.size >= WASTE_BYTES_MIN
         may_free_much = key.is_nearly_full or is_large_with_waste

@@ -66,7 +66,7 @@ def test_the_fast_paths_do_what_the_rules_do(
             shard.sum = b"a sum of what was there"
         replies = [quick.node.handle(draft.prepare(), now_us)]
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(admission, "has_room_for_all", lambda *_: False)
+            patch.setattr(admission, "has_spare_room", lambda *_: False)
             patch.setattr(admission, "plain_size_max", lambda *_: -1)
             patch.setattr(careful.node.slots, "add_promise", partial(add_promise_by_the_rules, careful.node))
             replies.append(careful.node.handle(draft.prepare(), now_us))
