@@ -98,7 +98,8 @@ def test_a_kill_at_any_byte_of_the_last_transaction_is_no_damage(images: Images)
     _, before, after = images.files
     for at in range(images.ends[1], images.ends[2]):
         log = after.log[:at] + before.log[at:]
-        assert images.read(log, before.index) == 2, at
+        is_whole = log == after.log  # The last random bytes may equal the old ones.
+        assert images.read(log, before.index) == (3 if is_whole else 2), at
     assert images.read(after.log, before.index) == 3
 
 
