@@ -68,7 +68,7 @@ async def measure(distance_ms: int, counts: list[int], seconds: float, *, has_pe
         if has_peers:
             etcd = await stack.enter_async_context(etcd_side(place, distance_ms))
             redis = await stack.enter_async_context(redis_side(tempfile.mkdtemp(dir=place), 3, distance_ms))
-            changes += [lambda _, key: etcd.increment(key), lambda _, key: redis.increment(key)]
+            changes += [lambda _, key: etcd.tasks.add(key), lambda _, key: redis.tasks.add(key)]
         for count in counts:
             rates = [await rate(change, count, seconds) for change in changes]
             print(f"| {distance_ms} ms | {count} | {' | '.join(rates)} |", flush=True)

@@ -1,7 +1,7 @@
-"""Starts the servers that quorumcache is compared with, and their clients. `python -m bench ratios` measures them.
+"""Starts the servers that quorumcache is compared with, and their clients. `python -m bench headline` measures them.
 
 - Redis: one server without TLS, which stores nothing on disk.
-- Replicated Redis: a server and three replicas, with TLS. Each `SET` is sent together with `WAIT 2`.
+- Replicated Redis: a server and three replicas, with TLS. Each write is sent together with `WAIT 2`.
 - etcd: three members with TLS, and files in a temporary directory. The client speaks gRPC, and reads linearizably.
 
 Only quorumcache tolerates lying nodes, and it runs twice: in memory like Redis, and with SQLite's durability `power`
@@ -28,6 +28,8 @@ from bench.delays import Route, running_proxy
 from bench.hotpath import VALUE
 from quorumcache.client import Client, SyncClient
 from quorumcache.core.config import SignedConfiguration
+from quorumcache.core.config.files import to_toml
+from quorumcache.files.key_files import write_key_file
 from quorumcache.wire.keys import SigningKey
 
 Operation = Callable[[str], Awaitable[object]]
@@ -35,6 +37,26 @@ Operation = Callable[[str], Awaitable[object]]
 Pair = tuple[Operation, Operation]
 START_S: Final = 15.0
 ETCD_ADVICE: Final = "needs etcd and its client. On Debian: apt-get install etcd-server openssl; pip install aetcd"
+
+
+class Calls(NamedTuple):
+    """The calls of one client, each with a key. `add` adds 1, without losing a concurrent change."""
+
+    get: Callable[[str], Any]
+    set: Callable[[str], Any]
+    add: Callable[[str], Any]
+
+
+#: Connects a blocking client. It can go to another process by pickle.
+Connect = Callable[[contextlib.ExitStack], Calls]
+
+
+class Side(NamedTuple):
+    """The clients of one system."""
+
+    tasks: Calls
+    connect: Connect
+    connect_to_agent: Connect | None = None
 
 
 def has_etcd() -> bool:
@@ -96,22 +118,31 @@ async def redis_pair() -> AsyncIterator[Pair]:
     """Start one Redis server, and connect redis-py to it."""
     with tempfile.TemporaryDirectory(prefix="quorumcache-bench-") as place:
         async with redis_side(place, 0) as side:
-            yield side.tasks
+            yield side.tasks.get, side.tasks.set
 
 
-async def _quorumcache_client(signed: SignedConfiguration, seed: bytes, stack: contextlib.AsyncExitStack) -> Pair:
-    return await stack.enter_async_context(quorumcache_pair(signed, SigningKey(seed)))
+def _quorumcache_calls(client: Client | SyncClient) -> Calls:
+    return Calls(client.get, lambda key: client.set(key, VALUE), lambda key: client.counter(key).add())
 
 
-class Side(NamedTuple):
-    """The get and the set of one system: for tasks, and for a blocking caller."""
+def _own_client(signed: SignedConfiguration, seed: bytes, stack: contextlib.ExitStack) -> Calls:
+    return _quorumcache_calls(stack.enter_context(SyncClient(signed, key=SigningKey(seed))))
 
-    tasks: Pair
-    blocking: tuple[Callable[[str], object], Callable[[str], object]]
-    #: Connects a separate client. It can go to another process by pickle.
-    connect: Callable[[contextlib.AsyncExitStack], Awaitable[Pair]]
-    #: Adds 1 to a key, without losing a concurrent change.
-    increment: Operation | None = None
+
+def _client_of_agent(path: Path, stack: contextlib.ExitStack) -> Calls:
+    return _quorumcache_calls(stack.enter_context(SyncClient(agent=path)))
+
+
+@contextlib.asynccontextmanager
+async def _running_agent(signed: SignedConfiguration, writer: SigningKey, place: str) -> AsyncIterator[Path]:
+    """Run `quorumcache agent`, and yield its socket."""
+    cluster, key, path = (Path(place, name) for name in ("cluster.toml", "writer.key", "agent.sock"))
+    cluster.write_text(to_toml(signed), encoding="utf-8")
+    write_key_file(key, writer, role="writer")
+    options = map(str, ("--cluster", cluster, "--key", key, "--socket", path))
+    with running([sys.executable, "-m", "quorumcache.cli", "agent", *options]):
+        await until_it_answers("quorumcache agent", partial(asyncio.to_thread, path.stat), FileNotFoundError)
+        yield path
 
 
 @contextlib.contextmanager
@@ -131,17 +162,20 @@ def _certificate(place: str) -> tuple[str, str]:
     return files
 
 
-def _redis_put(replicas: int, client: Any, key: str) -> Any:
-    if replicas:
-        return client.pipeline(transaction=False).set(key, VALUE).wait(2, 0).execute()
-    return client.set(key, VALUE)
+def _redis_calls(replicas: int, client: Any) -> Calls:
+    if not replicas:
+        return Calls(client.get, lambda key: client.set(key, VALUE), client.incr)
+    return Calls(
+        client.get,
+        lambda key: client.pipeline(transaction=False).set(key, VALUE).wait(2, 0).execute(),
+        lambda key: client.pipeline(transaction=False).incr(key).wait(2, 0).execute(),
+    )
 
 
-async def _redis_client(replicas: int, options: dict[str, Any], stack: contextlib.AsyncExitStack) -> Pair:
-    import redis.asyncio
+def _blocking_redis(replicas: int, options: dict[str, Any], stack: contextlib.ExitStack) -> Calls:
+    import redis
 
-    client = await stack.enter_async_context(redis.asyncio.Redis(**options))
-    return client.get, partial(_redis_put, replicas, client)
+    return _redis_calls(replicas, stack.enter_context(redis.Redis(**options)))
 
 
 @contextlib.asynccontextmanager
@@ -163,16 +197,11 @@ async def redis_side(place: str, replicas: int, distance_ms: int = 0) -> AsyncIt
         for port in ports
     ]
 
-    put = partial(_redis_put, replicas)
-    with running(*commands), redis.Redis(port=ports[0], **options) as blocking, _far(ports[0], distance_ms) as port:
+    with running(*commands), _far(ports[0], distance_ms) as port:
         async with redis.asyncio.Redis(port=port, **options) as client:
-            await until_it_answers("redis-server", lambda: put(client, "first"), redis.RedisError)
-            yield Side(
-                (client.get, partial(put, client)),
-                (blocking.get, partial(put, blocking)),
-                partial(_redis_client, replicas, options | {"port": port}),
-                lambda key: client.pipeline(transaction=False).incr(key).wait(min(2, replicas), 0).execute(),
-            )
+            calls = _redis_calls(replicas, client)
+            await until_it_answers("redis-server", lambda: calls.set("first"), redis.RedisError)
+            yield Side(calls, partial(_blocking_redis, replicas, options | {"port": port}))
 
 
 class Etcd(NamedTuple):
@@ -235,36 +264,49 @@ async def etcd_client(etcd: Etcd, stack: contextlib.AsyncExitStack, timeout_s: f
     return _etcd_calls(channel, timeout_s)
 
 
+def _etcd_increment(read: Any, found: Any) -> Any:
+    """Return a compare-and-swap. A failed one returns the present value, which saves the next one a read."""
+    from aetcd import rpc
+
+    revision, count = next(((each.mod_revision, int(each.value)) for each in found.kvs), (0, 0))
+    same = rpc.Compare(key=read.key, target=rpc.Compare.MOD, mod_revision=revision)
+    put = rpc.RequestOp(request_put=rpc.PutRequest(key=read.key, value=b"%d" % (count + 1)))
+    return rpc.TxnRequest(compare=[same], success=[put], failure=[rpc.RequestOp(request_range=read)])
+
+
+def _blocking_etcd(address: str, certificate: bytes, stack: contextlib.ExitStack) -> Calls:
+    import grpc
+    from aetcd import rpc
+
+    channel = stack.enter_context(grpc.secure_channel(address, grpc.ssl_channel_credentials(certificate)))
+    stub = rpc.KVStub(channel)
+
+    def add(name: str) -> None:
+        found = stub.Range(read := rpc.RangeRequest(key=name.encode()))
+        while not (reply := stub.Txn(_etcd_increment(read, found))).succeeded:
+            found = reply.responses[0].response_range
+
+    return Calls(*_etcd_calls(channel), add)
+
+
 @contextlib.asynccontextmanager
 async def etcd_side(place: str, distance_ms: int = 0) -> AsyncIterator[Side]:
     """Start etcd. The clients talk to its leader."""
     import grpc
     from aetcd import rpc
 
-    async def increment(stub: Any, name: str) -> None:
-        """Compare and swap. A failed attempt returns the present value, so each further one takes one round trip."""
-        read = rpc.RangeRequest(key=name.encode())
-        found = await stub.Range(read)
-        while True:
-            revision, count = next(((each.mod_revision, int(each.value)) for each in found.kvs), (0, 0))
-            same = rpc.Compare(key=read.key, target=rpc.Compare.MOD, mod_revision=revision)
-            put = rpc.RequestOp(request_put=rpc.PutRequest(key=read.key, value=b"%d" % (count + 1)))
-            reply = await stub.Txn(
-                rpc.TxnRequest(compare=[same], success=[put], failure=[rpc.RequestOp(request_range=read)])
-            )
-            if reply.succeeded:
-                return
+    async def add(stub: Any, name: str) -> None:
+        found = await stub.Range(read := rpc.RangeRequest(key=name.encode()))
+        while not (reply := await stub.Txn(_etcd_increment(read, found))).succeeded:
             found = reply.responses[0].response_range
 
     with contextlib.ExitStack() as stack:
         etcd = await asyncio.to_thread(lambda: stack.enter_context(running_etcd(place)))
-        leader, trust = etcd.address, grpc.ssl_channel_credentials(etcd.certificate)
-        with grpc.secure_channel(leader, trust) as blocking, _far(int(leader.split(":")[1]), distance_ms) as port:
-            async with grpc.aio.secure_channel(f"127.0.0.1:{port}", trust) as channel:
-                connect = partial(etcd_client, etcd._replace(address=f"127.0.0.1:{port}"))
-                yield Side(
-                    _etcd_calls(channel), _etcd_calls(blocking), connect, partial(increment, rpc.KVStub(channel))
-                )
+        port = stack.enter_context(_far(int(etcd.address.split(":")[1]), distance_ms))
+        address = f"127.0.0.1:{port}"
+        async with grpc.aio.secure_channel(address, grpc.ssl_channel_credentials(etcd.certificate)) as channel:
+            calls = Calls(*_etcd_calls(channel), partial(add, rpc.KVStub(channel)))
+            yield Side(calls, partial(_blocking_etcd, address, etcd.certificate))
 
 
 @contextlib.asynccontextmanager
@@ -275,16 +317,15 @@ async def all_sides(tls: bool) -> AsyncIterator[dict[str, Side]]:
 
         async def ours(storage: str) -> Side:
             signed, writer, _ = stack.enter_context(running_cluster(tls=tls, storage=storage))
-            blocking = SyncClient(signed, key=writer)
-            stack.push_async_callback(asyncio.to_thread, blocking.close)
-            pair = await stack.enter_async_context(quorumcache_pair(signed, writer))
-            connect = partial(_quorumcache_client, signed, writer.seed)
-            return Side(pair, (blocking.get, lambda key: blocking.set(key, VALUE)), connect)
+            client = await stack.enter_async_context(Client(signed, key=writer))
+            agent = await stack.enter_async_context(_running_agent(signed, writer, tempfile.mkdtemp(dir=place)))
+            own = partial(_own_client, signed, writer.seed)
+            return Side(_quorumcache_calls(client), own, partial(_client_of_agent, agent))
 
         yield {
-            "quorumcache": await ours("memory"),
+            "quorumcache in memory": await ours("memory"),
             "Redis": await stack.enter_async_context(redis_side(place, 0)),
             "replicated Redis": await stack.enter_async_context(redis_side(tempfile.mkdtemp(dir=place), 3)),
-            "with SQLite": await ours("sqlite-power"),
+            "quorumcache on disk": await ours("sqlite-power"),
             "etcd": await stack.enter_async_context(etcd_side(place)),
         }

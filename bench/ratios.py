@@ -4,15 +4,12 @@
 - gateway: requests a second under redis-benchmark, divided by those of the Redis server.
   Two more rows compare processor time: that of a SET or INCR, divided by that of the Python client's plain `set`.
   Both times include the work of the nodes.
-- peers: operations a second beside Redis, replicated Redis and etcd (peers.py). This part runs only if `--only` names
-  it. It needs etcd, openssl and `pip install aetcd`. The 64 tasks share one client. The 64 separate clients run in
-  two processes, and each has its own connections.
 - nodes: the processor time of a `set` in a large cluster, divided by that in a cluster of four nodes. Both have
   64 tasks. In the row "same load", both have 16 tasks for each node.
 
 The two sides of a ratio take turns, and the median of all rounds counts. Needs Linux, redis-server and redis-benchmark.
 
-    python -m bench ratios [--only client,gateway,nodes,peers] [--nodes 10 100] [--rounds 5] [--json PATH]
+    python -m bench ratios [--only client,gateway,nodes] [--nodes 10 100] [--rounds 5] [--json PATH]
 """
 
 from __future__ import annotations
@@ -22,9 +19,7 @@ import itertools
 import os
 import shutil
 import sys
-import time
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import AsyncExitStack, ExitStack
 from functools import partial
 from pathlib import Path
 from statistics import median
@@ -35,12 +30,10 @@ sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 from bench.cluster import arguments, processor_s, run_loop, running_cluster, write_json
 from bench.gateway import CONNECTIONS, benchmark, running_gateway, running_redis
 from bench.hotpath import concurrent
-from bench.load import Call, running_crowd
-from bench.peers import ETCD_ADVICE, Operation, Pair, Side, all_sides, has_etcd, quorumcache_pair, redis_pair
+from bench.peers import Operation, Pair, quorumcache_pair, redis_pair
 
-PARTS: Final = ("client", "gateway", "nodes", "peers")
+PARTS: Final = ("client", "gateway", "nodes")
 TASKS: Final = 64
-CALLERS = BLOCKING, SHARING, SEPARATE = "one blocking caller", f"{TASKS} tasks", f"{TASKS} separate clients"
 #: Operation, tasks, goal. The writes come first, so that the reads find their keys.
 CLIENT_GOALS: Final = (("set", TASKS, 2.0), ("get", TASKS, 6.0), ("set", 1, 0.3), ("get", 1, 0.8))
 #: Command, pipeline, goal.
@@ -137,54 +130,6 @@ async def rows(options: Any) -> AsyncIterator[Row]:
                             yield Row(f"us of a set, nodes: {count}{name}", cost, plain_set, goal, is_cost=True)
 
 
-def blocking_rate(call: Callable[[str], object], seconds: float) -> float:
-    """Return the calls a second of one blocking caller."""
-    began_s, count = time.perf_counter(), 0
-    while (took_s := time.perf_counter() - began_s) < seconds:
-        call("key-0")
-        count += 1
-    return count / took_s
-
-
-async def _separate_call(
-    connect: Callable[[AsyncExitStack], Awaitable[Pair]], is_set: bool, stack: AsyncExitStack, number: int
-) -> Call:
-    call = partial((await connect(stack))[is_set], f"key-{number}")
-    await call()  # redis-py connects at its first call.
-    return call
-
-
-async def _measure_of(side: Side, callers: str, is_set: bool, seconds: float, stack: ExitStack) -> Measure:
-    """Return the measurement for one of `CALLERS`. `stack` ends its processes."""
-    if callers == BLOCKING:
-        return partial(asyncio.to_thread, blocking_rate, side.blocking[is_set], seconds)
-    if callers == SHARING:
-        return partial(client_rate, side.tasks[is_set], TASKS, seconds)
-    clients = running_crowd(TASKS, partial(_separate_call, side.connect, is_set))
-    crowd = await asyncio.to_thread(lambda: stack.enter_context(clients))
-    return partial(asyncio.to_thread, crowd.capacity, seconds)
-
-
-async def beside_peers(options: Any) -> dict[str, Any]:
-    """Print and return the median operations a second of each system. The systems take turns."""
-    figures = {}
-    async with all_sides(options.tls) as sides:
-        print(f"{'':26}" + "".join(f"{name:>18}" for name in sides))
-        for callers, operation in itertools.product(CALLERS, ("set", "get")):
-            rates = {name: list[float]() for name in sides}
-            with ExitStack() as stack:
-                measures = {
-                    name: await _measure_of(side, callers, operation == "set", options.seconds, stack)
-                    for name, side in sides.items()
-                }
-                for _, name in itertools.product(range(1 + options.rounds), sides):
-                    rates[name].append(await measures[name]())
-            title = f"{operation}/s, {callers}"
-            figures[title] = {name: median(each[1:]) for name, each in rates.items()}
-            print(f"{title:26}" + "".join(f"{rate:>18,.0f}" for rate in figures[title].values()), flush=True)
-    return figures
-
-
 async def compare(comparisons: AsyncIterator[Row], rounds_count: int, json_path: Path | None) -> dict[str, Any]:
     """Measure and print each row. The JSON file is written after each, so that an interrupted run keeps its results."""
     figures = {}
@@ -207,7 +152,7 @@ def main() -> None:
     """Check the options, and run the comparisons."""
     parser = arguments("Compare quorumcache with Redis, and large clusters with small ones.")
     parser.set_defaults(seconds=1.0)
-    parser.add_argument("--only", type=lambda text: text.split(","), default=PARTS[:3], metavar=",".join(PARTS))
+    parser.add_argument("--only", type=lambda text: text.split(","), default=PARTS, metavar=",".join(PARTS))
     parser.add_argument(
         "--nodes", type=int, nargs="+", default=[10], help="sizes of large clusters; 100 needs many cores"
     )
@@ -220,12 +165,7 @@ def main() -> None:
     needs_redis = set(options.only) != {"nodes"}
     if needs_redis and not all(map(shutil.which, ("redis-server", "redis-benchmark", "redis-cli"))):
         parser.error("Redis is not installed. On Debian: apt-get install redis-server redis-tools")
-    has_peers = "peers" in options.only
-    if has_peers and not has_etcd():
-        parser.error(f"peers {ETCD_ADVICE}")
-    figures = {} if set(options.only) == {"peers"} else run_loop(compare(rows(options), options.rounds, options.json))
-    if has_peers:
-        write_json(options.json, figures | run_loop(beside_peers(options)))
+    run_loop(compare(rows(options), options.rounds, options.json))
 
 
 if __name__ == "__main__":
