@@ -2,7 +2,8 @@
 
 A read must end within op_time. A write may take twice as long, because it may wait for another write of its client.
 Large keys are read in several ranges, and each range has its own op_time. The time in which nodes keep an exact
-write in line does not count, up to its limit.
+write in line does not count, up to its limit. Its op_time also begins again when its client's earlier write
+of the slot succeeds (§17, turns, client rule 5).
 """
 
 from __future__ import annotations
@@ -46,6 +47,8 @@ class Liveness(Checker):
         self._contested_us: dict[bytes, int] = {}
         #: By slot and then by writer: the last time that a correct node was sent a tombstone.
         self._deleted_us: dict[bytes, dict[bytes, int]] = {}
+        #: By client and exact slot: the end of the last write that did not fail.
+        self._served_us: dict[tuple[int, bytes], int] = {}
 
     def promised(self, node: NodeProcess, request: m.Prepare, reply: m.PrepareReply) -> None:
         """Record when a Byzantine writer kept a correct client from beginning or writing a key."""
@@ -86,6 +89,8 @@ class Liveness(Checker):
         """Check the operation's time, and its result if no fault can excuse a failure."""
         assert op.end_us is not None
         limit_us = self._limit_us(op)
+        if op.type == "exact" and op.kind != "read" and op.outcome not in (FAILED, UNKNOWN):
+            self._served_us[op.client, op.slot] = op.end_us
         took_us = op.end_us - op.start_us
         if took_us > limit_us + limit_us // 1000 + _SLACK_US:
             self.fail(f"{describe(op)} took {took_us / 1000:.1f} ms; {limit_us / 1000:.1f} ms are allowed")
@@ -195,4 +200,6 @@ class Liveness(Checker):
         if op.kind == "read":
             return begun * self.view.op_time_us
         in_line_us = max(0, self.view.in_line_us(op.client, op.slot) - op.start_us)
-        return min(in_line_us, begun * _WAIT_OP_TIMES * self.view.op_time_us) + 2 * begun * self.view.op_time_us
+        limit_us = min(in_line_us, begun * _WAIT_OP_TIMES * self.view.op_time_us) + 2 * begun * self.view.op_time_us
+        served_us = self._served_us.get((op.client, op.slot), 0)
+        return max(limit_us, served_us - op.start_us + begun * self.view.op_time_us)
