@@ -86,8 +86,8 @@ def main():
             return process
 
         def start_agent():
-            agent = start("quorumcache.cli agent -c . --key writer.key --socket agent.sock", stdout=subprocess.PIPE)
-            assert agent.stdout.readline().startswith(b"Serving")
+            agent = start("quorumcache.cli agent -c . --key writer.key --socket agent.sock", stderr=subprocess.PIPE)
+            assert any(line.startswith(b"Serving") for line in agent.stderr)
             return agent
 
         listener = stack.enter_context(socket.create_server(("127.0.0.1", 0)))

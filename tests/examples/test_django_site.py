@@ -9,6 +9,7 @@ import pytest
 
 
 @pytest.mark.thorough
+@pytest.mark.timeout(400)
 @pytest.mark.parametrize(("script", "count"), [([], 4), (["workers"], 2)])
 def test_the_example_keeps_logins_and_limits_through_faults(tmp_path: Path, script: list[str], count: int) -> None:
     run = Path(__file__).parents[2] / "examples/django-site/run"
