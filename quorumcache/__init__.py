@@ -14,7 +14,18 @@ from quorumcache.moved import install as _install_moved
 from quorumcache.version import VERSION
 
 if TYPE_CHECKING:
-    from quorumcache.client import Client, DataKeys, NearCache, OpenTelemetry, Page, SyncClient, cached
+    from quorumcache.client import (
+        Client,
+        DataKeys,
+        Gap,
+        Lock,
+        NearCache,
+        OpenTelemetry,
+        Page,
+        SyncClient,
+        WatchEvent,
+        cached,
+    )
     from quorumcache.client.backing import (
         Change,
         PostgresStore,
@@ -59,10 +70,12 @@ __all__ = [
     "ConfigurationMismatch",
     "DataKeys",
     "DeadlineExceeded",
+    "Gap",
     "InvalidKey",
     "InvalidProof",
     "InvalidValue",
     "KeyFileError",
+    "Lock",
     "LockLost",
     "Misuse",
     "NearCache",
@@ -85,6 +98,7 @@ __all__ = [
     "SyncWriteThrough",
     "TransactionConflict",
     "Unavailable",
+    "WatchEvent",
     "WriteBehind",
     "WriteThrough",
     "__version__",
@@ -110,6 +124,7 @@ _DATABASE: Final = (
 _HOMES: Final = {
     "PrometheusCollector": "quorumcache.client.metrics",
     **dict.fromkeys(_CLIENTS, "quorumcache.client"),
+    **dict.fromkeys(("Gap", "Lock", "WatchEvent"), "quorumcache.client"),
     **dict.fromkeys(_DATABASE, "quorumcache.client.backing"),
 }
 

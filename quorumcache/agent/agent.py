@@ -77,7 +77,10 @@ class Agent:
                 shared.problem = _STOPPING
             if not shared.engine.is_open:
                 await self.start()
-            elif shared.description != described:
+                continue
+            # A program may start just after its namespace or its right was added.
+            shared.engine.ask_for_next_epoch(rounds=1)
+            if shared.description != described:
                 described = shared.description
                 try:
                     self._describe(described)

@@ -94,6 +94,7 @@ def node(
     log_format: LogFormatOption = "text",
     slow_ms: SlowOption = SLOW_MS_DEFAULT,
     watch_stdin: Annotated[bool, typer.Option("--watch-stdin", hidden=True)] = False,
+    forge_values: Annotated[bool, typer.Option("--forge-values", hidden=True)] = False,  # For `up --liar`.
 ) -> None:
     """Run one node of a cluster until Ctrl-C or SIGTERM. It logs to standard error.
 
@@ -146,11 +147,16 @@ def node(
         limits = NodeLimits.within(memory_mib << 20, stored_mib << 20)
         keeps = storage_of(storage, data_dir, durability).keeps
         database = data_dir / DATABASE_NAME if keeps and data_dir else None
+        kind = RunningNode
+        if forge_values:
+            from quorumcache.testing.forger import ForgingNode
+
+            kind = ForgingNode
 
         def make(at: tuple[str, int] | None) -> RunningNode:
             host, port = at or (None, None)
             kept = storage_of(storage, data_dir, durability)
-            return RunningNode(configuration, secret, host=host, port=port, limits=limits, storage=kept, record=record)
+            return kind(configuration, secret, host=host, port=port, limits=limits, storage=kept, record=record)
 
         run_loop(_run(configuration, secret.public, record, partial(_start, make, address), watch_stdin, database))
 

@@ -6,7 +6,6 @@ if they end.
 
 from __future__ import annotations
 
-import itertools
 import shlex
 import shutil
 import sys
@@ -41,7 +40,7 @@ def up(
         typer.Option(
             "--directory",
             "-d",
-            help="Keep keys and logs in this directory, and use them again next time. Default: delete them at the end.",
+            help="Keep data, keys, ports and logs in this directory for next time. Default: delete them at the end.",
             show_default=False,
         ),
     ] = None,
@@ -57,7 +56,7 @@ def up(
             min=1,
             max=65000,
             help="The first node's port. The other nodes, HTTP, Redis and the dashboard get the next ones. "
-            "Default: free ports.",
+            "Default: free ports, or the last ones in --directory.",
         ),
     ] = None,
     key_file: Annotated[
@@ -76,11 +75,13 @@ def up(
         bool, typer.Option("--tls/--no-tls", help="Use TLS 1.3 for sessions. An existing cluster keeps its setting.")
     ] = True,
     storage: Annotated[
-        str,
+        str | None,
         typer.Option(
-            metavar="memory|sqlite", help="Where nodes keep entries. With sqlite, they are in data/ under --directory."
+            metavar="memory|sqlite",
+            help="Where nodes keep entries. Default: sqlite, in data/ under --directory, or memory without one.",
+            show_default=False,
         ),
-    ] = "memory",
+    ] = None,
     durability: Annotated[
         str,
         typer.Option(
@@ -93,6 +94,7 @@ def up(
         bool, typer.Option("--dashboard/--no-dashboard", help="Serve the dashboard too, for a browser.")
     ] = True,
     with_agent: Annotated[bool, typer.Option("--agent/--no-agent", help="Serve worker processes too.")] = True,
+    liar: Annotated[bool, typer.Option("--liar", help="Let the last node answer reads with forged values.")] = False,
 ) -> None:
     """Run a cluster on this machine until Ctrl-C: at least 3f+1 node processes, on loopback.
 
@@ -107,6 +109,7 @@ def up(
     from quorumcache.errors import Misuse
     from quorumcache.storage import storage_of
 
+    storage = storage or ("memory" if directory is None else "sqlite")
     kept = ["--storage", storage, "--durability", durability]
     # Check these options here. Otherwise every node process would report the same mistake.
     storage_of(storage, None if storage == "memory" else Path(), durability)
@@ -114,12 +117,12 @@ def up(
     wanted["agent"] = with_agent and sys.platform != "win32"
     servers = [name for name, is_wanted in wanted.items() if is_wanted]
     if directory is not None:
-        run_loop(_up(directory.resolve(), f, (nodes, zones), base_port, servers, tls, kept, key_file))
+        run_loop(_up(directory.resolve(), f, (nodes, zones), base_port, servers, tls, kept, liar, key_file))
         return
     if key_file is not None:
         raise Misuse("--key needs --directory: without it, the cluster is new and has new keys")
     with tempfile.TemporaryDirectory(prefix="quorumcache-", ignore_cleanup_errors=True) as temporary:
-        run_loop(_up(Path(temporary).resolve(), f, (nodes, zones), base_port, servers, tls, kept))
+        run_loop(_up(Path(temporary).resolve(), f, (nodes, zones), base_port, servers, tls, kept, liar))
 
 
 def _cluster_in(
@@ -206,22 +209,25 @@ async def _up(
     servers: list[str],
     tls: bool,
     kept: list[str],
+    liar: bool,
     key_file: Path | None = None,
 ) -> None:
     import asyncio
 
     from quorumcache.cli.child_processes import Children
     from quorumcache.cli.event_loops import end_of_service
+    from quorumcache.cli.kept_ports import ports_for
     from quorumcache.core.config import warnings_of
     from quorumcache.errors import Misuse
     from quorumcache.files.founding import cluster_file_of
-    from quorumcache.net.http_server import free_ports
 
     end = end_of_service(is_interactive=True)
     signed = _cluster_in(directory, f, size, base_port, tls)
     for warning in warnings_of(signed.configuration):
         say(f"Warning: {warning}", fg="yellow", err=True)
     nodes = signed.configuration.nodes
+    if liar and not signed.configuration.f:
+        raise Misuse("a cluster with f = 0 withstands no liar: leave --liar out, or use another directory with --f 1")
     cluster = cluster_file_of(directory)
     writer = _writer_key(cluster, signed, key_file)
     children = Children(directory / "logs")
@@ -233,6 +239,9 @@ async def _up(
         say(f"Starting {len(nodes)} nodes ...", dim=True, err=True)
         for node in nodes:
             place = ["--data-dir", str(directory / "data" / node.name)] if "sqlite" in kept else []
+            if liar and node is nodes[-1]:
+                place.append("--forge-values")
+                say(f"{node.name} forges values. The others outvote it, and the dashboard will name it.", err=True)
             await children.start(node.name, ["node", "--cluster", str(cluster), "--name", node.name, *kept, *place])
         await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         if writable.done():
@@ -242,13 +251,14 @@ async def _up(
         if not told.done():
             socket = await _start_agent(directory, cluster, writer, children) if "agent" in servers else None
             servers = [name for name in servers if name in _ADDRESSES]
-            numbers = free_ports(len(servers)) if base_port is None else itertools.count(base_port + len(nodes))
-            ports = dict(zip(servers, numbers, strict=False))
+            ports = ports_for(servers, directory / "ports.json", None if base_port is None else base_port + len(nodes))
             for name in servers:
                 arguments = ["--cluster", str(cluster), "--key", str(writer), "--port", str(ports[name])]
                 await children.start(name, [name, *arguments])
-            for place in filter(None, [*ports.values(), socket]):
-                await _listening(place, children)
+            for port in ports.values():
+                await _listening(port, children)
+            if socket is not None:
+                await _listening(socket, children)
             _explain(directory, cluster, writer, signed, ports, socket)
             await told
         say("Stopping.", err=True)
@@ -307,9 +317,10 @@ def _first_exact(signed: SignedConfiguration) -> str | None:
 async def _wait_for_compare_and_set(client: Client) -> None:
     """Wait until a compare-and-set succeeds.
 
-    Nodes that were restarted without stored entries do not vote at first. Each attempt then fails after op_time, and
-    the next one begins.
+    Nodes that were restarted without stored entries do not vote at first. Each attempt then fails.
     """
+    import asyncio
+
     from quorumcache.errors import OutcomeUnknown, Unavailable
 
     configuration = client.configuration
@@ -321,6 +332,7 @@ async def _wait_for_compare_and_set(client: Client) -> None:
         except (OutcomeUnknown, Unavailable):
             if time.monotonic() > end_s:
                 raise
+            await asyncio.sleep(1)
         else:
             return
 

@@ -18,6 +18,9 @@ from quorumcache.driver.listing import Page
 from quorumcache.driver.namespace.tracing import OpenTelemetry, Trace
 from quorumcache.files.data_keys import DataKeys
 
+#: The name at the top of the package, where `Change` is that of a database.
+WatchEvent = Change
+
 __all__ = [
     "ABSENT",
     "Change",
@@ -35,5 +38,6 @@ __all__ = [
     "Transaction",
     "Values",
     "Watch",
+    "WatchEvent",
     "cached",
 ]

@@ -13,13 +13,14 @@ from types import TracebackType
 from typing import Any, Generic, Literal, ParamSpec, Self, TypeVar, Unpack, cast, overload
 
 from quorumcache.client.collections.counter import CounterHandle, read_counters
+from quorumcache.client.collections.handle import of_type
 from quorumcache.client.collections.listing import Pages, delete_listed, scan
 from quorumcache.client.collections.maps import MapHandle
 from quorumcache.client.collections.sets import SetHandle
 from quorumcache.client.collections.siblings import Merge, SiblingsHandle
 from quorumcache.client.collections.watches import watch_of
-from quorumcache.client.connecting import load_cluster, to_agent, to_nodes
-from quorumcache.client.loaders.cached import CachedFunction, CachedOptions, Decorator
+from quorumcache.client.connecting import from_environment, load_cluster, to_agent, to_nodes
+from quorumcache.client.loaders.cached import CachedFunction, CachedOptions, Decorator, ResultSource
 from quorumcache.client.loaders.function_keys import KeyMaker, Known
 from quorumcache.client.loaders.get_or_set import CACHE_TIMEOUT_S, Policy, get_or_set, policy_of
 from quorumcache.client.loaders.loader_lock import LOCK_TTL_S
@@ -29,6 +30,7 @@ from quorumcache.client.patterns import Selection
 from quorumcache.client.watch import INTERVAL_S, Watch
 from quorumcache.core.client.outcome import Found, Outcome
 from quorumcache.core.config import Configuration, SignedConfiguration
+from quorumcache.core.config.model import EXACT
 from quorumcache.core.model import (
     DELETE,
     PUT,
@@ -50,7 +52,7 @@ from quorumcache.driver.runtime.outcomes import check_all_written, check_written
 from quorumcache.driver.values.arguments import Duration, Key, distinct_keys, integer_of, seconds_of
 from quorumcache.driver.values.envelope import STALE_VALUE, parse, parse_value
 from quorumcache.driver.values.keyring import DataKeysSource, secrets_of
-from quorumcache.driver.values.serializers import Serializer, SerializerName
+from quorumcache.driver.values.serializers import Serializer, SerializerSource
 from quorumcache.errors import (
     ConfigurationError,
     KeyFileError,
@@ -86,7 +88,7 @@ class Client(Generic[V]):
     All calls of one turn of the event loop are sent together. You can cancel a call, or put a timeout around it.
     A cancelled write may or may not take effect.
 
-    Type checkers know the values of "bytes" and "str". Name others yourself: `Client[int](..., serializer="json")`.
+    Type checkers know the values of "bytes", "str" and types. Name others: `Client[int](..., serializer="json")`.
     """
 
     @overload
@@ -115,7 +117,17 @@ class Client(Generic[V]):
         cluster: ClusterSource = None,
         *,
         key: KeySource = None,
-        serializer: SerializerName | Serializer,
+        serializer: type[V],
+        **options: Unpack[ConnectionOptions],
+    ) -> None: ...
+
+    @overload
+    def __init__(
+        self,
+        cluster: ClusterSource = None,
+        *,
+        key: KeySource = None,
+        serializer: SerializerSource,
         **options: Unpack[ConnectionOptions],
     ) -> None: ...
 
@@ -126,7 +138,8 @@ class Client(Generic[V]):
         key: str | os.PathLike[str] | SigningKey | None = None,
         agent: str | os.PathLike[str] | None = None,
         namespace: str | None = None,
-        serializer: SerializerName | Serializer = "bytes",
+        serializer: SerializerSource = "bytes",
+        connect_timeout: Duration | None = None,
         timeout: Duration = 10.0,
         call_timeout: Duration | None = None,
         compress: bool = False,
@@ -137,14 +150,16 @@ class Client(Generic[V]):
     ) -> None:
         """Read the given files. The network is not used yet.
 
-        - `cluster`: the cluster's TOML file or directory, or its signed configuration.
+        - `cluster`: the cluster's TOML file or directory, or its signed configuration. Without it, the client takes
+          `QUORUMCACHE_CLUSTER` from the environment, and then also the other variables that the commands read.
         - `key`: a writer's key file, or the key. Without a key, the client only reads.
         - `agent`: the socket of `quorumcache agent`, in place of `cluster` and `key`. Raises Unavailable if no agent
           has ever run there.
         - `namespace`: where the keys are. The default is the cluster's first namespace.
-        - `serializer`: "bytes", "str", "json", "msgpack", "pickle", or an object with `dumps` and `loads`.
-        - `timeout`: how long the client may take to connect.
-        - `call_timeout`: how long each operation may take. It is the `timeout` of `namespace`.
+        - `serializer`: "bytes", "str", "json", "msgpack", "pickle", an object with `dumps` and `loads`, or the type of
+          the values, such as a dataclass.
+        - `connect_timeout`: how long the client may take to connect, by default 10 s. Here, `timeout` means the same.
+        - `call_timeout`: how long each operation may take.
         - `compress`: compress large messages, if the nodes agree.
         - `data_keys`: the keys for encrypted namespaces. Give a file, `DataKeys`, or a function that returns one of
           them for a namespace's name. Each file is read once.
@@ -157,8 +172,11 @@ class Client(Generic[V]):
         not know the key, and Unavailable if too few nodes answer.
         """
         try:
-            limits = seconds_of(timeout, "timeout"), integer_of(outage_loaders_max, "outage_loaders_max", 1)
+            name, wait = ("timeout", timeout) if connect_timeout is None else ("connect_timeout", connect_timeout)
+            limits = seconds_of(wait, name), integer_of(outage_loaders_max, "outage_loaders_max", 1)
             if agent is None:
+                if cluster is None:
+                    cluster, key, data_keys, verify = from_environment(key, data_keys, verify)
                 signed, file = load_cluster(cluster)
                 writer, keyring, problem = secrets_of(key, data_keys)
                 if problem:
@@ -186,7 +204,8 @@ class Client(Generic[V]):
         key: str | os.PathLike[str] | SigningKey | None = None,
         agent: str | os.PathLike[str] | None = None,
         namespace: str | None = None,
-        serializer: SerializerName | Serializer = "bytes",
+        serializer: SerializerSource = "bytes",
+        connect_timeout: Duration | None = None,
         timeout: Duration = 10.0,
         call_timeout: Duration | None = None,
         compress: bool = False,
@@ -207,6 +226,7 @@ class Client(Generic[V]):
                 agent=agent,
                 namespace=namespace,
                 serializer=serializer,
+                connect_timeout=connect_timeout,
                 timeout=timeout,
                 call_timeout=call_timeout,
                 compress=compress,
@@ -218,6 +238,13 @@ class Client(Generic[V]):
         finally:
             del key, data_keys  # Keep them out of tracebacks: a caller may give a secret instead of its path.
         return await client._connected()
+
+    def __repr__(self) -> str:
+        if not hasattr(self, "_operations"):  # A traceback may show a client whose arguments were refused.
+            return super().__repr__()
+        configuration, writer = self.configuration, self.writer
+        who = "read only" if writer is None else f"writer {configuration.rights_table.name_of(writer)}"
+        return f"<Client of cluster {configuration.cluster_id}, namespace {self.namespace_name}, {who}>"
 
     async def __aenter__(self) -> Self:
         await self._connected()
@@ -252,15 +279,21 @@ class Client(Generic[V]):
 
     @overload
     def namespace(
-        self, name: str | None = None, *, serializer: SerializerName | Serializer, **options: Unpack[NamespaceOptions]
+        self, name: str | None = None, *, serializer: type[T], **options: Unpack[NamespaceOptions]
+    ) -> Client[T]: ...
+
+    @overload
+    def namespace(
+        self, name: str | None = None, *, serializer: SerializerSource, **options: Unpack[NamespaceOptions]
     ) -> Client[Any]: ...
 
     def namespace(
         self,
         name: str | None = None,
         *,
-        serializer: SerializerName | Serializer | None = None,
+        serializer: SerializerSource | None = None,
         ttl: Duration | None = None,
+        call_timeout: Duration | None = None,
         timeout: Duration | None = None,
         attempts: int | None = None,
         trace: Trace | None = None,
@@ -268,21 +301,21 @@ class Client(Generic[V]):
     ) -> Client[Any]:
         """Return a client with options of its own, over the same sessions: closing one closes both.
 
-            sessions = client.namespace("sessions", serializer="json", ttl="1h", timeout=0.5, attempts=3)
+            sessions = client.namespace("sessions", serializer="json", ttl="1h", call_timeout=0.5, attempts=3)
 
         An option that you leave out stays as in this client.
 
         - `name`: the namespace.
         - `ttl`: how long a value lives if a call does not say so.
-        - `timeout`: the time for one operation. If it runs out, a read raises DeadlineExceeded. A write raises
-          OutcomeUnknown if it may still take effect.
+        - `call_timeout`: the time for one operation. If it runs out, a read raises DeadlineExceeded. A write raises
+          OutcomeUnknown if it may still take effect. Here, `timeout` means the same.
         - `attempts`: how often an operation that raises Unavailable is tried, with growing pauses.
         - `trace`: receives a report of each operation; see `OpenTelemetry`.
         - `strict`: reads raise Unavailable instead of reporting a miss that too few nodes confirm.
 
         Raises Misuse if there is no such namespace.
         """
-        other = copy.copy(self)
+        other, timeout = copy.copy(self), timeout if call_timeout is None else call_timeout
         other._operations = self._operations.with_settings(
             name=name, serializer=serializer, ttl=ttl, timeout=timeout, attempts=attempts, trace=trace, strict=strict
         )
@@ -698,6 +731,7 @@ class Client(Generic[V]):
         *,
         ttl: Duration | None = None,
         key: KeyMaker | None = None,
+        serializer: ResultSource = None,
         eagerness: float = 1.0,
         stale: Duration = 0.0,
         timeout: Duration | None = None,
@@ -717,17 +751,18 @@ class Client(Generic[V]):
         `key`: a template over the parameters, or a function of the arguments that returns the key. Without it, the key
         is the function's name and a hash of all arguments. They have to be plain values then: numbers, text, bytes,
         dates, lists, dicts, sets. A method needs a key because its object is an argument too: `key="{self.id}:{name}"`.
+        `serializer` replaces that of the client; "annotation" stands for the type that the function returns.
         The other options are those of `get_or_set`.
 
         The decorated function also has `key_of(...)` and `invalidate(...)`, which take the function's arguments, and
         `clear()`, which forgets all its results. Raises Misuse for generators, and for arguments that no key can hold.
         """
         policy = policy_of(ttl, eagerness, stale, timeout, cache_timeout, on_unavailable, lock, lock_ttl, keep_none)
-        decorator = self._decorator(policy, key)
+        decorator = self._decorator(policy, key, serializer)
         return decorator if function is None else decorator(function)
 
-    def _decorator(self, policy: Policy, key: KeyMaker | None) -> Decorator:
-        return Decorator(self._operations, policy, key, self._known_functions[self.namespace_name])
+    def _decorator(self, policy: Policy, key: KeyMaker | None, serializer: ResultSource) -> Decorator:
+        return Decorator(self._operations, policy, key, self._known_functions[self.namespace_name], serializer)
 
     def near(
         self, *, staleness: Duration = 0, entries_max: int = NEAR_ENTRIES_MAX, bytes_max: int = NEAR_BYTES_MAX
@@ -815,8 +850,10 @@ class Client(Generic[V]):
         The lock ends after `ttl`, even if its holder is still at work: then the `with` statement raises LockLost at its
         end. With `renew=True` the client extends the lock until it is released, so `ttl` only says how long others wait
         if the holder dies. `wait`: how long to wait for the lock; None: for ever. `lock.token` is the fencing token.
+
+        The lock is in this client's namespace if that is exact, or else in the first exact one.
         """
-        return Lock(self._operations, key, ttl, wait, renew=renew)
+        return Lock(of_type(self._operations, EXACT), key, ttl, wait, renew=renew)
 
     # --- keys with fields ---
 

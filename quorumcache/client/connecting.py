@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import time
 from pathlib import Path
+from typing import Any, Final
 
 from quorumcache.core.config import SignedConfiguration
 from quorumcache.driver.runtime.connection import Connection
@@ -14,19 +15,41 @@ from quorumcache.driver.worker.engine import AgentConnection, WorkerEngine
 from quorumcache.driver.worker.keyring import AgentKeyring
 from quorumcache.driver.worker.view import AgentView
 from quorumcache.errors import ConfigurationError, Misuse
-from quorumcache.files.founding import cluster_file_of, read_cluster_file
+from quorumcache.files.founding import cluster_file_of, read_cluster_file, writer_key_paths
 from quorumcache.wire.keys import SigningKey, verify
+
+#: The environment variables for options that are not set. The command line reads the same ones.
+VARIABLES: Final = {"cluster": "QUORUMCACHE_CLUSTER", "key": "QUORUMCACHE_KEY", "data_keys": "QUORUMCACHE_DATA_KEYS"}
+_OFF: Final = ("", "0", "false", "f", "no", "n", "off")
+
+
+def options_in_environment() -> dict[str, Any]:
+    """Return the client's options that the environment sets."""
+    given = {option: os.environ[name] for option, name in VARIABLES.items() if os.environ.get(name)}
+    return {**given, "verify": os.environ.get("QUORUMCACHE_VERIFY", "").lower() not in _OFF}
+
+
+def from_environment(key: Any, data_keys: Any, verifies: bool) -> tuple[str, Any, Any, bool]:
+    """Return the cluster of the environment, and the arguments with its values as their defaults. Raises Misuse."""
+    if not os.environ.get(VARIABLES["cluster"]):
+        del key, data_keys  # Keep them out of the traceback.
+        raise Misuse(
+            f"which cluster? Give the client its directory, or an agent's socket as agent=, or set "
+            f"{VARIABLES['cluster']}. After `quorumcache up -d mycluster`: source mycluster/env.sh"
+        )
+    given = options_in_environment()
+    if "key" not in given and len(found := writer_key_paths(Path(given["cluster"]))) == 1:
+        given["key"] = found[0]
+    return given["cluster"], key or given.get("key"), data_keys or given.get("data_keys"), verifies or given["verify"]
 
 
 def load_cluster(
-    cluster: str | os.PathLike[str] | SignedConfiguration | None,
+    cluster: str | os.PathLike[str] | SignedConfiguration,
 ) -> tuple[SignedConfiguration, Path | None]:
     """Return the signed configuration from a cluster's file or directory, or the given one, and its file.
 
     Raises ConfigurationError if it cannot be read, has expired, or if too few administrators signed it.
     """
-    if cluster is None:
-        raise Misuse("which cluster? Give the client its directory or file, or the socket of an agent as agent=")
     if isinstance(cluster, SignedConfiguration):
         cluster.verify(verify)
         signed, file = cluster, None

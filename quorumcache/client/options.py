@@ -9,7 +9,7 @@ from quorumcache.core.config import SignedConfiguration
 from quorumcache.driver.namespace.tracing import Trace
 from quorumcache.driver.values.arguments import Duration
 from quorumcache.driver.values.keyring import DataKeysSource
-from quorumcache.driver.values.serializers import Serializer, SerializerName
+from quorumcache.driver.values.serializers import SerializerSource
 from quorumcache.wire.keys import SigningKey
 
 if TYPE_CHECKING:
@@ -32,6 +32,7 @@ class ConnectionOptions(TypedDict, total=False):
 
     agent: str | os.PathLike[str] | None
     namespace: str | None
+    connect_timeout: Duration | None
     timeout: Duration
     call_timeout: Duration | None
     compress: bool
@@ -44,13 +45,14 @@ class ConnectionOptions(TypedDict, total=False):
 class ClientOptions(ConnectionOptions, total=False):
     """The options of `Client`, except `key`."""
 
-    serializer: SerializerName | Serializer
+    serializer: SerializerSource
 
 
 class NamespaceOptions(TypedDict, total=False):
     """The options of `Client.namespace`, except `serializer`."""
 
     ttl: Duration | None
+    call_timeout: Duration | None
     timeout: Duration | None
     attempts: int | None
     trace: Trace | None

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from quorumcache.client import SyncClient
+from quorumcache.client.connecting import VARIABLES, options_in_environment
 from quorumcache.errors import Misuse
 from quorumcache.frameworks.entries import Entries
 
@@ -24,9 +25,6 @@ CLIENT_OPTIONS: Final = (
     "compress",
     "data_keys",
 )
-#: The environment variables for options that are not set. The command line reads the same ones.
-_VARIABLES: Final = {"cluster": "QUORUMCACHE_CLUSTER", "key": "QUORUMCACHE_KEY", "data_keys": "QUORUMCACHE_DATA_KEYS"}
-_OFF: Final = ("", "0", "false", "f", "no", "n", "off")
 
 #: Django makes a backend for each thread and request, but sessions with the nodes have to last. The options stay
 #: referenced, because the keys hold the ids of some.
@@ -60,16 +58,15 @@ def close_all() -> None:
 
 
 def _open(options: Mapping[str, Any]) -> Entries:
-    given: dict[str, Any] = {option: os.environ[name] for option, name in _VARIABLES.items() if os.environ.get(name)}
+    given = options_in_environment()
     if options.get("agent") is not None:
-        given.clear()  # The agent has these.
-    given["verify"] = os.environ.get("QUORUMCACHE_VERIFY", "").lower() not in _OFF
+        given = {"verify": given["verify"]}  # The agent has the others.
     given |= {option: value for option, value in options.items() if value is not None}
     cluster, lock, attempts = (given.pop(option, None) for option in ("cluster", "lock", "attempts"))
     if not cluster and "agent" not in given:
         raise Misuse(
             "which cluster? Name its directory or file in the cache's settings (LOCATION in Django, the option "
-            f"cluster in Flask), or in {_VARIABLES['cluster']}"
+            f"cluster in Flask), or in {VARIABLES['cluster']}"
         )
     if "key" not in given and "agent" not in given:
         given["key"] = _only_key_of(cluster)
@@ -83,5 +80,5 @@ def _only_key_of(cluster: object) -> Path:
         path = Path(cluster)
         found = list((path if path.is_dir() else path.parent).glob("keys/writer-*.key"))
     if len(found) != 1:
-        raise Misuse(f"which writer's key? Name its file in the cache's option key, or in {_VARIABLES['key']}")
+        raise Misuse(f"which writer's key? Name its file in the cache's option key, or in {VARIABLES['key']}")
     return found[0]

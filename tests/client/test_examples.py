@@ -123,9 +123,10 @@ def test_the_merge_rule_of_the_manual_runs_and_obeys_its_laws(directory: Path) -
 
 @pytest.mark.parametrize("name", ["README.md", "README.zh-CN.md"])
 def test_the_first_program_keeps_both_changes(name: str, directory: Path, monkeypatch, capsys) -> None:
-    monkeypatch.chdir(directory)
-    exec(_code_of(DOCS.parent / name), {})
-    assert capsys.readouterr().out == "['milk', 'tea']\n"
+    monkeypatch.setenv("QUORUMCACHE_CLUSTER", str(directory / "mycluster"))
+    for _ in range(100 if name == "README.md" else 2):  # A key has room for 64 values of one writer.
+        exec(_code_of(DOCS.parent / name), {})
+        assert capsys.readouterr().out == "['milk', 'tea']\n"
 
 
 def test_the_examples_of_transactions_run(directory: Path) -> None:

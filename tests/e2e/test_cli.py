@@ -73,7 +73,7 @@ def up(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Up]:
     process = started(directory)
     children = children_of(process)
     try:
-        assert len(children) == 7  # Four nodes, HTTP, Redis, and the dashboard.
+        assert len(children) == 8  # Four nodes, HTTP, Redis, the agent, and the dashboard.
         yield Up(directory, process)
         process.send_signal(signal.SIGTERM)
         assert process.wait(WAIT_S_MAX) == 0
@@ -208,7 +208,7 @@ def test_incr_works_at_once_on_a_new_cluster_and_killing_the_up_command_ends_its
     process = started(tmp_path)
     try:
         children = children_of(process)
-        assert len(children) == 7
+        assert len(children) in (7, 8)  # The path may be too long for the agent's socket.
         with redis_client(process) as connected:
             assert [connected.incr("visits"), connected.incr("visits")] == [1, 2]
             assert Up(tmp_path, process).run("get", "visits", "--namespace", "exact")[:2] == (exit_codes.EXIT_OK, b"2")

@@ -74,7 +74,7 @@ class Handle:
 
     def __init__(self, operations: Operations, key: Key, ttl: Duration | None) -> None:
         """Internal: use `Client.counter`, `set_`, `map_` or `siblings`."""
-        self._operations = operations = _of_type(operations, self.type)
+        self._operations = operations = of_type(operations, self.type)
         self._key = key
         self._ttl = ttl
         self._base = operations.base_slot(key)
@@ -281,7 +281,7 @@ def generation_text(found: Found) -> str:
     return generation_of(found.header).hex()
 
 
-def _of_type(operations: Operations, kind: str) -> Operations:
+def of_type(operations: Operations, kind: str) -> Operations:
     """Return the `Operations` of a namespace of type `kind`: `operations` itself, if it has that type.
 
     Otherwise it is the first such namespace, so that adding another one changes nothing. Raises Misuse.

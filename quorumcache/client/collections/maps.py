@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import AsyncIterator, Iterable, Mapping
 from typing import Any, ClassVar
 
 from quorumcache.client.collections.handle import PAGE, FieldsPage, Name, Snapshot, generation_text, name_of
@@ -58,6 +58,10 @@ class MapHandle(SharedHandle):
     async def size(self, *, strict: bool = True) -> int:
         """Return the number of names. The nodes count them, so no values are transferred."""
         return await self._count()
+
+    async def __aiter__(self) -> AsyncIterator[str]:
+        for name in await self.names():
+            yield name
 
     async def scan(self, limit: int = PAGE, cursor: str | None = None) -> FieldsPage:
         """Return a page of about `limit` items, and the next page's cursor.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import AsyncIterator
 from typing import ClassVar
 
 from quorumcache.client.collections.handle import PAGE, FieldsPage, Name, Snapshot, generation_text, name_of
@@ -47,6 +48,10 @@ class SetHandle(SharedHandle):
     async def size(self, *, strict: bool = True) -> int:
         """Return the number of elements. The nodes count them, so no elements are transferred."""
         return await self._count()
+
+    async def __aiter__(self) -> AsyncIterator[str]:
+        for name in sorted(await self.members()):
+            yield name
 
     async def scan(self, limit: int = PAGE, cursor: str | None = None) -> FieldsPage:
         """Return a set of about `limit` elements, and the next page's cursor.

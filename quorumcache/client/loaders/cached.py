@@ -16,10 +16,13 @@ from quorumcache.driver.listing import delete_listed
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.runtime.outcomes import check_written
 from quorumcache.driver.values.arguments import Duration
+from quorumcache.driver.values.serializers import SerializerSource
+from quorumcache.driver.values.typed import ResultSerializer
 from quorumcache.errors import Misuse
 
 P = ParamSpec("P")
 R = TypeVar("R")
+ResultSource = SerializerSource | Literal["annotation"] | None
 
 
 class CachedOptions(TypedDict, total=False):
@@ -27,6 +30,7 @@ class CachedOptions(TypedDict, total=False):
 
     ttl: Duration | None
     key: KeyMaker | None
+    serializer: ResultSource
     eagerness: float
     stale: Duration
     timeout: Duration | None
@@ -133,12 +137,20 @@ class CachedFunction(Generic[P, R]):
 class Decorator:
     """Keeps the results of the function that it is called with. Made by `Client.cached(...)`."""
 
-    def __init__(self, operations: Operations, policy: Policy, key: KeyMaker | None, known: Known) -> None:
+    def __init__(
+        self,
+        operations: Operations,
+        policy: Policy,
+        key: KeyMaker | None,
+        known: Known,
+        serializer: ResultSource = None,
+    ) -> None:
         check_maker(key)
         self._operations = operations
         self._policy = policy.checked(operations)
         self._key = key
         self._known = known
+        self._serializer = serializer
 
     @overload
     def __call__(self, function: Callable[P, Coroutine[Any, Any, R]]) -> CachedFunction[P, R]: ...
@@ -149,4 +161,9 @@ class Decorator:
     def __call__(self, function: Callable[..., Any]) -> CachedFunction[..., Any]:
         """Return `function` as a cached function. Raises Misuse."""
         keys = keys_of(function, self._key, self._known)
-        return CachedFunction(self._operations, function, self._policy, keys)
+        operations = self._operations
+        if self._serializer == "annotation":
+            operations = operations.with_settings(serializer=ResultSerializer(inspect.unwrap(keys.function)))
+        elif self._serializer is not None:
+            operations = operations.with_settings(serializer=self._serializer)
+        return CachedFunction(operations, function, self._policy, keys)

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Generic, Literal, ParamSpec, Self, TypeVa
 from quorumcache.client.client import Client, K
 from quorumcache.client.collections.listing import Pages
 from quorumcache.client.collections.siblings import Merge
-from quorumcache.client.loaders.cached import CachedOptions
+from quorumcache.client.loaders.cached import CachedOptions, ResultSource
 from quorumcache.client.loaders.function_keys import KeyMaker
 from quorumcache.client.loaders.get_or_set import CACHE_TIMEOUT_S, policy_of
 from quorumcache.client.loaders.loader_lock import LOCK_TTL_S
@@ -45,7 +45,7 @@ from quorumcache.driver.namespace.tracing import Trace
 from quorumcache.driver.runtime.loader_limit import OUTAGE_LOADERS_MAX
 from quorumcache.driver.values.arguments import Duration, Key
 from quorumcache.driver.values.keyring import DataKeysSource
-from quorumcache.driver.values.serializers import Serializer, SerializerName
+from quorumcache.driver.values.serializers import Serializer, SerializerSource
 from quorumcache.wire.keys import SigningKey
 
 P = ParamSpec("P")
@@ -90,7 +90,17 @@ class SyncClient(Generic[V]):
         cluster: ClusterSource = None,
         *,
         key: KeySource = None,
-        serializer: SerializerName | Serializer,
+        serializer: type[V],
+        **options: Unpack[ConnectionOptions],
+    ) -> None: ...
+
+    @overload
+    def __init__(
+        self,
+        cluster: ClusterSource = None,
+        *,
+        key: KeySource = None,
+        serializer: SerializerSource,
         **options: Unpack[ConnectionOptions],
     ) -> None: ...
 
@@ -101,7 +111,8 @@ class SyncClient(Generic[V]):
         key: str | os.PathLike[str] | SigningKey | None = None,
         agent: str | os.PathLike[str] | None = None,
         namespace: str | None = None,
-        serializer: SerializerName | Serializer = "bytes",
+        serializer: SerializerSource = "bytes",
+        connect_timeout: Duration | None = None,
         timeout: Duration = 10.0,
         call_timeout: Duration | None = None,
         compress: bool = False,
@@ -118,6 +129,7 @@ class SyncClient(Generic[V]):
                 agent=agent,
                 namespace=namespace,
                 serializer=serializer,
+                connect_timeout=connect_timeout,
                 timeout=timeout,
                 call_timeout=call_timeout,
                 compress=compress,
@@ -131,6 +143,9 @@ class SyncClient(Generic[V]):
         self._thread = LoopThread()
         self._run = self._thread.run
         self._dispatcher = Dispatcher(self._twin, self._thread)
+
+    def __repr__(self) -> str:
+        return f"<Sync{repr(self._twin)[1:]}" if hasattr(self, "_twin") else super().__repr__()
 
     def __enter__(self) -> Self:
         try:
@@ -300,6 +315,7 @@ class SyncClient(Generic[V]):
         *,
         ttl: Duration | None = None,
         key: KeyMaker | None = None,
+        serializer: ResultSource = None,
         eagerness: float = 1.0,
         stale: Duration = 0.0,
         timeout: Duration | None = None,
@@ -311,7 +327,7 @@ class SyncClient(Generic[V]):
     ) -> Any:
         """`SyncClient` takes functions that are not async. They run in the thread of one of their callers."""
         policy = policy_of(ttl, eagerness, stale, timeout, cache_timeout, on_unavailable, lock, lock_ttl, keep_none)
-        decorator = SyncDecorator(self._twin._decorator(policy, key), self._dispatcher)
+        decorator = SyncDecorator(self._twin._decorator(policy, key, serializer), self._dispatcher)
         return decorator if function is None else decorator(function)
 
     @overload
@@ -321,15 +337,21 @@ class SyncClient(Generic[V]):
 
     @overload
     def namespace(
-        self, name: str | None = None, *, serializer: SerializerName | Serializer, **options: Unpack[NamespaceOptions]
+        self, name: str | None = None, *, serializer: type[T], **options: Unpack[NamespaceOptions]
+    ) -> SyncClient[T]: ...
+
+    @overload
+    def namespace(
+        self, name: str | None = None, *, serializer: SerializerSource, **options: Unpack[NamespaceOptions]
     ) -> SyncClient[Any]: ...
 
     def namespace(
         self,
         name: str | None = None,
         *,
-        serializer: SerializerName | Serializer | None = None,
+        serializer: SerializerSource | None = None,
         ttl: Duration | None = None,
+        call_timeout: Duration | None = None,
         timeout: Duration | None = None,
         attempts: int | None = None,
         trace: Trace | None = None,
@@ -337,7 +359,14 @@ class SyncClient(Generic[V]):
     ) -> SyncClient[Any]:
         other = copy.copy(self)
         other._twin = self._twin.namespace(
-            name, serializer=serializer, ttl=ttl, timeout=timeout, attempts=attempts, trace=trace, strict=strict
+            name,
+            serializer=serializer,
+            ttl=ttl,
+            call_timeout=call_timeout,
+            timeout=timeout,
+            attempts=attempts,
+            trace=trace,
+            strict=strict,
         )
         other._dispatcher = self._dispatcher.of(other._twin)
         return other

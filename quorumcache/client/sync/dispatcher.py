@@ -7,6 +7,7 @@ those of several threads in one batch.
 from __future__ import annotations
 
 import asyncio
+import copy
 import math
 from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar
@@ -15,6 +16,7 @@ from quorumcache.client.client import Client
 from quorumcache.client.sync.agent_driver import AgentKeeper
 from quorumcache.client.sync.loop_thread import LoopThread
 from quorumcache.client.sync.runner import Driver, Interrupted, Keeper, client_on
+from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.runtime.process import this_process
 from quorumcache.driver.worker.engine import AgentConnection
 
@@ -34,6 +36,12 @@ class Dispatcher:
     def of(self, client: Client) -> Dispatcher:
         """Return the dispatcher for a client with other settings, over the same connection."""
         return Dispatcher(client, self.thread, self._keepers)
+
+    def with_operations(self, operations: Operations) -> Dispatcher:
+        """Do `of` for a client that has `operations`."""
+        other = copy.copy(self._client)
+        other._operations = operations
+        return self.of(other)
 
     @property
     def keeper(self) -> Keeper:

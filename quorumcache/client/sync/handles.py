@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import inspect
 import threading
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Callable, Coroutine, Iterable, Iterator
 from types import TracebackType
 from typing import Any, Self, TypeVar, overload
 
@@ -34,6 +34,9 @@ class SyncHandle:
     def __repr__(self) -> str:
         return f"<Sync{repr(self._twin)[1:]}"
 
+    def __bool__(self) -> bool:
+        return True  # Even with a length of 0, and without asking the nodes.
+
     exists = blocking(Handle.exists)
     delete = blocking(Handle.delete)
     ttl = blocking(Handle.ttl)
@@ -61,6 +64,12 @@ class SyncSet(SyncHandle):
     def __contains__(self, element: Name) -> bool:
         return self.contains(element)
 
+    def __iter__(self) -> Iterator[str]:
+        return iter(sorted(self.members()))
+
+    def __len__(self) -> int:
+        return self.size()
+
 
 @documented_as(MapHandle)
 class SyncMap(SyncHandle):
@@ -78,6 +87,27 @@ class SyncMap(SyncHandle):
 
     def __contains__(self, name: Name) -> bool:
         return self.contains(name)
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self.names())
+
+    def __len__(self) -> int:
+        return self.size()
+
+    def __getitem__(self, name: Name) -> Any:
+        if (value := self.get(name, self)) is self:
+            raise KeyError(name)
+        return value
+
+    def __setitem__(self, name: Name, value: Any) -> None:
+        self.set(name, value)
+
+    def __delitem__(self, name: Name) -> None:
+        self.remove(name)
+
+    def keys(self) -> list[str]:
+        """Do the same as `names`, so that `dict` takes a map. `items` needs fewer reads."""
+        return self.names()
 
 
 @documented_as(SiblingsHandle)
@@ -104,6 +134,9 @@ class SyncLock:
         """Internal: use `SyncClient.lock`."""
         self._twin = lock
         self._run = run
+
+    def __repr__(self) -> str:
+        return f"<Sync{repr(self._twin)[1:]}"
 
     @property
     def token(self) -> int:

@@ -106,4 +106,4 @@ class SyncDecorator:
         cached = self._decorator(function)
         if cached.is_async:
             raise Misuse(f"{function.__qualname__} is async, and this client blocks: use Client for it")
-        return SyncCachedFunction(self._dispatcher, cached)
+        return SyncCachedFunction(self._dispatcher.with_operations(cached._operations), cached)

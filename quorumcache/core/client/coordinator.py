@@ -24,7 +24,7 @@ from quorumcache.core.client.epoch_watcher import EpochWatcher
 from quorumcache.core.client.exact.draft import Changer, Item, Swap
 from quorumcache.core.client.exact.last_entries import LastEntries
 from quorumcache.core.client.exact.queue import ExactQueue
-from quorumcache.core.client.failures import CLOSED, CLOSED_AFTER_SENDING
+from quorumcache.core.client.failures import CLOSED, CLOSED_AFTER_SENDING, NO_KEY
 from quorumcache.core.client.fields.batch import FieldBatch
 from quorumcache.core.client.fields.full_read import FullKeyRead
 from quorumcache.core.client.fields.generations import Generations
@@ -139,7 +139,7 @@ class Coordinator(Context):
         """
         namespace, name, _ = slot_parts(slot)
         if self.writer is None or self.sign is None:
-            self.deny(token, "this client has no writer's key")
+            self.deny(token, NO_KEY)
         elif not self.configuration.is_exact(slot):
             detail = f"namespace {namespace.decode('ascii', 'replace')} is not exact: it has no compare-and-set"
             self.deny(token, detail)

@@ -13,6 +13,7 @@ from quorumcache.core.config import Configuration
 from quorumcache.core.types import FIELD_TYPES
 from quorumcache.core.types.base import FIELD_ENDED, KEY_IS_FULL, LEASE_ENDED, NO_EXPIRING_FIELDS, ROOM_COMES
 
+NO_KEY: Final = "this client has no writer's key: give it key=..., or give its agent or gateway a key"
 CLOSED: Final = Failed(UNAVAILABLE, "the client was closed before anything was sent")
 CLOSED_AFTER_SENDING: Final = Failed(UNKNOWN, "the write was sent but not confirmed: the client was closed")
 

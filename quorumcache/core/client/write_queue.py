@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from quorumcache.core.client.expiry import Expiry, expiry_at
 from quorumcache.core.client.failures import (
+    NO_KEY,
     of_write,
     with_advice,
 )
@@ -89,7 +90,7 @@ class WriteQueue:
         if not 0 <= expiry_at(expires_at_us, 0) <= TIME_US_MAX:
             raise ValueError(f"an expiry time must be 0 to {TIME_US_MAX} microseconds, not {expires_at_us}")
         if self.sign is None:
-            self.deny(token, "this client has no writer's key")
+            self.deny(token, NO_KEY)
             return
         write: PendingWrite
         deletes_key = kind == DELETE and is_base_slot(slot)

@@ -155,6 +155,10 @@ class Lock:
                 "cluster's clocks may differ"
             )
 
+    def __repr__(self) -> str:
+        state = f"held for {left_s:.1f} s more" if (left_s := self._left_s(self._hold_of(None))) else "not held"
+        return f"<Lock {self._key!r} in namespace {self._operations.namespace}, {state}>"
+
     def acquire(self) -> Coroutine[Any, Any, int]:
         """Wait for the lock, take it, and return the fencing token. If the call is cancelled, the lock is released.
 

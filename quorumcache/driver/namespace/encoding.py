@@ -21,7 +21,7 @@ from quorumcache.driver.values.arguments import Duration, Key, key_bytes, second
 from quorumcache.driver.values.encryption import Encryption, encryption_for
 from quorumcache.driver.values.envelope import STALE_VALUE, Stale
 from quorumcache.driver.values.keyring import Keyring
-from quorumcache.driver.values.serializers import Serializer, serializer_of
+from quorumcache.driver.values.serializers import SerializerSource, serializer_of
 from quorumcache.errors import InvalidKey, InvalidValue, Misuse
 
 #: The longest time to live whose end fits into a header, for any write before the year 10,000.
@@ -32,7 +32,7 @@ class Settings(NamedTuple):
     """The settings in which clients over one connection can differ. `Client.namespace` explains them."""
 
     name: str | None
-    serializer: str | Serializer
+    serializer: str | SerializerSource
     strict: bool
     ttl: Duration | None = None
     timeout: Duration | None = None

@@ -93,9 +93,8 @@ class Operations(Encoding):
     def with_settings(self, **changes: Any) -> Operations:
         """Return operations over the same connection, with other `Settings`. None leaves a setting as it is."""
         given = {name: value for name, value in changes.items() if value is not None}
-        other = Operations(
-            self.connection, self._keyring, self.settings._replace(**{"name": self.namespace} | given), self.paging
-        )
+        own: dict[str, Any] = {"name": self.namespace, "serializer": self.serializer}
+        other = Operations(self.connection, self._keyring, self.settings._replace(**own | given), self.paging)
         if "ttl" in given:  # An inherited ttl may be too long for this namespace, but reads do not need it.
             other.lifetime_us(None)
         return other

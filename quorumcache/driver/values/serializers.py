@@ -8,14 +8,17 @@ from __future__ import annotations
 
 import json
 import pickle
+from types import UnionType
 from typing import Any, Final, Literal, Protocol
 
 import msgspec
 
 from quorumcache.driver.values.interrupts import is_interrupt
+from quorumcache.driver.values.typed import TypedSerializer, is_type
 from quorumcache.errors import InvalidValue, Misuse
 
 SerializerName = Literal["bytes", "str", "json", "msgpack", "pickle"]
+_NAME_THE_TYPE: Final = "Convert it first, or give its type as the serializer, as in serializer=Product"
 
 
 class Serializer(Protocol):
@@ -26,6 +29,10 @@ class Serializer(Protocol):
 
     def loads(self, data: bytes) -> Any:
         """Return the value in `data`."""
+
+
+#: A name, an object with `dumps` and `loads`, or the type of the values.
+SerializerSource = SerializerName | Serializer | type[Any] | UnionType
 
 
 class BytesSerializer:
@@ -71,7 +78,7 @@ class JsonSerializer:
             data = json.dumps(value, separators=(",", ":"), ensure_ascii=False, allow_nan=False).encode()
             back = json.loads(data)
         except (TypeError, ValueError, RecursionError) as fault:
-            raise InvalidValue(f"a value that JSON cannot hold: {fault}") from None
+            raise InvalidValue(f"a value that JSON cannot hold: {fault}. {_NAME_THE_TYPE}") from None
         _check_same(value, back, "JSON")
         return data
 
@@ -153,11 +160,10 @@ SERIALIZERS: Final[dict[str, type[Serializer]]] = {
 }
 
 
-def serializer_of(name: str | Serializer) -> Serializer:
-    """Return the serializer called `name`, or `name` itself if it is a serializer. Raises Misuse for an unknown
-    name."""
+def serializer_of(name: Any) -> Serializer:
+    """Return the serializer for a `SerializerSource`. Raises Misuse for an unknown name or an unsuitable type."""
     if not isinstance(name, str):
-        return name
+        return name if hasattr(name, "loads") or not is_type(name) else TypedSerializer(name)
     kind = SERIALIZERS.get(name)
     if kind is None:
         raise Misuse(f"no serializer is called {name!r}; there are {', '.join(SERIALIZERS)}")

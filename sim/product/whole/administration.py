@@ -229,5 +229,6 @@ class Administrator:
                 result = _DENIED
             t.expect(result == right, f"{writer} gets {result!r}, and not {right!r}")
 
-        await self._users.insist(probe, Family(space, 0), program=(program := Program(self._records, writer)))
+        program = Program(self._records, writer, self._cluster)  # It has the new cluster file, unlike a running agent.
+        await self._users.insist(probe, Family(space, 0), program=program)
         program.process.kill()

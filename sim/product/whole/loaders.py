@@ -28,7 +28,7 @@ def _cached(t: Turn, loader: Callable[[], Awaitable[Any]], ending: str = "", **o
     async def function(rest: str) -> Any:
         return await loader()
 
-    return t.client.cached(function, key=t.family.prefix + "{rest}" + ending, **options)
+    return t.client.cached(function, key=t.family.prefix + "{rest}" + ending, serializer="bytes", **options)
 
 
 def _options(t: Turn, life: Life) -> dict[str, Any]:

@@ -39,7 +39,7 @@ class Program:
             "key": writer and FastKey(writer),
             "namespace": draw.choice((None, "exact")),
             "serializer": draw.choice(("bytes", "json")),
-            "timeout": draw.choice((2, "10s")),
+            **draw.choice(({"timeout": 2}, {"connect_timeout": 10})),
             "call_timeout": draw.choice((None, None, 3)),
             "compress": draw.random() < 0.5,
             "data_keys": DataKeys(draw.sample(DATA_SECRETS, 2)),
@@ -92,13 +92,14 @@ class Program:
     def within(self, space: str) -> Client:
         """Return the client for a namespace."""
         choice = self._draw.choice
+        timeouts: list[dict[str, Any]] = [{}, {}, {"timeout" if self.process.number % 2 else "call_timeout": 0.3}]
         return self.kept(
             space,
             lambda: self.client.namespace(
                 space,
                 serializer="bytes",
                 ttl=self.ttl_s,
-                timeout=choice((None, None, 0.3)),
+                **choice(timeouts),
                 attempts=choice((None, 3)),
                 trace=choice((None, None, _Trace())),
                 strict=choice((None, True)),

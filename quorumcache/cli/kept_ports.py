@@ -1,0 +1,48 @@
+"""The ports of the servers that `up` starts. They stay the same, because users put them into settings and bookmarks."""
+
+from __future__ import annotations
+
+import socket
+from pathlib import Path
+from typing import Annotated
+
+import msgspec
+
+from quorumcache.cli.output import say
+from quorumcache.files.disk import replace_file
+from quorumcache.net.http_server import free_ports
+
+
+def ports_for(servers: list[str], file: Path, first: int | None) -> dict[str, int]:
+    """Return a port for each server: from `first` on, or else the one in `file` if it is free. Keep them there."""
+    kept = _read(file)
+    spare = [port for port in free_ports(len(servers) + len(kept)) if port not in kept.values()]
+    for number, name in enumerate(servers):
+        if first is not None:
+            kept[name] = first + number
+        elif name not in kept or not _is_free(kept[name]):
+            if name in kept:
+                say(f"Port {kept[name]} is taken, so {name} gets another one.", fg="yellow", err=True)
+            kept[name] = spare.pop()
+    replace_file(file, msgspec.json.encode(kept).decode())
+    return {name: kept[name] for name in servers}
+
+
+def _read(file: Path) -> dict[str, int]:
+    try:
+        text = file.read_text(encoding="utf-8-sig")
+        ports = msgspec.json.decode(text, type=dict[str, Annotated[int, msgspec.Meta(ge=1, le=65535)]])
+    except FileNotFoundError:
+        return {}
+    except (OSError, ValueError, msgspec.DecodeError) as fault:
+        say(f"{file} cannot be read ({fault}), so the servers get new ports.", fg="yellow", err=True)
+        return {}
+    return {name: port for name, port in ports.items() if name.isascii()}
+
+
+def _is_free(port: int) -> bool:
+    try:
+        socket.create_server(("127.0.0.1", port)).close()
+    except OSError:
+        return False
+    return True
