@@ -15,13 +15,13 @@ from quorumcache.client.metrics import client_metrics
 from quorumcache.core.client.outcome import UNAVAILABLE, Failed
 from quorumcache.driver.runtime.node_connection import own_engine
 from quorumcache.driver.runtime.requests import AwaitChanges, AwaitTurn
-from quorumcache.driver.worker.messages import BEATS, Description
+from quorumcache.driver.worker.messages import BEATS, STOPPING, Description
 from quorumcache.errors import Unavailable
 from quorumcache.telemetry.prometheus import Metrics
 
 BEAT_S_MAX: Final = 1.0
-_DRAIN_POLL_S: Final = 0.01
-_STOPPING: Final = Failed(UNAVAILABLE, "nothing was sent, because the agent is stopping: try again", True)
+#: A stopping agent waits so long at least, so that busy workers learn to keep their next requests.
+_DRAIN_POLL_S: Final = 0.1
 
 _log: Final = logging.getLogger("quorumcache.agent")
 
@@ -74,7 +74,7 @@ class Agent:
                 else:
                     session.beat()
             if shared.engine.closed:
-                shared.problem = _STOPPING
+                shared.problem = STOPPING
             if not shared.engine.is_open:
                 await self.start()
                 continue
@@ -89,12 +89,12 @@ class Agent:
 
     async def stop(self) -> None:
         """Refuse further requests, finish the open operations within op_time, and end all connections."""
-        self._shared.problem = _STOPPING
+        self._shared.problem = STOPPING
         for _ in range(round(self._shared.engine.configuration.op_time_us / 1e6 / _DRAIN_POLL_S)):
+            await asyncio.sleep(_DRAIN_POLL_S)
             requests = (job.request for session in self._sessions for job in session.jobs.values())
             if all(isinstance(request, AwaitTurn | AwaitChanges) for request in requests):
                 break
-            await asyncio.sleep(_DRAIN_POLL_S)
         self._close_sessions()
         await asyncio.sleep(0)  # Their places in lines are given up in the loop's next turn.
 

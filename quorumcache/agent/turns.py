@@ -14,6 +14,7 @@ from quorumcache.core.client.exact.draft import GivingWay, Swap, Unconditional
 from quorumcache.core.client.outcome import Conflict, Decided, Unchanged
 from quorumcache.core.client.tickets import Ticket
 from quorumcache.core.messages.turns import FOR_WORK
+from quorumcache.driver.namespace.changers import LOOK
 from quorumcache.driver.runtime import requests as r
 from quorumcache.driver.runtime.clock import now_us
 from quorumcache.driver.runtime.engine import Engine
@@ -85,6 +86,8 @@ class WorkerTurns:
         if type(request) is r.CommitWrites and request.gives_way and any(map(self._is_out_of_turn, request.writes)):
             return Conflict({})
         if type(request) is r.ChangeSlot and self._is_out_of_turn(request.slot):
+            if request.change == LOOK:
+                return Conflict({})
             if type(request.change) is GivingWay:
                 return Unchanged(b"", b"")
             if not isinstance(request.change, Unconditional | Swap):

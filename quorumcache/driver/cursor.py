@@ -40,7 +40,7 @@ def prefix_bytes(prefix: Key) -> bytes:
         except UnicodeEncodeError as fault:
             raise InvalidKey(f"a prefix that UTF-8 cannot encode: {fault}") from None
     elif isinstance(prefix, bytes):
-        data = prefix
+        data = bytes(prefix)
     else:
         raise InvalidKey(f"a prefix of type {type(prefix).__name__}; it has to be str or bytes")
     if len(data) > KEY_BYTES_MAX:

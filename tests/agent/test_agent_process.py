@@ -1,5 +1,6 @@
 """Blocking workers of `quorumcache agent`, which runs as a process."""
 
+import asyncio
 import os
 import signal
 import stat
@@ -11,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from quorumcache import DataKeys, DeadlineExceeded, Misuse, OutcomeUnknown, SyncClient, Unavailable
+from quorumcache import Client, DataKeys, DeadlineExceeded, Misuse, OutcomeUnknown, SyncClient, Unavailable
 from quorumcache.core.config import NamespaceInfo, to_toml
 from quorumcache.files.data_keys import write_data_keys
 from quorumcache.files.key_files import write_key_file
@@ -103,6 +104,16 @@ def test_a_blocking_call_outlasts_a_stopped_and_a_killed_agent(host: Host) -> No
     cache.close()
     with pytest.raises(Misuse, match="closed"):
         cache.get("k")
+
+
+def test_a_loop_that_stood_still_during_a_restart_writes_at_once(host: Host) -> None:
+    with asyncio.Runner() as runner:
+        runner.run((cache := Client(agent=host.path)).set("k", b"before"))
+        host.end(signal.SIGTERM)
+        host.start()
+        runner.run(cache.set("k", b"after"))
+        assert runner.run(cache.get("k")) == b"after"
+        runner.run(cache.close())
 
 
 @pytest.mark.parametrize("namespace", ["default", "exact"])

@@ -4,7 +4,7 @@ import asyncio
 import random
 import socket
 import stat
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
 
 import pytest
@@ -83,9 +83,56 @@ async def test_calls_fail_without_the_agent_and_go_on_when_it_is_back(agent: Loc
         made_meanwhile = Client(agent=agent.path)
         await (await agent.cluster.client()).set("k", b"meanwhile")
         await agent.start()
-        assert (await waiting).key == "k"
+        with pytest.raises(Unavailable):
+            await waiting
+        assert (await watch.next()).key == "k"
     assert await cache.get("k") == await made_meanwhile.get("k") == b"meanwhile"
     await made_meanwhile.close()
+
+
+async def test_a_restart_fails_no_call_and_leaves_no_lock(agent: LocalAgent) -> None:
+    async def work(cache: Client) -> None:
+        for _ in range(10):
+            async with cache.lock("job", 3600):
+                await cache.incr("n")
+
+    workers = [await agent.worker(namespace="exact") for _ in range(3)]
+    async with workers[0].watch("n", values=True) as watch:
+        working = asyncio.gather(*map(work, workers))
+        await watch.next()
+        await agent.stop()
+        assert not working.done()
+        await asyncio.sleep(2)
+        await agent.start()
+        await working
+        while (await watch.next()).value != b"30":
+            pass
+
+
+@pytest.mark.parametrize("is_own", [False, True])
+async def test_slow_and_quick_changes_of_a_busy_key_all_get_their_turns(agent: LocalAgent, is_own: bool) -> None:
+    async def slowly(count: int | None) -> int:
+        return await asyncio.sleep(0.1, (count or 0) + 1)
+
+    async def repeat(number: int, call: Callable[[Client], Awaitable[object]]) -> None:
+        while min(counts) < 6:
+            assert max(counts) < 40, counts
+            await call(workers[0 if is_own else number])
+            counts[number] += 1
+            await asyncio.sleep(0.03)
+
+    calls = [lambda cache: cache.update("k", slowly)] * 2 + [lambda cache: cache.incr("k")]
+    calls += [lambda cache: cache.update("k", lambda count: (count or 0) + 1)] * 2
+    workers = [await agent.worker(namespace="exact", serializer="json") for _ in calls]
+    counts = [0] * len(calls)
+    await asyncio.gather(*(workers[0].update("k", slowly) for _ in range(3)), *map(repeat, range(5), calls))
+    assert await workers[0].get("k") == sum(counts) + 3
+
+
+async def test_a_request_that_cannot_be_encoded_fails_alone(agent: LocalAgent) -> None:
+    cache = await agent.worker()
+    failed, found = await asyncio.gather(cache._operations.read(object()), cache.get("k"))
+    assert ("cannot go to the agent" in failed.detail, found) == (True, None)
 
 
 @pytest.mark.parametrize("is_killed", [True, False])

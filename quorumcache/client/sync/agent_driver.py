@@ -80,8 +80,10 @@ class AgentDriver:
         self.is_orderly = False
         is_taken = None not in left.values() and self._ask(left, requests, outcomes)
         self.is_orderly = True
-        if not is_taken:
-            in_loop(self._run_in_loop(requests, indexes, outcomes))
+        if unsent := [i for i in indexes if not is_taken or outcomes[i] == w.STOPPING]:
+            for i in unsent:
+                outcomes[i] = None
+            in_loop(self._run_in_loop(requests, unsent, outcomes))
 
     def _ask(self, left: dict[int, object], requests: Sequence[Request], outcomes: list[Any]) -> bool:
         """Get the outcomes of the messages in `left`. Return False if nothing was sent."""

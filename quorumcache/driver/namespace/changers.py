@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from msgspec import Struct
 
@@ -123,7 +123,7 @@ class DeleteIfOwn(Struct, frozen=True, array_like=True, tag=True):
 
 
 class InPlaceOf(Struct, frozen=True, array_like=True, tag=True):
-    """Applies `change` to the entry with `header`, even to a root. Without a change, it only shows the entry."""
+    """Applies `change` to the entry with `header`, even to a root."""
 
     header: bytes
     change: Change | None
@@ -131,5 +131,8 @@ class InPlaceOf(Struct, frozen=True, array_like=True, tag=True):
     def __call__(self, header: bytes, salted: bytes, cluster_us: int) -> Change | None:
         return self.change if header == self.header else None
 
+
+#: Only shows the entry.
+LOOK: Final = InPlaceOf(b"", None)
 
 Portable = Increment | PutIfAbsent | PutIfEqual | PutIfSame | PutIfOwn | DeleteIfOwn | InPlaceOf

@@ -27,8 +27,8 @@ class AgentAddress(os.PathLike[str]):
             raise Misuse("an agent needs Unix sockets, which this system lacks: give the client a cluster and a key")
         if not isinstance(path, str | os.PathLike) or not os.fspath(path) or "\0" in os.fspath(path):
             raise Misuse(f"agent={path!r:.80} is not the path of a socket")
-        self.path = Path(path).absolute()  # The process may change its directory.
-        self.description_path = Path(f"{self.path}.json")
+        self.path = Path(path).expanduser().absolute()  # The process may change its directory.
+        self.description_path = Path(f"{os.path.realpath(self.path)}.json")
 
     def __fspath__(self) -> str:
         return str(self.path)
@@ -38,10 +38,10 @@ class AgentAddress(os.PathLike[str]):
         try:
             with self.description_path.open("rb") as file:
                 return msgspec.json.decode(file.read(_DESCRIPTION_BYTES_MAX), type=Description)
-        except FileNotFoundError:
+        except (FileNotFoundError, NotADirectoryError):
             raise Unavailable(
-                f"no agent has run at {self.path}, because {self.description_path.name} is not beside it. Start one "
-                f"before this program: quorumcache agent --socket {self.path}"
+                f"no agent has run at {self.path}, because {self.description_path.name} is not beside it. Check the "
+                "path, and start the agent before this program: quorumcache agent --socket PATH"
             ) from None
         except OSError as fault:
             raise ConfigurationError(f"{self.description_path}: {fault.strerror}: {_NO_ACCESS}") from None

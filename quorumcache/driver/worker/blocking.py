@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import select
+import socket
 from collections.abc import Iterator
 from typing import Any, Final
 
@@ -12,6 +13,8 @@ from quorumcache.driver.worker import messages as w
 from quorumcache.driver.worker.view import AgentClock, AgentView
 
 _CHUNK_BYTES: Final = 64 << 10
+#: The program may have asked to die of SIGPIPE.
+_NO_SIGNAL: Final[int] = getattr(socket, "MSG_NOSIGNAL", 0)
 
 
 class LineFailed(Exception):
@@ -48,7 +51,7 @@ class BlockingLine:
         rest, self.has_sent = memoryview(data), False
         while rest:
             try:
-                rest, self.has_sent = rest[self._socket.send(rest) :], True
+                rest, self.has_sent = rest[self._socket.send(rest, _NO_SIGNAL) :], True
             except BlockingIOError:
                 self._poll.register(self._socket, select.POLLOUT)
                 if not self.wait(until_us):

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import itertools
 import math
+import select
 from collections.abc import Callable
 from contextvars import Context
 from typing import Any, Final, NamedTuple, cast
@@ -16,7 +17,8 @@ from quorumcache.driver.runtime.clock import now_us
 from quorumcache.driver.worker import messages as w
 from quorumcache.driver.worker.view import AgentClock, AgentView
 
-#: For so long after the loss of the agent, calls wait for it. Later they fail at once, as without a quorum.
+#: Calls wait for a lost agent for op_time, which hides a restart. For one that the client has never met, they wait
+#: this long. Later they fail at once.
 AGENT_GRACE_S: Final = 0.5
 RECONNECT_PAUSE_S: Final = 0.05
 #: After a write's timeout, its caller waits so long at most to learn whether the agent had sent it.
@@ -98,15 +100,20 @@ class Channel:
 
     def _flush(self) -> None:
         self._is_flushing = False
+        if self._line is not None and self.is_up and not self._sent and self._line.has_ended():
+            self._lose(self._line)  # The loop may not have run since. A write would get an unknown outcome.
         frames = self._withdrawals() if self._has_departures else []
         if self._closed is not None:
             self._fail_unsent(self._closed)
         elif self._line is not None and self.is_up:
             outgoing, self._outgoing, agent_us = self._outgoing, [], now_us() + self.lead_us
             for number, notice in outgoing:
-                frames.append(self._hand_over(number, agent_us) if notice is None else w.frame_of(notice, number))
+                if notice is not None:
+                    frames.append(w.frame_of(notice, number))
+                elif not self._line.is_ending:
+                    frames.append(self._hand_over(number, agent_us))
             self._line.transport.write(b"".join(frames))
-            if self._timer is None and self._sent:
+            if self._timer is None:
                 self._listen_for_beats()
         elif self._unsent:
             self.connect()
@@ -114,7 +121,11 @@ class Channel:
     def _hand_over(self, number: int, agent_us: int) -> bytes:
         if (asked := self._unsent.pop(number, None)) is None:
             return b""
-        frame = w.frame_of(asked.message, number, agent_us)
+        try:
+            frame = w.frame_of(asked.message, number, agent_us)
+        except (TypeError, OverflowError) as fault:
+            asked.then(Failed(TOO_LARGE, f"nothing was sent, because an argument cannot go to the agent: {fault}"))
+            return b""
         if len(frame) > w.FRAME_BYTES_MAX or len(self._sent) >= w.OPEN_MAX:
             asked.then(_TOO_LARGE if len(frame) > w.FRAME_BYTES_MAX else _TOO_MANY)
             return b""
@@ -143,10 +154,11 @@ class Channel:
         return self._connecting
 
     async def _connect(self) -> None:
+        op_time_s = self._view.configuration.op_time_us / 1e6
         while not self.is_up and self._closed is None:
             line = self._line = _Line(self._take, self._lose)
             try:
-                async with asyncio.timeout(self._view.configuration.op_time_us / 1e6):
+                async with asyncio.timeout(op_time_s):
                     await self._view.address.connect(line)
                     line.transport.write(self._view.hello)
                     await line.is_answered.wait()
@@ -157,7 +169,9 @@ class Channel:
                     return  # The answer came together with the timeout, after a pause of this process.
                 self._lose(line)
                 self.problem = line.refusal or self._view.address.unreachable(fault)
-                if line.refusal or self._loop.time() >= self.lost_s + AGENT_GRACE_S:
+                if line.refusal or self._loop.time() >= self.lost_s + (
+                    op_time_s if self._view.has_met_agent else AGENT_GRACE_S
+                ):
                     self._fail_unsent(self.problem)
                     return
                 await asyncio.sleep(RECONNECT_PAUSE_S)
@@ -166,7 +180,10 @@ class Channel:
         self._silent_beats = 0
         for message, number, agent_us in line.frames.take(data):
             if (asked := self._sent.pop(number, None)) is not None:
-                asked.then(message)
+                if message == w.STOPPING and not asked.has_left():
+                    self._unsent[number], line.is_ending = asked, True
+                else:
+                    asked.then(message)
                 self._withdrawn.discard(number)
             elif type(message) is w.Beat:
                 self._take_beat(line, message, agent_us)
@@ -191,10 +208,11 @@ class Channel:
 
     def _listen_for_beats(self) -> None:
         # Count the looks and not the time, so that a pause of this process is no silence of the agent.
-        self._timer, self._silent_beats = None, self._silent_beats + 1 if self._sent else 0
+        is_waiting = self.is_up and bool(self._sent or self._unsent)
+        self._timer, self._silent_beats = None, self._silent_beats + 1 if is_waiting else 0
         if self._line is not None and self._silent_beats > w.BEATS:
             self._lose(self._line)
-        elif self._sent:
+        elif is_waiting:
             pause_s = self._view.configuration.op_time_us / w.BEATS / 1e6
             self._timer = self._loop.call_later(pause_s, self._listen_for_beats)
 
@@ -205,7 +223,9 @@ class Channel:
         self._line, self.is_up, self.lost_s = None, False, min(self.lost_s, self._loop.time())
         sent, self._sent = self._sent, {}
         self._withdrawn.clear()
-        self._outgoing = [(number, None) for number in self._unsent]
+        self._outgoing = [(number, None) for number in sorted(self._unsent)]
+        if self._unsent:
+            self._kick()
         for asked in sent.values():
             asked.then(self._view.address.lost(asked.message))
 
@@ -227,7 +247,7 @@ class _Line(asyncio.Protocol):
 
     def __init__(self, take: Callable[[_Line, bytes], None], lose: Callable[[_Line], None]) -> None:
         self._take, self._lose = take, lose
-        self._is_made = False
+        self._is_made = self.is_ending = False
         self.frames, self.clock = w.Frames(), AgentClock()
         self.news: list[w.Epoch | w.State] = []
         self.refusal: Failed | None = None
@@ -245,6 +265,14 @@ class _Line(asyncio.Protocol):
 
     def connection_lost(self, error: Exception | None) -> None:
         self._lose(self)
+
+    def has_ended(self) -> bool:
+        """Return whether the agent has closed its end, even if the event loop has not noticed yet."""
+        own = self.transport.get_extra_info("socket")
+        if own is None or self.transport.is_closing() or not hasattr(select, "poll"):
+            return self.transport.is_closing()
+        (poll := select.poll()).register(own.fileno(), select.POLLIN)
+        return any(events & select.POLLHUP for _, events in poll.poll(0))
 
     def end(self) -> None:
         self.is_answered.set()

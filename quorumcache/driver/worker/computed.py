@@ -16,11 +16,20 @@ from typing import Final, NamedTuple
 from quorumcache.core.client.exact.combined import ROW_MAX, Joining, Row
 from quorumcache.core.client.exact.draft import Change, Changer, Creating, GivingWay, Unconditional, visible
 from quorumcache.core.client.operation import NEVER_US
-from quorumcache.core.client.outcome import NO_PERMISSION, UNAVAILABLE, UNKNOWN, Decided, Failed, Outcome, Unchanged
+from quorumcache.core.client.outcome import (
+    NO_PERMISSION,
+    UNAVAILABLE,
+    UNKNOWN,
+    Conflict,
+    Decided,
+    Failed,
+    Outcome,
+    Unchanged,
+)
 from quorumcache.core.client.tickets import Ticket
 from quorumcache.core.messages.turns import FOR_WORK
 from quorumcache.core.model import header_is_mark
-from quorumcache.driver.namespace.changers import InPlaceOf
+from quorumcache.driver.namespace.changers import LOOK, InPlaceOf
 from quorumcache.driver.runtime.bulk import NOT_BEGUN
 from quorumcache.driver.runtime.requests import ChangeSlot
 from quorumcache.driver.runtime.tokens import Token, note_queued
@@ -141,10 +150,14 @@ class _Rounds:
 
     async def _read(self) -> None:
         count = len(self._queue)
-        outcome = await self._ask(InPlaceOf(b"", None), self._have_all_left)
+        outcome = await self._ask(LOOK, self._have_all_left)
         if isinstance(outcome, Unchanged):
             self._entry, self._informed_count = (outcome.header, outcome.salted), count
             return
+        if isinstance(outcome, Conflict):  # Another worker has the turn.
+            self._takes_turns, self._losses_count, outcome = True, self._losses_count + 1, _BUSY
+            if self._losses_count < COMPUTE_TRIES:
+                return
         assert isinstance(outcome, Failed)
         failed = _UNREAD if outcome.kind == UNKNOWN else outcome
         self._end([self._queue.popleft() for _ in range(count)], [failed] * count)

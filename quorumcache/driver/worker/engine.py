@@ -11,6 +11,7 @@ from typing import Any, Final
 from quorumcache.core.client.failures import CLOSED
 from quorumcache.core.client.outcome import MISMATCH, Heard, Outcome
 from quorumcache.core.client.pending_write import StampRange
+from quorumcache.core.client.tickets import Tickets
 from quorumcache.core.config import Configuration, SignedConfiguration
 from quorumcache.driver.runtime import requests as r
 from quorumcache.driver.runtime.base import BaseEngine
@@ -44,7 +45,7 @@ class WorkerEngine(BaseEngine):
 
     def __init__(self, view: AgentView) -> None:
         super().__init__()
-        self.knowledge = view
+        self.knowledge, view.tickets = view, Tickets(view.configuration.op_time_us)
         #: The open changes of each exact slot. All but one of them need no place.
         self._changes: Counter[bytes] = Counter()
         self._changes_count = 0

@@ -30,6 +30,8 @@ OPEN_MAX: Final = 16_384
 BEATS: Final = 8
 #: The classes that tell the core the kind of a change.
 MANNERS: Final = (Joining, Unconditional, GivingWay, Creating)
+#: A request with this answer goes to the next agent.
+STOPPING: Final = o.Failed(o.UNAVAILABLE, "nothing was sent, because the agent is stopping: try again", True)
 #: The length of the body, the message's kind, the request's number, and the time on the agent's clock.
 _HEAD: Final = struct.Struct(">IBQq")
 

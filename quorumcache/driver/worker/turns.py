@@ -30,7 +30,8 @@ class Places:
                 self._tickets.note_crowd(ticket.slot, now_us(), is_crowded=call.is_crowded)
             then()
 
-        ticket.until_us, wait_us = 0, max(0, min(until_us, NEVER_US >> 1) - now_us())
+        self._tickets.note_waiting(ticket)
+        wait_us = max(0, min(until_us, NEVER_US >> 1) - now_us())
         self._channel.ask(w.WaitForTurn(ticket.name, ticket.slot, ticket.wish, ticket.needs_us, wait_us), has_left, end)
 
     def renew(self, ticket: Ticket) -> None:
@@ -41,6 +42,7 @@ class Places:
 
     def leave(self, ticket: Ticket, outcome: Outcome | None = None) -> None:
         """Give up a place."""
+        self._tickets.close(ticket)
         if ticket.is_crowded:
             self._tickets.note_crowd(ticket.slot, now_us())
         self._channel.tell(w.Leave(ticket.name, outcome.header if isinstance(outcome, Decided) else b""))

@@ -46,6 +46,8 @@ class AgentView:
     """The `Facts` of a worker. Its event loop and its blocking driver both add to them."""
 
     is_releasing = False
+    #: Those of the present engine.
+    tickets: Tickets
 
     def __init__(self, address: AgentAddress, verify: bool) -> None:
         """Raises Unavailable and ConfigurationError."""
@@ -55,7 +57,6 @@ class AgentView:
         self._take_epoch(self._epoch)
         self.hello = w.frame_of(w.Hello(VERSION, self.configuration.cluster_id, verify))
         self.state = w.State(None, False, {node.name: "not connected yet" for node in self.configuration.nodes}, {}, [])
-        self.tickets = Tickets(self.configuration.op_time_us)
         self._names = itertools.count()
         self._offset_us = time.time_ns() // 1000 - now_us()
         self._last_us = self._heard_us = 0
@@ -81,6 +82,11 @@ class AgentView:
         self._epoch, self._kinds = epoch, WriteQueue(self.configuration, None, None)
         self.writer, self.verifies, self.encrypted = description.writer, description.verifies, description.encrypted
         self.data_keys = {name: DataKeys(keys, names=names) for name, (keys, names) in epoch.data_keys.items()}
+
+    @property
+    def has_met_agent(self) -> bool:
+        """Whether any connection has been greeted."""
+        return bool(self._heard_us)
 
     @property
     def signed(self) -> dict[bytes, SignedConfiguration]:

@@ -71,7 +71,7 @@ def test_json_names_the_way_to_store_a_dataclass() -> None:
 def test_a_cached_function_takes_the_type_of_its_result(sync_client: SyncClient) -> None:
     calls = []
 
-    @sync_client.cached(key="products", serializer="annotation")
+    @sync_client.cached(key="products:{unused}", serializer="annotation")
     def products(unused: NotImported = None) -> list[Product]:  # noqa: F821
         calls.append(1)
         return [TEA]

@@ -61,6 +61,8 @@ class ExactQueue:
         self._ahead: dict[Swap, EarlyVote] = {}
         self._tickets: dict[bytes, Ticket] = {}  # slot -> the ticket of the change that has the turn
         self._in_line: dict[bytes, Waiting] = {}
+        #: The tickets whose wait a change with another turn has interrupted. They keep their places.
+        self._paused: dict[bytes, Ticket] = {}
         #: Slot -> when the nodes last served an earlier change of it, or showed that they keep its line.
         self._heard_us: dict[bytes, int] = {}
         self._counts: dict[bytes, int] = {}  # slot -> its changes that have not ended
@@ -154,12 +156,15 @@ class ExactQueue:
         if not self._drop_ended(slot, now_us):
             del self._waiting[slot]
             self._heard_us.pop(slot, None)
+            if slot in self._paused:
+                leave(self._context, self._paused.pop(slot))
             if known is not None:
                 self._last.put(slot, known, now_us)
             return
         change = self._waiting[slot][0][0]
         is_crowded = isinstance(change, Unconditional) and self._context.tickets.is_crowded(slot, now_us)
-        if is_crowded and self._may_wait(slot, change, now_us):
+        needs_turn = is_crowded or slot in self._paused
+        if needs_turn and self._may_wait(slot, change, now_us):
             self._wait(slot, now_us)
         else:
             self._starting.append(self._first_item(slot, now_us, known))
@@ -256,7 +261,7 @@ class ExactQueue:
 
     def _wait(self, slot: bytes, now_us: int) -> None:
         context = self._context
-        ticket = new_ticket(context, slot, FOR_CHANGE, now_us)
+        ticket = self._paused.pop(slot, None) or new_ticket(context, slot, FOR_CHANGE, now_us)
         self._in_line[slot] = Waiting(context, ticket, NEVER_US, now_us, self._waited)
 
     def _waited(self, waiting: Waiting, now_us: int) -> None:
@@ -268,7 +273,10 @@ class ExactQueue:
         self._tickets[slot] = waiting.ticket
         self._heard_us[slot] = now_us if has_turn else max(waiting.heard_us, self._heard_us.get(slot, 0))
         has_changes = self._drop_ended(slot, now_us)
-        if not has_changes or not waiting.ticket.until_us:
+        is_interrupted = has_changes and bool(self._turns_for(slot, self._waiting[slot][0][0]))
+        if is_interrupted and not waiting.ticket.until_us:
+            self._paused[slot] = self._tickets.pop(slot)
+        elif not has_changes or not waiting.ticket.until_us:
             self._end_turn(slot)
         if has_changes:
             self._starting.append(item := self._first_item(slot, now_us, None))
